@@ -76,7 +76,8 @@ async fn measure() -> Outcome<()> {
 async fn alone(config: &Config, catalog: &Arc<Catalog>, tenant: &TenantId) -> Outcome<()> {
     let snapshot = catalog.snapshot(tenant).await?;
     let block = snapshot.blocks.first().ok_or("no block")?;
-    let options = RewriteOptions::alone(block, config.memory_budget / 8 * 7, "bench".into());
+    let options =
+        RewriteOptions::alone(block, config.field_options(), config.memory_budget / 8 * 7, "bench".into());
     let removal: Arc<dyn Removal> = Arc::new(WithoutOne);
     let (baseline, begun) = (forget_peak()?, Instant::now());
     let written = rewrite(catalog, tenant, &[vec![block.clone()]], &removal, &options).await?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use skald_model::{LabelsRef, TenantId, Timestamp, Verdict};
-use skald_storage::rewrite::{Removal, RewriteOptions, RowTest, block_name, rewrite_into};
+use skald_storage::rewrite::{KeepAll, Removal, RewriteOptions, RowTest, block_name, rewrite_into};
 use skald_storage::table::{self, BlockEntry, BlockOrigin, Catalog, NewBlock, Snapshot, block_path};
 use tokio::time::Instant;
 
@@ -90,6 +90,7 @@ impl Compactor {
         let (catalog, writer) = (&self.parts.catalog, &self.parts.name);
         let removal = match verdict {
             Verdict::Drop => return Ok(Vec::new()),
+            Verdict::Keep if !block.summary.schema_order => Arc::new(KeepAll::default()),
             Verdict::Keep => {
                 // A name of this call alone: the file is garbage if the commit loses.
                 let origin = BlockOrigin { writer: writer.clone(), ..block.origin.clone() };
@@ -98,7 +99,12 @@ impl Compactor {
             }
             Verdict::Check(removal) => removal,
         };
-        let options = RewriteOptions::alone(block, self.config.rewrite_bytes(), writer.clone());
+        let options = RewriteOptions::alone(
+            block,
+            self.config.field_options(),
+            self.config.rewrite_bytes(),
+            writer.clone(),
+        );
         Ok(rewrite_into(catalog, archive, tenant, &[vec![block.clone()]], &removal, &options).await?.blocks)
     }
 }

@@ -164,9 +164,12 @@ impl Compactor {
         // not wait until nobody needs the list.
         let due = removals.rewrite.iter().filter(|path| !unchanged.contains(*path));
         let due: BTreeSet<&str> = due.map(String::as_str).collect();
-        let alone = usable.iter().filter(|b| due.contains(&*b.path) && !merged.contains(b.path.as_str()));
-        let mut tasks: Vec<Task> = alone.map(|block| self.rewrite_alone(block)).collect();
+        let unmerged = usable.iter().filter(|b| !merged.contains(b.path.as_str()));
+        let (shrinking, others): (Vec<_>, Vec<_>) = unmerged.partition(|b| due.contains(&*b.path));
+        let mut tasks: Vec<Task> = shrinking.into_iter().map(|b| self.rewrite_alone(b, "removal")).collect();
         tasks.extend(jobs.into_iter().map(|job| self.merge(job)));
+        let outdated = others.into_iter().rev().filter(|b| !b.summary.schema_order);
+        tasks.extend(outdated.map(|b| self.rewrite_alone(b, "upgrade")));
         tasks
     }
 
@@ -206,9 +209,14 @@ impl Compactor {
     }
 
     /// Returns the rewrite of a single block. The block keeps its place in its run, and its list of pushes.
-    fn rewrite_alone(&self, block: &Arc<BlockEntry>) -> Task {
-        let options = RewriteOptions::alone(block, self.config.rewrite_bytes(), self.parts.name.clone());
-        Task { reason: "removal", runs: vec![vec![block.clone()]], options }
+    fn rewrite_alone(&self, block: &Arc<BlockEntry>, reason: &'static str) -> Task {
+        let options = RewriteOptions::alone(
+            block,
+            self.config.field_options(),
+            self.config.rewrite_bytes(),
+            self.parts.name.clone(),
+        );
+        Task { reason, runs: vec![vec![block.clone()]], options }
     }
 
     async fn drop_blocks(
@@ -252,7 +260,8 @@ impl Compactor {
         let (catalog, begun) = (&self.parts.catalog, Instant::now());
         let Task { reason, runs, mut options } = task;
         if let Some(fields) = &mut options.fields {
-            fields.used = self.used_fields(tenant).await;
+            let queried = self.used_fields(tenant).await;
+            fields.used = fields.used.iter().chain(&*queried).cloned().collect();
         }
         let note = self.stage(tenant, snapshot, runs.iter().flatten(), &*removals.archived).await?;
         let written = rewrite(catalog, tenant, &runs, &removals.removal, &options).await?;

@@ -50,8 +50,8 @@ pub(crate) struct WrittenRowGroup {
 }
 
 impl WrittenRowGroup {
-    /// Returns its place in the file, where its lines begin.
-    pub(crate) fn start(&self) -> u64 {
+    /// Returns the file offset of its `line` chunk. The field index stores offsets relative to it.
+    pub(crate) fn line_offset(&self) -> u64 {
         self.chunks.get(Column::Line as usize).map_or(0, first_offset)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "PAR1"
-//! row group 0: line pages, then the pages of the other columns,     rows sorted by labels, stream id, timestamp
+//! row group 0: the column chunks in schema order,                   rows sorted by labels, stream id, timestamp
 //!              then the columns of fields                           if lines have fields, and the writer was told to find them
 //! row group 1 …
 //! list of pushes                                                    if one of several replicas wrote the block

@@ -10,17 +10,6 @@ use super::fields::FieldIndex;
 use super::footer::{Bounds, WrittenChunk, WrittenPage, WrittenRowGroup};
 use super::format::Column;
 
-/// The columns in the order in which a row group has them in its file.
-const FILE_ORDER: [Column; 7] = [
-    Column::Line,
-    Column::Timestamp,
-    Column::Nanos,
-    Column::StreamId,
-    Column::Labels,
-    Column::MetadataKey,
-    Column::MetadataValue,
-];
-
 /// A row group whose bytes lie one after the other in its file.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredGroup {
@@ -49,7 +38,7 @@ impl StoredGroup {
     /// All pages, dictionaries included, in the order of the file.
     pub(crate) fn pages(&self) -> Vec<StoredPage> {
         let mut pages = Vec::new();
-        for column in FILE_ORDER {
+        for column in Column::ALL {
             let (chunk, column) = (&self.written.chunks[column as usize], Some(column));
             if let (Some(start), Some(first)) = (chunk.dictionary_offset, chunk.pages.first()) {
                 pages.push(StoredPage { column, bytes: start..first.offset });

@@ -306,6 +306,11 @@ impl BlockMeta {
         self.ids_at.map(|(slices, head)| IdFilterPlace { slices: slices.place(), head: head.place() })
     }
 
+    /// Returns true if column chunks are stored in schema order.
+    pub fn has_schema_order(&self) -> bool {
+        self.pages.timestamp.offsets.first() <= self.pages.line.offsets.first()
+    }
+
     /// Version of the format.
     pub fn version(&self) -> u32 {
         self.version

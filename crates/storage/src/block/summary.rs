@@ -50,6 +50,12 @@ pub struct BlockSummary {
     /// The fields of lines that are columns for other engines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
+    /// CRC-32 of the whole file; `None` if the writer's checksum is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crc32: Option<u32>,
+    /// True if column chunks are stored in schema order. Spark skips row groups of other blocks, so compaction rewrites them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub schema_order: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

@@ -46,7 +46,7 @@ impl Catalog {
                 continue;
             }
             let options =
-                RewriteOptions { range, ..RewriteOptions::alone(block, memory_bytes, "export".into()) };
+                RewriteOptions { range, ..RewriteOptions::alone(block, None, memory_bytes, "export".into()) };
             let runs = [vec![block.clone()]];
             let written = rewrite_into(self, target, tenant, &runs, &removal, &options).await?;
             blocks.extend(written.blocks);

@@ -79,11 +79,17 @@ pub struct RewriteResult {
 }
 
 impl RewriteOptions {
-    /// Returns options for one block that becomes one block, in the same place of its run.
-    pub fn alone(block: &BlockEntry, memory_bytes: u64, writer: String) -> Self {
+    /// Returns options for one block that becomes one block, in the same place of its run. Field columns that the block
+    /// has take priority over the others that `fields` selects.
+    pub fn alone(
+        block: &BlockEntry,
+        fields: Option<FieldOptions>,
+        memory_bytes: u64,
+        writer: String,
+    ) -> Self {
         Self {
             block: BlockOptions::default(),
-            fields: None,
+            fields: fields.map(|fields| FieldOptions { used: block.summary.fields.clone().into(), ..fields }),
             target_bytes: u64::MAX / 2,
             memory_bytes,
             range: TimeRange::ALL,

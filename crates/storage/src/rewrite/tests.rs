@@ -245,7 +245,7 @@ async fn large_blocks_go_off_in_parts_within_the_memory() {
     assert_eq!(written.blocks[0].summary.digest, summary.digest);
     assert_eq!(rig.rows(&written.blocks[0].path).await.len(), rows as usize);
     // Alone, what stays is copied without a look at its rows.
-    let alone = RewriteOptions::alone(&entry, 32 << 20, "c".into());
+    let alone = RewriteOptions::alone(&entry, None, 32 << 20, "c".into());
     let other = Catalog::new(&CatalogConfig::default(), rig.catalog.store().clone(), "o", &Registry::new());
     let (other, removal) = (other.unwrap(), keep_all());
     let written = rewrite_into(&rig.catalog, &other, &rig.tenant, &inputs, &removal, &alone).await.unwrap();
@@ -262,7 +262,7 @@ async fn a_block_of_which_nothing_goes_is_left_where_it_is() {
     let block = &inputs[0][0];
     // What is about it goes by its rows, and none of them does.
     let removal: Arc<dyn Removal> = Arc::new(Without("a"));
-    let alone = RewriteOptions::alone(block, 32 << 20, "c".into());
+    let alone = RewriteOptions::alone(block, None, 32 << 20, "c".into());
     let c_goes = rewrite(&rig.catalog, &rig.tenant, &inputs, &removal, &alone).await.unwrap();
     assert_eq!((c_goes.unchanged, c_goes.stats.rows_written), (None, 2));
     rig.catalog.discard(&rig.tenant, &c_goes.blocks).await;

@@ -102,6 +102,8 @@ fn summary_of(meta: &BlockMeta) -> block::Result<BlockSummary> {
         label_values: values.finish(),
         digest: totals.digest,
         fields: meta.shown_fields()?,
+        crc32: None,
+        schema_order: meta.has_schema_order(),
     })
 }
 

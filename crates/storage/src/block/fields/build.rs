@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rustc_hash::FxHashMap;
 use skald_model::labels::put_varint;
 use skald_model::{FieldReader, FieldReaders, LineForm, TextTable};
 
@@ -246,7 +245,7 @@ impl FieldFinder {
     }
 
     /// Ends the current row group, whose compressed lines have so many bytes. Returns its part of the index, which is empty if no
-    /// line has fields, and the columns, which come `before` bytes after the start of the row group.
+    /// line has fields, and the columns, which come `before` bytes after the start of its `line` chunk.
     fn finish_group(
         &mut self,
         line_bytes: u64,
@@ -321,7 +320,7 @@ impl FieldsBuilder {
     }
 
     /// Ends the current row group, whose compressed lines have `line_bytes`. Returns the columns, to be written `before` bytes after
-    /// its start.
+    /// the start of its `line` chunk.
     pub(crate) fn finish_group(
         &mut self,
         line_bytes: u64,
@@ -361,27 +360,23 @@ impl FieldsBuilder {
             .into_iter()
             .map(|name| FieldColumn { name, chunks: Vec::with_capacity(groups.len()) })
             .collect();
-        // Row groups of one size share a page.
-        let mut nothing: FxHashMap<u64, FieldChunk> = FxHashMap::default();
         for (group, head) in groups.iter().zip(&heads) {
             for field in &mut shown {
                 let column = head.as_ref().and_then(|head| head.column(&field.name));
-                field.chunks.push(match (column, nothing.get(&group.rows)) {
-                    (Some(column), _) => column.chunk(group.start()),
-                    (None, Some(chunk)) => *chunk,
-                    (None, None) => {
+                field.chunks.push(match column {
+                    Some(column) => column.chunk(group.line_offset()),
+                    // Each chunk gets its own page of nulls: readers with vectored I/O reject overlapping chunks.
+                    None => {
                         let offset = position + pages.len() as u64;
                         let raw = column::write_nothing(group.rows as usize, compressor, &mut pages)?;
                         let stored_bytes = position + pages.len() as u64 - offset;
-                        let chunk = FieldChunk {
+                        FieldChunk {
                             dictionary_offset: None,
                             page_offset: offset,
                             stored_bytes,
                             raw_bytes: raw as u64,
                             present: 0,
-                        };
-                        nothing.insert(group.rows, chunk);
-                        chunk
+                        }
                     }
                 });
             }

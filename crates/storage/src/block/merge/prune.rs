@@ -20,7 +20,7 @@ use crate::block::format::Column;
 use crate::block::groups::{StoredGroup, StoredPage};
 use crate::block::meta::BlockMeta;
 use crate::block::page;
-use crate::block::writer::RowTotals;
+use crate::block::writer::{ROW_GROUP_LINE_BYTES, RowTotals};
 
 /// The number of the only input.
 const INPUT: usize = 0;
@@ -145,7 +145,7 @@ impl Prune {
     /// block is left as it is, and nothing is written.
     ///
     /// Returns `None` if row groups of the block can't be copied: the block has another kind of line index than is to be
-    /// written, or one that is too large to be read.
+    /// written, or one that is too large to be read, or its column chunks are out of schema order.
     pub fn new(
         mut meta: BlockMeta,
         verdicts: StreamVerdicts,
@@ -156,7 +156,7 @@ impl Prune {
         let options =
             MergeOptions { target_bytes: u64::MAX / 2, writer_bytes: usize::MAX, ..options.clone() };
         let output = Output::new(&options);
-        if !output.can_copy(&meta) {
+        if !output.can_copy(&meta) || !meta.has_schema_order() {
             return None;
         }
         let groups = std::mem::take(&mut meta.stored_groups);
@@ -231,8 +231,10 @@ impl Prune {
     fn plan(&mut self) -> Result<MissingBytes> {
         let cursor = &mut self.cursor;
         let (number, rows) = (self.next, cursor.meta().rows_of_group(self.next));
-        let is_small = rows.len() < self.options.block.row_group_rows / SMALL;
-        let copies = !is_small && self.groups.get(number).is_some_and(Option::is_some);
+        let copies = self.groups.get(number).and_then(Option::as_ref).is_some_and(|group| {
+            rows.len() >= self.options.block.row_group_rows / SMALL
+                || group.bytes.end - group.bytes.start >= (ROW_GROUP_LINE_BYTES / SMALL) as u64
+        });
         let window = Window { rows, first: self.first, selection: Selection::MayStay };
         cursor.turn_to(window.clone());
         let survey = survey(cursor, &window)?;

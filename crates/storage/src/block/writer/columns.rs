@@ -2,6 +2,7 @@
 
 use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 
+use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{Bounds, WrittenChunk, WrittenPage};
@@ -216,13 +217,18 @@ impl FixedColumns {
     /// The chunks of the row group, to be written at `position`.
     pub(super) fn finish_group(
         &mut self,
+        lines: &mut LineColumn,
         position: u64,
         compressor: &mut Compressor,
     ) -> Result<FinishedGroup> {
         self.flush_page(compressor)?;
         let mut group = FinishedGroup { bytes: vec![], written: vec![] };
         let chunks = std::mem::take(&mut self.chunks);
-        for (column, chunk) in Column::ALL.into_iter().zip(chunks).filter(|(c, _)| *c != Column::Line) {
+        for (column, chunk) in Column::ALL.into_iter().zip(chunks) {
+            if column == Column::Line {
+                group.written.push(lines.finish_group(&mut group.bytes, position));
+                continue;
+            }
             let start = group.bytes.len();
             let dictionary_raw = self.write_dictionary(column, &mut group.bytes, compressor)?;
             let base = position + group.bytes.len() as u64;

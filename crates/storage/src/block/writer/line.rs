@@ -16,11 +16,11 @@ pub(super) struct LineColumn {
     data: Vec<u8>,
     lengths: Vec<u32>,
     packed_lengths: Vec<u8>,
-    page: Vec<u8>,
+    /// The compressed pages of the current row group.
+    chunk: Vec<u8>,
     pages: Vec<WrittenPage>,
     rows: u64,
     raw_bytes: u64,
-    stored_bytes: u64,
 }
 
 impl LineColumn {
@@ -30,11 +30,10 @@ impl LineColumn {
             data: Vec::with_capacity(page_bytes),
             lengths: vec![],
             packed_lengths: vec![],
-            page: vec![],
+            chunk: vec![],
             pages: vec![],
             rows: 0,
             raw_bytes: 0,
-            stored_bytes: 0,
         }
     }
 
@@ -62,36 +61,43 @@ impl LineColumn {
         self.lengths.push(line.len() as u32);
     }
 
-    /// Returns the current page as it is to be written at `position`, or no bytes if it is empty.
-    pub(super) fn finish_page(&mut self, compressor: &mut Compressor, position: u64) -> Result<&[u8]> {
-        self.page.clear();
+    /// Returns the compressed bytes buffered for the current row group.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.chunk.len()
+    }
+
+    /// Compresses the current page into the column chunk.
+    pub(super) fn finish_page(&mut self, compressor: &mut Compressor) -> Result<()> {
         if self.is_empty() {
-            return Ok(&self.page);
+            return Ok(());
         }
+        let offset = self.chunk.len() as u64;
         self.packed_lengths.clear();
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
         let raw_len = self.packed_lengths.len() + self.data.len();
         let stored = compressor.compress_parts(&self.packed_lengths, &self.data)?;
         let n = self.lengths.len();
-        let size = page::write(&mut self.page, false, Encoding::DeltaLengthByteArray, n, raw_len, stored);
-        self.pages.push(WrittenPage { offset: position, size: size as u32, first_row: self.rows });
+        let size = page::write(&mut self.chunk, false, Encoding::DeltaLengthByteArray, n, raw_len, stored);
+        self.pages.push(WrittenPage { offset, size: size as u32, first_row: self.rows });
         self.rows += n as u64;
         self.raw_bytes += (size - stored.len() + raw_len) as u64;
-        self.stored_bytes += size as u64;
         self.data.clear();
         self.lengths.clear();
         // One very long line must not hold its memory until the end of the block.
         self.data.shrink_to(self.page_bytes);
-        Ok(&self.page)
+        Ok(())
     }
 
-    /// The chunk of the row group whose last page has been finished.
-    pub(super) fn finish_group(&mut self) -> WrittenChunk {
+    /// Appends the column chunk to `out`, which starts at file offset `position`. The last page must be finished.
+    pub(super) fn finish_group(&mut self, out: &mut Vec<u8>, position: u64) -> WrittenChunk {
+        let (start, stored_bytes) = (position + out.len() as u64, self.chunk.len() as u64);
+        self.pages.iter_mut().for_each(|page| page.offset += start);
+        out.append(&mut self.chunk);
         WrittenChunk {
             column: Column::Line,
             values: std::mem::take(&mut self.rows),
             raw_bytes: std::mem::take(&mut self.raw_bytes),
-            stored_bytes: std::mem::take(&mut self.stored_bytes),
+            stored_bytes,
             dictionary_offset: None,
             pages: std::mem::take(&mut self.pages),
             bounds: None,

@@ -32,6 +32,9 @@ use super::summary::{BlockSummary, LabelValues};
 /// Bytes of memory for the place of a page, with its bounds.
 const PAGE_BYTES: usize = 96;
 
+/// A row group ends early at this many bytes of compressed lines, which bounds the writer's buffer.
+pub(crate) const ROW_GROUP_LINE_BYTES: usize = 8 << 20;
+
 /// Settings for writing a block.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BlockOptions {
@@ -78,10 +81,10 @@ pub struct FinishedBlock<W> {
 /// Writes one block. Streams come in the order of their labels, then of their ids, and the rows of each in the order of
 /// time.
 ///
-/// The writer keeps in memory a page of lines, the other columns of a row group (6 bytes per row and the metadata), the
-/// line index, and the labels and totals of each stream. Lines are copied once.
+/// The writer buffers one compressed row group, the line index, and the labels and totals of each stream. Column chunks
+/// are written in schema order, because Spark locates a row group by the offset of its first column.
 pub struct BlockWriter<W: Write> {
-    output: W,
+    output: Checksummed<W>,
     position: u64,
     compressor: Compressor,
     lines: LineColumn,
@@ -105,6 +108,19 @@ pub struct BlockWriter<W: Write> {
     pushes: PushList,
 }
 
+/// A writer that computes the CRC-32 of everything written.
+struct Checksummed<W> {
+    inner: W,
+    crc: crc32fast::Hasher,
+}
+
+impl<W: Write> Checksummed<W> {
+    fn write_all(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        self.crc.update(bytes);
+        self.inner.write_all(bytes)
+    }
+}
+
 /// The stream to which rows are being added.
 struct OpenStream {
     labels: Labels,
@@ -123,18 +139,19 @@ impl BlockWriter<Vec<u8>> {
 
     /// The bytes that were written and not taken away.
     pub(crate) fn output(&self) -> &[u8] {
-        &self.output
+        &self.output.inner
     }
 
     /// Takes away the bytes that were written, for example to send them off. So a block may be larger than memory.
     pub fn take_output(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.output)
+        std::mem::take(&mut self.output.inner)
     }
 }
 
 impl<W: Write> BlockWriter<W> {
     /// Creates a writer that writes the block to `output` as it grows.
-    pub fn to(mut output: W, options: &BlockOptions) -> Result<Self> {
+    pub fn to(output: W, options: &BlockOptions) -> Result<Self> {
+        let mut output = Checksummed { inner: output, crc: crc32fast::Hasher::new() };
         output.write_all(MAGIC)?;
         let filtered = options.filter_bits_per_key > 0.0;
         Ok(Self {
@@ -244,12 +261,14 @@ impl<W: Write> BlockWriter<W> {
             filter.add_metadata(metadata);
         }
         self.lines.push(line);
-        if self.rows_in_group == self.row_group_rows { self.flush_group() } else { Ok(()) }
+        let is_full =
+            self.rows_in_group == self.row_group_rows || self.lines.buffered_bytes() >= ROW_GROUP_LINE_BYTES;
+        if is_full { self.flush_group() } else { Ok(()) }
     }
 
-    /// Bytes written to the output so far.
+    /// Bytes written so far, including the buffered lines of the current row group.
     pub fn bytes_written(&self) -> u64 {
-        self.position
+        self.position + self.lines.buffered_bytes() as u64
     }
 
     /// Bytes of memory, about, that the writer keeps until the end of the block: line index, stream index, the places
@@ -342,9 +361,11 @@ impl<W: Write> BlockWriter<W> {
             label_values: self.label_values.finish(),
             digest: totals.digest,
             fields: shown.into_iter().map(|field| field.name).collect(),
+            crc32: Some(self.output.crc.finalize()),
+            schema_order: true,
         };
         let place = |Section { offset, length, crc }| PushesPlace { offset, length, crc };
-        Ok(FinishedBlock { output: self.output, summary, pushes: pushes.map(place) })
+        Ok(FinishedBlock { output: self.output.inner, summary, pushes: pushes.map(place) })
     }
 
     fn write_section(&mut self, section: &[u8]) -> Result<Section> {
@@ -386,9 +407,7 @@ impl<W: Write> BlockWriter<W> {
                 words.add_page(data, &self.masks);
             }
         }
-        let page = self.lines.finish_page(&mut self.compressor, self.position)?;
-        self.position += page.len() as u64;
-        Ok(self.output.write_all(page)?)
+        self.lines.finish_page(&mut self.compressor)
     }
 
     fn flush_group(&mut self) -> Result<()> {
@@ -396,15 +415,12 @@ impl<W: Write> BlockWriter<W> {
             return Ok(());
         }
         self.flush_lines()?;
-        let mut chunks = self.fixed.finish_group(self.position, &mut self.compressor)?;
+        let line_bytes = self.lines.buffered_bytes() as u64;
+        let chunks = self.fixed.finish_group(&mut self.lines, self.position, &mut self.compressor)?;
         self.output.write_all(&chunks.bytes)?;
         self.position += chunks.bytes.len() as u64;
-        // In the order of the schema: `line` comes before the metadata.
-        let lines = self.lines.finish_group();
-        let line_bytes = lines.stored_bytes;
-        chunks.written.insert(super::format::Column::Line as usize, lines);
         let group = WrittenRowGroup { rows: self.rows_in_group as u64, chunks: chunks.written };
-        let before = self.position - group.start();
+        let before = self.position - group.line_offset();
         let columns = self.fields.finish_group(line_bytes, before, &mut self.compressor)?;
         self.output.write_all(&columns)?;
         self.position += columns.len() as u64;
