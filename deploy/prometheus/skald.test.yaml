@@ -80,3 +80,34 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
       exp_annotations: {summary: "http://a does not take alerts"}
+- interval: 1m
+  input_series:
+  - series: 'skald_storage_corruptions_total{job="skald"}'
+    values: "0x5 1x20"
+  - series: 'skald_compactor_quarantined_files{job="skald"}'
+    values: "0x5 1x20"
+  - series: 'skald_retention_clock_jump_seconds{job="skald"}'
+    values: "0x5 1x20"
+  - series: 'skald_duplicate_processes{job="skald"}'
+    values: "0x5 1x20"
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: SkaldCorruptObjects
+    exp_alerts:
+    - exp_labels: {job: skald, severity: critical}
+      exp_annotations: {summary: "skald: stored objects are missing or corrupt; run skald table check"}
+  - eval_time: 15m
+    alertname: SkaldQuarantinedBlocks
+    exp_alerts:
+    - exp_labels: {job: skald, severity: critical}
+      exp_annotations: {summary: "skald: unreferenced blocks hold entries that their table lacks; run skald table check"}
+  - eval_time: 15m
+    alertname: SkaldClockJumped
+    exp_alerts:
+    - exp_labels: {job: skald, severity: critical}
+      exp_annotations: {summary: "skald: the clock has jumped ahead, and retention is paused"}
+  - eval_time: 15m
+    alertname: SkaldDuplicateProcesses
+    exp_alerts:
+    - exp_labels: {job: skald, severity: critical}
+      exp_annotations: {summary: "skald: two processes use one store or one ingester name; stop one of them"}

@@ -59,3 +59,24 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.alertmanager }} does not take alerts"
+  - alert: SkaldCorruptObjects
+    expr: sum by (namespace, job) (increase(skald_storage_corruptions_total[1h])) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.job }}: stored objects are missing or corrupt; run skald table check"
+  - alert: SkaldQuarantinedBlocks
+    expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.job }}: unreferenced blocks hold entries that their table lacks; run skald table check"
+  - alert: SkaldClockJumped
+    expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.job }}: the clock has jumped ahead, and retention is paused"
+  - alert: SkaldDuplicateProcesses
+    expr: max by (namespace, job) (skald_duplicate_processes) > 0
+    for: 3m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.job }}: two processes use one store or one ingester name; stop one of them"

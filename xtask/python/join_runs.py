@@ -4,6 +4,8 @@
 
 RUNS is a CSV file with run_id and learning_rate. Prints JSON: for each learning rate the number of runs and of lines. The exit
 status is 3 if the engine is not installed.
+
+Polars runs the recipe of docs/sql.md. The others test field columns, and need a table in which every block has them.
 """
 import json
 import os
@@ -39,9 +41,10 @@ def with_deltalake(table, runs):
 def with_polars(table, runs):
     import polars as pl
 
-    logs = pl.scan_delta(table).filter(pl.col("field_loss") == "nan")
-    joined = logs.join(pl.scan_csv(runs), left_on="field_run_id", right_on="run_id")
-    counted = joined.group_by("learning_rate").agg(runs=pl.col("field_run_id").n_unique(), lines=pl.len())
+    fields = {name: pl.col("line").str.json_path_match(f"$.{name}") for name in ("run_id", "loss")}
+    logs = pl.scan_delta(table).select(**fields).filter(pl.col("loss") == "nan")
+    joined = logs.join(pl.scan_csv(runs), on="run_id")
+    counted = joined.group_by("learning_rate").agg(runs=pl.col("run_id").n_unique(), lines=pl.len())
     return counted.sort("learning_rate").collect().rows()
 
 

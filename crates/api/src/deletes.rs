@@ -185,6 +185,9 @@ fn write(requests: &[DeleteStatus]) -> Response {
         }
         out.extend_from_slice(b",\"created_at\":");
         json::seconds(&mut out, r.created);
+        if r.is_in_archive {
+            out.extend_from_slice(br#","warning":"the archive may still hold matching entries""#);
+        }
         out.push(b'}');
     }
     out.extend_from_slice(b"]\n");

@@ -17,6 +17,7 @@ use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::regex::RegexBudget;
 use skald_model::{AnswerRows, Error, LogEntry, Result};
+use skald_rpc::frontend::PARTIAL_RESULT;
 use skald_rpc::frontend::QueryData;
 use skald_rpc::memory::QueryShare;
 
@@ -174,6 +175,11 @@ impl Answer {
         while let Some(query) = self.pages.next() {
             let answer = self.limits.timed(self.state.frontend.query_range(query.clone()));
             let answer = self.listed.run(answer).await?;
+            // This response has no place for warnings, and its end promises completeness.
+            if let Some(warning) = answer.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT))
+            {
+                return Err(skald_model::Error::unavailable(warning.clone()).into());
+            }
             let QueryData::Streams(entries) = answer.data else {
                 return Err(ApiError::bad_request(
                     "this query has numbers, not entries; ask /loki/api/v1/query_range",

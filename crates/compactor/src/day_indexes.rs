@@ -56,8 +56,15 @@ impl Compactor {
         {
             let Some(name) = DayIndexName::of(day) else { continue };
             if !known.contains(&name) && Instant::now() < deadline {
-                indexes.write(&name, day).await?;
-                known.insert(name.clone());
+                match indexes.write(&name, day).await {
+                    Err(error @ table::Error::Unreadable { .. }) => {
+                        tracing::warn!(%tenant, %error, "skipping the index of a day")
+                    }
+                    written => {
+                        written?;
+                        known.insert(name.clone());
+                    }
+                }
             }
             wanted.insert(name);
         }

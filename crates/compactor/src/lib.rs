@@ -1,7 +1,7 @@
 //! The compactor keeps tables small, sorted and clean.
 //!
 //! It merges the small blocks that ingesters flush into large ones ([`plan`] decides which), removes entries that a
-//! [`RemovalPolicy`] names, checkpoints tables and cleans their logs, and removes files that no table names any more
+//! [`RemovalPolicy`] names, checkpoints tables and cleans their logs, and deletes files that are provably obsolete
 //! ([`vacuum`]). Any number of compactors may run: each tenant belongs to one of the living compactors
 //! ([`skald_cluster::ownership`]). If two compactors believe that they own a tenant, the table lets one of their rewrites
 //! win.
@@ -26,6 +26,7 @@ mod work;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -36,6 +37,7 @@ use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 use skald_runtime::{Clock, Tasks};
 use skald_storage::table::Catalog;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub use config::Config;
@@ -76,6 +78,10 @@ pub struct Compactor {
     pub(crate) delivered: Mutex<HashMap<TenantId, i64>>,
     /// The time of the last vacuum of each table.
     pub(crate) vacuumed: Mutex<HashMap<TenantId, Instant>>,
+    /// True while the disk of the tables is nearly full.
+    pub(crate) disk_pressure: AtomicBool,
+    /// Starts the next round early.
+    pub(crate) wake: Notify,
     pub(crate) used_fields: UsedFields,
     pub(crate) day_indexes: KnownDayIndexes,
 }
@@ -94,9 +100,29 @@ impl Compactor {
             status: Status::default(),
             delivered: Mutex::default(),
             vacuumed: Mutex::default(),
+            disk_pressure: AtomicBool::new(false),
+            wake: Notify::new(),
             used_fields: UsedFields::default(),
             day_indexes: KnownDayIndexes::default(),
         }))
+    }
+
+    /// Reports whether the disk of the tables is nearly full. If it is, a round starts at once, and vacuum deletes removed blocks
+    /// without waiting for `retention_delete_delay`.
+    pub fn report_disk_pressure(&self, is_nearly_full: bool) {
+        let was_nearly_full = self.disk_pressure.swap(is_nearly_full, Ordering::Relaxed);
+        if is_nearly_full {
+            if !was_nearly_full {
+                tracing::warn!(
+                    "the disk is nearly full, deleting expired and compacted blocks without delay"
+                );
+            }
+            self.wake.notify_one();
+        }
+    }
+
+    pub(crate) fn has_disk_pressure(&self) -> bool {
+        self.disk_pressure.load(Ordering::Relaxed)
     }
 
     /// Starts the work, as a task that ends with the others.

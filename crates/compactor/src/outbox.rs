@@ -14,13 +14,10 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
 use skald_storage::store::{delete_if_there, read_if_there};
-use skald_storage::table::{Catalog, CopiesCommit, Error, NewBlock, Result, Snapshot};
+use skald_storage::table::{ARCHIVE_APP as APP, Catalog, CopiesCommit, Error, NewBlock, Result, Snapshot};
 
 use crate::Compactor;
 
-/// The name of an application in the table log. Its version is the number of the list that the last commit with a list
-/// noted.
-const APP: &str = "skald.archive";
 /// The folder of the lists. No tenant can have this name.
 const FOLDER: &str = "_skald/archive";
 /// Numbers grow by up to this much, so that two numbers that are chosen at the same time differ.
@@ -50,8 +47,14 @@ impl<'a> Outbox<'a> {
     async fn get(&self, number: i64) -> Result<Option<Vec<NewBlock>>> {
         let text = read_if_there(self.store(), &self.place(number)).await;
         let text = text.map_err(|e| self.failed("read what is to be archived", e))?;
-        let parse = |text| serde_json::from_slice(text).map_err(|e| self.damaged(number, &e.to_string()));
-        text.as_deref().map(parse).transpose()
+        match text.as_deref().map(serde_json::from_slice).transpose() {
+            Ok(blocks) => Ok(blocks),
+            // Vacuum quarantines the listed files, and a repair of the archive adds them.
+            Err(error) => {
+                tracing::error!(path = %self.place(number), %error, "corrupt list of archived blocks; run `skald table repair` on the archive");
+                Ok(None)
+            }
+        }
     }
 
     async fn remove(&self, place: &Path) -> Result<()> {
@@ -59,15 +62,25 @@ impl<'a> Outbox<'a> {
         removed.map_err(|e| self.failed("remove the list of what was archived", e))
     }
 
-    /// Removes lists that were written before second `before` and whose numbers `snapshot` does not note: their commits have
-    /// lost.
-    pub(crate) async fn sweep(&self, snapshot: &Snapshot, before: i64) -> Result<()> {
-        let noted = snapshot.txn(APP).map(|number| self.place(number));
+    /// Deletes the lists of lost commits: those that `snapshot` has passed, and those with no file left to add to the archive.
+    pub(crate) async fn sweep(&self, snapshot: &Snapshot) -> Result<()> {
         let lists = self.store().list(Some(&self.folder())).try_collect::<Vec<_>>().await;
         let lists = lists.map_err(|e| self.failed("look for lists of what is to be archived", e))?;
+        if lists.is_empty() {
+            return Ok(());
+        }
+        // A list is written after its files, so this listing has the files of every list above.
+        let mut unreferenced = self.archive.data_files(self.tenant).await?;
+        let archived = self.archive.snapshot(self.tenant).await?;
+        unreferenced.retain(|file| archived.block(&file.path).is_none());
         for list in lists {
-            if list.last_modified.timestamp() < before && noted.as_ref() != Some(&list.location) {
-                self.remove(&list.location).await?;
+            let stem = list.location.filename().and_then(|name| name.strip_suffix(".json"));
+            let Some(number) = stem.and_then(|stem| i64::from_str_radix(stem, 16).ok()) else { continue };
+            let blocks = self.get(number).await?.unwrap_or_default();
+            let has_files =
+                blocks.iter().any(|block| unreferenced.iter().any(|file| file.path == block.path));
+            if Some(number) < snapshot.txn(APP) || !has_files {
+                self.remove(&self.place(number)).await?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skald_model::{Result, TenantId, TenantLimits, Timestamp, Verdict};
-use skald_removal::{EntrySource, Resolver, RewriteReason, RewriteRules};
+use skald_removal::{ClockGuard, EntrySource, Resolver, RewriteReason, RewriteRules};
 use skald_runtime::Clock;
 use skald_storage::block::BlockSummary;
 use skald_storage::rewrite::Removal;
@@ -48,6 +48,12 @@ impl RetentionAndDeletes {
         }
     }
 
+    /// Evaluates retention at the time that `guard` trusts.
+    #[must_use]
+    pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
+        Self { resolver: self.resolver.with_clock_guard(guard), ..self }
+    }
+
     /// Returns true if all entries of any stream in the block have expired.
     async fn has_expired(&self, tenant: &TenantId, block: &BlockEntry, rules: &RewriteRules) -> Result<bool> {
         let key = (tenant.clone(), block.path.clone());
@@ -68,12 +74,26 @@ const LOOK_AGAIN_AFTER: i64 = 3600 * skald_model::time::SECOND;
 
 #[async_trait]
 impl RemovalPolicy for RetentionAndDeletes {
+    fn trusted_time(&self, now: Timestamp) -> Timestamp {
+        self.resolver.retention_time(now)
+    }
+
     async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan> {
         let now = self.clock.now();
         let rules = self.resolver.at_rewrite(tenant, snapshot, now, self.cancel_period, self.settle).await?;
         if !rules.finished.is_empty() {
             self.resolver.lists().mark_processed(tenant, &rules.finished, now).await?;
             tracing::info!(%tenant, requests = rules.finished.join(","), "delete requests carried out");
+        }
+        let (lists, trusted_now) = (self.resolver.lists(), self.trusted_time(now));
+        // A quarantined block may return to the table, and old requests must apply to it then.
+        if lists
+            .at(tenant, snapshot)
+            .await?
+            .is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
+            && !crate::vacuum::marks(&self.catalog, tenant).await?.has_quarantined()
+        {
+            lists.expire(tenant, trusted_now).await?;
         }
         let (mut drop, mut rewrite) = (Vec::new(), Vec::new());
         for block in snapshot.blocks.iter() {
@@ -84,7 +104,10 @@ impl RemovalPolicy for RetentionAndDeletes {
                     false
                 }
                 Verdict::Check(RewriteReason::Deletes) => true,
-                Verdict::Check(RewriteReason::Expiry) => self.has_expired(tenant, block, &rules).await?,
+                // If the block cannot be read, its rewrite reports that without stopping the others.
+                Verdict::Check(RewriteReason::Expiry) => {
+                    self.has_expired(tenant, block, &rules).await.unwrap_or(true)
+                }
             };
             if is_due {
                 rewrite.push(block.path.clone());

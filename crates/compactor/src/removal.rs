@@ -61,6 +61,11 @@ pub trait RemovalPolicy: Send + Sync + 'static {
     /// Returns the entries that have to go from the tenant's table as it is in `snapshot`. The compactor asks before every pass; after an
     /// error it rewrites nothing, because it does not know what may stay.
     async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan>;
+
+    /// Returns the time by which data may expire when the clock shows `now`.
+    fn trusted_time(&self, now: Timestamp) -> Timestamp {
+        now
+    }
 }
 
 /// A policy that removes nothing.

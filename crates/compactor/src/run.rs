@@ -28,7 +28,8 @@ impl Compactor {
     async fn rounds(&self) {
         // Compactors that start together should not look at all tables at the same time.
         let spread = skald_runtime::random() % 1000;
-        tokio::time::sleep(self.config.compaction_interval.mul_f64(spread as f64 / 1000.0)).await;
+        self.pause_until(Instant::now() + self.config.compaction_interval.mul_f64(spread as f64 / 1000.0))
+            .await;
         loop {
             let begun = Instant::now();
             self.metrics.running.set(1);
@@ -37,8 +38,13 @@ impl Compactor {
             self.metrics.round_seconds.set(begun.elapsed().as_secs_f64());
             // Work for which a tenant had no time goes on at once.
             let pause = if is_done { self.config.compaction_interval } else { Duration::ZERO };
-            tokio::time::sleep_until(begun + pause.max(ROUND_MIN)).await;
+            self.pause_until(begun + pause.max(ROUND_MIN)).await;
         }
+    }
+
+    async fn pause_until(&self, end: Instant) {
+        // The timeout is the usual outcome.
+        let _ = tokio::time::timeout_at(end, self.wake.notified()).await;
     }
 
     /// Looks at each table once. Returns true if nothing is left to do.
@@ -56,7 +62,6 @@ impl Compactor {
                 return true;
             }
         };
-        self.metrics.tenants.set(tenants.len() as i64);
         let known: HashSet<&TenantId> = tenants.iter().collect();
         self.status.retain(|tenant| known.contains(tenant));
         self.delivered.lock().retain(|tenant, _| known.contains(tenant));
@@ -86,6 +91,8 @@ impl Compactor {
         let all = self.status.all();
         let metrics = &self.metrics;
         metrics.pending.set(all.iter().map(|s| s.pending_merges as i64).sum());
+        metrics.tenants.set(all.len() as i64);
+        metrics.files_quarantined.set(all.iter().map(|s| s.files_quarantined as i64).sum());
         let waiting = all.iter().map(|s| s.files_waiting as i64).sum();
         metrics.files_waiting.set(waiting);
         metrics.removal.files_waiting.set(waiting);
@@ -108,6 +115,9 @@ impl Compactor {
     async fn pass_and_report(&self, tenant: &TenantId, deadline: Instant) -> Option<Progress> {
         let (begun, removed_before) = (Instant::now(), self.status.of(tenant).rows_removed);
         let outcome = self.pass(tenant, deadline).await;
+        if matches!(outcome, Ok(Progress::NoTable)) {
+            return Some(Progress::NoTable);
+        }
         let status = self.status.of(tenant);
         let action = match status.rows_removed - removed_before {
             0 => Action::None,

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use skald_model::{Error, Result, TenantId, TimeRange};
 use skald_storage::block::BlockOptions;
 use skald_storage::rewrite::{RewriteOptions, RewriteResult, rewrite};
-use skald_storage::table::{self, AppliedCommit, BlockEntry, NewBlock, RewriteCommit, Snapshot, date_text};
+use skald_storage::table::{
+    self, AppliedCommit, BlockEntry, Depth, NO_VERSION, NewBlock, ObjectKind, RewriteCommit, Snapshot,
+    date_text,
+};
 use tokio::time::Instant;
 
 use crate::Compactor;
@@ -27,6 +30,8 @@ pub(crate) enum Progress {
     OutOfTime,
     /// The table belongs to another compactor now.
     NotOurs,
+    /// The folder holds no table of Skald's.
+    NoTable,
 }
 
 /// A rewrite that shall be made.
@@ -69,8 +74,34 @@ impl Compactor {
     /// Does all due work on a table, as long as there is time.
     pub(crate) async fn pass(&self, tenant: &TenantId, deadline: Instant) -> Result<Progress> {
         let catalog = &self.parts.catalog;
-        let mut snapshot = catalog.snapshot(tenant).await?;
-        let (mut removals, mut deletes) = (self.removals(tenant, &snapshot).await?, snapshot.deletes());
+        let snapshot = match catalog.snapshot(tenant).await {
+            Ok(snapshot) if snapshot.version != NO_VERSION => snapshot,
+            Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(Progress::NoTable),
+            Err(error) => return Err(error.into()),
+        };
+        let mut removals = RemovalPlan::default();
+        let compacted = Box::pin(self.compact(tenant, snapshot, &mut removals, deadline)).await;
+        if matches!(compacted, Ok(Progress::NotOurs)) {
+            return compacted;
+        }
+        // Each step runs even if an earlier one failed: on a full disk only vacuum can make progress.
+        let maintained = catalog.maintain(tenant).await;
+        let vacuumed = Box::pin(self.vacuum_if_due(tenant, &*removals.removal)).await;
+        let progress = compacted?;
+        maintained?;
+        vacuumed.map(|()| progress)
+    }
+
+    /// Applies retention and deletes, and merges blocks. Leaves the last plan in `removals`.
+    async fn compact(
+        &self,
+        tenant: &TenantId,
+        mut snapshot: Arc<Snapshot>,
+        removals: &mut RemovalPlan,
+        deadline: Instant,
+    ) -> Result<Progress> {
+        let catalog = &self.parts.catalog;
+        let mut deletes = None;
         let (mut conflicts, mut skipped, mut unchanged) = (0, BTreeSet::new(), BTreeSet::new());
         let mut failed = None;
         let progress = loop {
@@ -79,12 +110,13 @@ impl Compactor {
             }
             // A merge has to know all requests of its snapshot: it must not bring together what came before one and what came
             // after it. A later request concerns all of the snapshot.
-            if snapshot.deletes() != deletes {
-                (removals, deletes) = (self.removals(tenant, &snapshot).await?, snapshot.deletes());
+            if deletes.replace(snapshot.deletes()) != Some(snapshot.deletes()) {
+                *removals = self.removals(tenant, &snapshot).await?;
             }
             self.deliver(tenant, &snapshot).await?;
             let mut dropped = gone(&snapshot, &removals.drop);
-            let tasks = self.tasks(&snapshot, &removals, &skipped, &unchanged);
+            dropped.retain(|path| !skipped.contains(path));
+            let tasks = self.tasks(&snapshot, removals, &skipped, &unchanged);
             self.show(tenant, &snapshot, &tasks, dropped.len());
             if Instant::now() >= deadline {
                 break if tasks.is_empty() && dropped.is_empty() {
@@ -93,25 +125,25 @@ impl Compactor {
                     Progress::OutOfTime
                 };
             }
-            let outcome = if !dropped.is_empty() {
+            let (inputs, outcome) = if !dropped.is_empty() {
                 if self.parts.archive.is_some() {
                     dropped.truncate(DROPS_MAX);
                 }
-                self.drop_blocks(tenant, &snapshot, &removals, dropped).await
+                (dropped.clone(), self.drop_blocks(tenant, &snapshot, removals, dropped).await)
             } else if let Some(task) = tasks.into_iter().next() {
                 let inputs: Vec<String> = task.runs.iter().flatten().map(|b| b.path.clone()).collect();
-                let outcome = self.carry_out(tenant, &snapshot, &removals, task).await;
-                match &outcome {
-                    Ok(after) => unchanged.extend(inputs.into_iter().filter(|p| after.block(p).is_some())),
-                    Err(table::Error::Unreadable { .. }) => skipped.extend(inputs),
-                    Err(_) => {}
-                }
-                outcome
+                (inputs, self.carry_out(tenant, &snapshot, removals, task).await)
             } else {
                 break Progress::Done;
             };
             match outcome {
-                Ok(after) => snapshot = after,
+                Ok(after) => {
+                    unchanged.extend(inputs.into_iter().filter(|path| after.block(path).is_some()));
+                    snapshot = after;
+                    if self.has_disk_pressure() {
+                        Box::pin(self.vacuum_if_due(tenant, &*removals.removal)).await?;
+                    }
+                }
                 Err(table::Error::Conflict { reason, .. }) if conflicts < CONFLICTS_MAX => {
                     conflicts += 1;
                     self.metrics.conflicts.inc();
@@ -122,6 +154,8 @@ impl Compactor {
                 Err(error @ table::Error::Unreadable { .. }) => {
                     self.metrics.failures.inc();
                     tracing::error!(%tenant, %error, "a block can't be compacted; see `skald table check`");
+                    catalog.count_corruption(ObjectKind::Block);
+                    skipped.extend(Box::pin(self.find_corrupt(tenant, &snapshot, inputs)).await?);
                     failed = Some(error);
                 }
                 Err(error) => {
@@ -133,11 +167,24 @@ impl Compactor {
         if progress == Progress::Done {
             self.keep_day_indexes(tenant, &snapshot, deadline).await;
         }
-        if progress != Progress::NotOurs {
-            catalog.maintain(tenant).await?;
-            self.vacuum_if_due(tenant).await?;
-        }
         failed.map_or(Ok(progress), |error| Err(error.into()))
+    }
+
+    /// Returns the inputs of a failed rewrite that are corrupt, so that the others can be retried; all of them if none is found.
+    async fn find_corrupt(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Snapshot,
+        inputs: Vec<String>,
+    ) -> Result<Vec<String>> {
+        let mut corrupt = Vec::new();
+        for block in inputs.iter().filter_map(|path| snapshot.block(path)) {
+            match self.parts.catalog.verify_block(tenant, block, Depth::Checksum).await {
+                Err(table::Error::Unreadable { path, .. }) => corrupt.push(path),
+                verified => drop(verified?),
+            }
+        }
+        Ok(if corrupt.is_empty() { inputs } else { corrupt })
     }
 
     /// Returns the rewrites that are due, the most urgent first. It leaves out blocks that cannot be read, and those that

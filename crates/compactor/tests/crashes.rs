@@ -22,14 +22,19 @@ use skald_compactor::{
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, day_of};
-use skald_model::{Labels, LabelsRef, Limits, StreamId, TenantId, TenantLimits, TimeRange, Timestamp};
+use skald_model::{
+    Labels, LabelsRef, Limits, StreamId, TenantId, TenantLimits, TimeRange, Timestamp, Verdict,
+};
 use skald_rpc::Compaction as _;
 use skald_runtime::{Clock, Deterministic, random};
 use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter};
+use skald_storage::rewrite::{ExportOptions, KeepAll};
 use skald_storage::store::fault::{FaultConfig, FaultStore};
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
+use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
-    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, Snapshot, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, Depth, FlushCommit, NewBlock, RepairOptions, Snapshot,
+    block_path,
 };
 
 const HOUR: i64 = 3600;
@@ -185,7 +190,7 @@ impl World {
         }
         let finished = writer.finish().unwrap();
         let date = day_of(self.day);
-        let path = block_path(date, &format!("{}-i-{}", self.now(), self.flushes));
+        let path = block_path(date, &format!("{}-i-0-{:016x}", self.now(), self.flushes));
         let (catalog, received) = (self.calm(), self.now());
         catalog.put_block(&self.tenant, &path, finished.output.into()).await.unwrap();
         let origin = BlockOrigin {
@@ -249,6 +254,18 @@ impl World {
             assert!(self.rows(snapshot).await.keys().all(|row| self.flushed.contains(row)));
         }
         self.reading.push((now, newest));
+    }
+
+    /// Compacts and vacuums until all delays are over. Returns the number of quarantined files.
+    async fn settle(&self) -> u64 {
+        let mut quarantined = 0;
+        for _ in 0..4 {
+            self.pass_time(2 * DELAY);
+            let compactor = self.compactor(self.calm());
+            compactor.round().await;
+            quarantined = compactor.tables()[0].files_quarantined;
+        }
+        quarantined
     }
 
     fn pass_time(&self, seconds: i64) {
@@ -325,9 +342,23 @@ async fn come_to_rest(world: &mut World, seed: u64) {
     );
     let named: BTreeSet<String> = snapshot.blocks.iter().map(|b| b.path.clone()).collect();
     assert_eq!(world.files().await, named, "seed {seed}: orphans are left");
-    let checked = world.calm().check(&world.tenant, Some(skald_logql::field_readers())).await.unwrap();
-    assert_eq!(checked.findings, [], "seed {seed}");
-    assert_eq!(checked.rows as usize, world.flushed.len(), "seed {seed}");
+    assert_eq!(check(&world.calm(), &world.tenant).await.problems(), 0, "seed {seed}");
+    assert_eq!(
+        snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum::<usize>(),
+        world.flushed.len(),
+        "seed {seed}"
+    );
+}
+
+async fn check(catalog: &Catalog, tenant: &TenantId) -> CheckReport {
+    let depth = Depth::Rows(skald_logql::field_readers());
+    Box::pin(catalog.check(tenant, depth, skald_removal::DELETE_LIST_CODEC)).await.unwrap().unwrap()
+}
+
+async fn repair(catalog: &Catalog, tenant: &TenantId) {
+    let options = RepairOptions { fields: None, memory_bytes: 32 << 20, now: 0 };
+    catalog.repair(tenant, &check(catalog, tenant).await, &options).await.unwrap();
+    assert_eq!(check(catalog, tenant).await.problems(), 0);
 }
 
 /// A tenant whose streams live for different times, all of them shorter than the test.
@@ -414,11 +445,7 @@ fn what_expires_is_in_the_archive_before_it_leaves_the_table() {
             assert_eq!(files_of(&archive, &world.tenant).await, named, "seed {seed}: orphans in the archive");
             let lists = elsewhere.list(Some(&"_skald/archive".into())).count().await;
             assert_eq!(lists, 0, "seed {seed}: lists of what is to be archived are left");
-            assert_eq!(
-                archive.check(&world.tenant, Some(skald_logql::field_readers())).await.unwrap().findings,
-                [],
-                "seed {seed}"
-            );
+            assert_eq!(check(&archive, &world.tenant).await.problems(), 0, "seed {seed}");
         });
     }
 }
@@ -486,13 +513,22 @@ fn damage_is_found_and_named_and_stops_nothing_else() {
         world.memory.put(&place(flipped), damaged.into()).await.unwrap();
         let orphan = block_path(day_of(world.day), "orphan");
         world.memory.put(&calm.location(&tenant, &orphan), "x".into()).await.unwrap();
-        let checked = calm.check(&tenant, Some(skald_logql::field_readers())).await.unwrap();
-        let found: Vec<_> = checked.findings.iter().map(|f| (f.path.as_str(), f.what.as_str())).collect();
+        let checked = check(&calm, &tenant).await;
+        let found: Vec<_> =
+            checked.corrupt.iter().map(|c| (c.block.path.as_str(), c.reason.as_str())).collect();
         assert_eq!(found.len(), 3, "{found:?}");
         assert_eq!(found[0], (missing.path.as_str(), "the file is missing"));
         assert!(found[1].0 == short.path && found[1].1.contains("the table says"), "{found:?}");
-        assert!(found[2].0 == flipped.path && found[2].1.contains("damaged"), "{found:?}");
-        assert_eq!(checked.orphans.iter().map(|f| f.path.as_str()).collect::<Vec<_>>(), [orphan]);
+        assert!(found[2].0 == flipped.path && found[2].1.contains("checksum"), "{found:?}");
+        assert_eq!(checked.problems(), 3, "a foreign file is no problem");
+
+        world.settle().await;
+        let files = world.files().await;
+        assert!(
+            snapshot.blocks[3..].iter().all(|b| !files.contains(&b.path)),
+            "the neighbours are merged and vacuumed"
+        );
+        assert!(files.contains(&orphan) && files.contains(&short.path));
     });
 }
 
@@ -512,13 +548,17 @@ fn a_table_is_made_again_from_its_files_and_copied_in_part() {
         let range = TimeRange::new(world.day + 6 * HOUR * SECOND, world.day + 12 * HOUR * SECOND + 5);
         let elsewhere = Arc::new(InMemory::new());
         let target = calm_to(&elsewhere);
-        let exported = world.calm().export(&world.tenant, range, &target, 32 << 20).await.unwrap();
+        let options = ExportOptions {
+            range,
+            removal: Arc::new(KeepAll::default()),
+            fields: None,
+            memory_bytes: 32 << 20,
+        };
+        let blocks = before.blocks.iter().map(|block| (block.clone(), Verdict::Keep)).collect();
+        let exported = world.calm().export(&world.tenant, blocks, &target, &options).await.unwrap();
         let copy = target.snapshot(&world.tenant).await.unwrap();
         assert_eq!(copy.blocks.len(), exported.blocks);
-        assert_eq!(
-            target.check(&world.tenant, Some(skald_logql::field_readers())).await.unwrap().findings,
-            []
-        );
+        assert_eq!(check(&target, &world.tenant).await.problems(), 0);
         let expected = rows.iter().filter(|(row, _)| range.contains(row.1));
         assert_eq!(exported.rows as usize, expected.map(|(_, n)| n).sum::<usize>());
 
@@ -530,16 +570,87 @@ fn a_table_is_made_again_from_its_files_and_copied_in_part() {
         }
         let calm = world.calm();
         assert!(!calm.has_log(&world.tenant).await.unwrap());
-        let marks = skald_compactor::vacuum::marks(&calm, &world.tenant).await.unwrap();
-        let mut files = calm.data_files(&world.tenant).await.unwrap();
-        files.retain(|f| marks.since(&f.path).is_none());
-        let rebuilt = calm.rebuild(&world.tenant, &files).await.unwrap();
-        assert_eq!((rebuilt.blocks, rebuilt.unreadable.len()), (before.blocks.len(), 0));
+        repair(&calm, &world.tenant).await;
         let again = calm.snapshot(&world.tenant).await.unwrap();
         assert_eq!(world.rows(&again).await, rows);
-        let summaries = |s: &Snapshot| s.blocks.iter().map(|b| b.summary.clone()).collect::<Vec<_>>();
+        let summaries = |s: &Snapshot| {
+            s.blocks.iter().map(|b| BlockSummary { crc32: None, ..b.summary.clone() }).collect::<Vec<_>>()
+        };
         assert_eq!(summaries(&again), summaries(&before));
         let levels = |s: &Snapshot| s.blocks.iter().map(|b| b.origin.level).collect::<Vec<_>>();
         assert_eq!(levels(&again), levels(&before));
+    });
+}
+
+#[test]
+fn the_block_of_an_unnoticed_lost_commit_is_quarantined_until_a_repair() {
+    simulate(4, || async {
+        let mut world = World::new();
+        for _ in 0..4 {
+            world.flush().await;
+        }
+        for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
+            world.memory.delete(&world.calm().location(&world.tenant, path)).await.unwrap();
+        }
+        assert_eq!(world.settle().await, 1);
+        repair(&world.calm(), &world.tenant).await;
+        come_to_rest(&mut world, 4).await;
+    });
+}
+
+#[test]
+fn inputs_outlive_a_lost_output_and_replace_it() {
+    simulate(5, || async {
+        let mut world = World::new();
+        for _ in 0..4 {
+            world.flush().await;
+        }
+        world.compactor(world.calm()).round().await;
+        let output = world.calm().snapshot(&world.tenant).await.unwrap().blocks[0].clone();
+        assert!(output.origin.level > 0);
+        world.memory.delete(&world.calm().location(&world.tenant, &output.path)).await.unwrap();
+        assert!(world.settle().await > 0);
+        repair(&world.calm(), &world.tenant).await;
+        come_to_rest(&mut world, 5).await;
+    });
+}
+
+#[test]
+fn disk_pressure_ends_the_delay_of_removed_blocks() {
+    simulate(6, || async {
+        let mut world = World::new();
+        for _ in 0..4 {
+            world.flush().await;
+        }
+        let (flushed, compactor) = (world.files().await, world.compactor(world.calm()));
+        compactor.round().await;
+        assert!(world.files().await.is_superset(&flushed));
+        compactor.report_disk_pressure(true);
+        compactor.round().await;
+        let snapshot = world.calm().snapshot(&world.tenant).await.unwrap();
+        let live: BTreeSet<_> = snapshot.blocks.iter().map(|block| block.path.clone()).collect();
+        assert!(!live.is_superset(&flushed));
+        assert_eq!(world.files().await, live);
+        world.look().await;
+    });
+}
+
+#[test]
+fn a_block_with_columns_out_of_schema_order_is_rewritten() {
+    simulate(7, || async {
+        let world = World::new();
+        let (catalog, tenant) = (world.calm(), &world.tenant);
+        let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/id-filter-in-tail.parquet"));
+        let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
+        let path = block_path(day_of(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
+        catalog.put_block(tenant, &path, file).await.unwrap();
+        repair(&catalog, tenant).await;
+        let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();
+        world.compactor(world.calm()).round().await;
+        let new = catalog.snapshot(tenant).await.unwrap().blocks[0].clone();
+        assert!(
+            !old.schema_order && catalog.open_block(tenant, &new).await.unwrap().unwrap().has_schema_order()
+        );
+        assert_eq!(new.summary.digest, old.digest);
     });
 }

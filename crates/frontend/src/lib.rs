@@ -35,10 +35,10 @@ use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
 use skald_model::{Error, Kind, Limits, Result, TenantId, TenantLimits};
-use skald_removal::{RemovalRules, Resolver};
+use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
-    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
-    QueryResponse, RangeQuery, VolumeQuery,
+    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
+    PARTIAL_RESULT, QueryData, QueryResponse, RangeQuery, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::patterns::{PatternSeries, PatternsQuery};
@@ -46,7 +46,7 @@ use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumns, HeldStream};
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, FairQueue};
-use skald_storage::table::{Catalog, Snapshot};
+use skald_storage::table::{Catalog, ObjectKind, Snapshot};
 use tokio::time::Instant;
 
 pub use crate::config::Config;
@@ -60,6 +60,9 @@ use crate::table_cache::TableCache;
 /// Most times that a query begins because its snapshot has become too old. Each time it takes the newest version, so a second
 /// time is rare and a third one hardly happens.
 const SNAPSHOT_ATTEMPTS: usize = 8;
+
+/// Most corrupt blocks that a query with `query_partial_data` skips. Each one restarts the query.
+const SKIPPED_BLOCKS_MAX: usize = 64;
 
 /// The query frontend; see the crate's documentation. Clones share everything.
 #[derive(Clone)]
@@ -116,6 +119,12 @@ impl Frontend {
         })
     }
 
+    /// Evaluates retention at the time that `guard` trusts.
+    #[must_use]
+    pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
+        Self { resolver: Arc::new(Resolver::clone(&self.resolver).with_clock_guard(guard)), ..self }
+    }
+
     /// Returns the newest snapshot of the tenant's table. If `is_repeated`, the last one was too old.
     async fn snapshot(&self, tenant: &TenantId, is_repeated: bool) -> Result<Arc<Snapshot>> {
         if tenant.is_joined() {
@@ -134,6 +143,8 @@ impl Frontend {
     ///
     /// The view of the members is taken before the snapshot, and the members are asked after it. Entries that an ingester
     /// lets go of in between are in a newer version, and the ingester then refuses the older one.
+    ///
+    /// If the tenant allows partial data, the attempt is also repeated without each block that turns out to be corrupt.
     async fn at_one_version<T, F>(
         &self,
         tenant: &TenantId,
@@ -143,21 +154,41 @@ impl Frontend {
     where
         F: Future<Output = Result<T>>,
     {
-        let mut outcome = Err(Error::internal("a query was not attempted"));
-        for number in 0..SNAPSHOT_ATTEMPTS {
+        let (mut outdated, mut skipped) = (0, Vec::new());
+        loop {
             let replicas = self.replicas(tenant, self.topology.view(), warnings);
-            let snapshot = self.snapshot(tenant, number > 0).await?;
+            let mut snapshot = self.snapshot(tenant, outdated > 0).await?;
             // Each version has its own delete requests.
             let rules = self.resolver.at(tenant, &snapshot, self.clock.now()).await?;
-            outcome = attempt(replicas, snapshot, rules).await;
-            match &outcome {
-                Err(e) if e.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
-                _ => return outcome,
+            if !skipped.is_empty() {
+                snapshot = Arc::new(snapshot.without(skipped.clone()));
+            }
+            let error = match attempt(replicas, snapshot, rules).await {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            match error.corrupt_block_path() {
+                Some(path) if self.snapshot(tenant, true).await?.block(path).is_some() => {
+                    self.catalog.count_corruption(ObjectKind::Block);
+                    if !self.limits.of(tenant).query_partial_data || skipped.len() == SKIPPED_BLOCKS_MAX {
+                        return Err(error);
+                    }
+                    warnings.add(format!("{PARTIAL_RESULT}: {error}"));
+                    skipped.push(path.to_owned());
+                    continue;
+                }
+                // A compaction or a repair has replaced the block.
+                Some(_) => {}
+                None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
+                None => return Err(error),
+            }
+            outdated += 1;
+            if outdated == SNAPSHOT_ATTEMPTS {
+                return Err(Error::unavailable(format!(
+                    "the table changes faster than the query can read it: {error}"
+                )));
             }
         }
-        outcome.map_err(|e| {
-            Error::unavailable(format!("the table changes faster than the query can read it: {e}"))
-        })
     }
 
     /// Returns the ingesters of `view`, to be asked for a query of `tenant`.

@@ -6,18 +6,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use skald_cluster::{Role, Topology};
+use skald_model::limits::DeletionMode;
 use skald_model::{Error, Result, TenantId};
-use skald_removal::FlushRules;
+use skald_removal::{CompiledDelete, FlushRules};
 use skald_storage::block::{
     self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushesPlace,
 };
 use skald_storage::table::{
-    BlockEntry, BlockOrigin, Catalog, CopiesCommit, FlushCommit, NewBlock, Snapshot, block_path,
+    self, BlockEntry, BlockOrigin, Catalog, CopiesCommit, FlushCommit, INGESTER_APP_PREFIX, NewBlock,
+    Snapshot, block_path,
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use crate::deletes::FlushDeletes;
 use crate::deletes::split;
 use crate::instance::Instance;
+use crate::lineage::Lineage;
 use crate::push_lists::PushLists;
 use crate::segment::{DayRows, Segment};
 use crate::table::{FlushPart, PartCoverage, Table, TableCoverage};
@@ -32,7 +36,7 @@ pub struct DeltaTable {
     options: BlockOptions,
     fields: Option<FieldOptions>,
     writer: String,
-    app_id: String,
+    lineage: Lineage,
     deletes: Option<FlushDeletes>,
     /// The members whose compactors checkpoint the tables.
     members: Option<Arc<Topology>>,
@@ -48,8 +52,8 @@ struct BuiltBlock {
 impl DeltaTable {
     /// Returns the tables in `catalog`, for commits in the name of `instance`.
     pub fn new(catalog: Arc<Catalog>, options: BlockOptions, instance: &Instance) -> Self {
-        let (writer, app_id) = (instance.id.clone(), instance.app_id.clone());
-        Self { catalog, options, fields: None, writer, app_id, deletes: None, members: None }
+        let (writer, lineage) = (instance.id.clone(), instance.lineage.clone());
+        Self { catalog, options, fields: None, writer, lineage, deletes: None, members: None }
     }
 
     /// Returns the same tables, which carry out delete requests on what is written.
@@ -77,7 +81,10 @@ impl DeltaTable {
             Some(deletes) => deletes.at(tenant).await?,
             None => None,
         };
-        let (part, options, fields) = (part.clone(), self.options, self.fields.clone());
+        // Copies of a volume may give the same LSNs to different entries.
+        let incarnation = self.lineage.writer(part.segment.lsns().unwrap_or_default().1);
+        let part = FlushPart { name: xxh3_64_with_seed(incarnation.as_bytes(), part.name), ..part.clone() };
+        let (options, fields) = (self.options, self.fields.clone());
         let writer = self.writer.clone();
         let build = move || build(&part, at.as_ref(), (&options, fields.as_ref()), &writer);
         let built = skald_runtime::blocking(build).await;
@@ -94,8 +101,12 @@ impl DeltaTable {
         Ok(blocks)
     }
 
+    fn app_id(&self, incarnation: &str) -> String {
+        format!("{INGESTER_APP_PREFIX}{}-{incarnation}", self.writer)
+    }
+
     fn coverage_at(&self, snapshot: &Snapshot) -> TableCoverage {
-        let covered = snapshot.txn(&self.app_id).and_then(|v| Lsn::try_from(v).ok());
+        let covered = self.lineage.covered(|id| Lsn::try_from(snapshot.txn(&self.app_id(id))?).ok());
         TableCoverage { version: snapshot.version, covered }
     }
 
@@ -116,9 +127,12 @@ impl Table for DeltaTable {
         Ok(self.coverage_at(&*self.catalog.snapshot(tenant).await?))
     }
 
-    async fn mend(&self, tenant: &TenantId) -> Result<()> {
-        self.catalog.mend_lost(tenant).await;
-        Ok(())
+    async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
+        let deletes =
+            self.deletes.as_ref().filter(|d| d.limits.of(tenant).deletion_mode != DeletionMode::Disabled);
+        let Some(deletes) = deletes else { return Ok(Arc::default()) };
+        let snapshot = self.catalog.snapshot_for_query(tenant).await?;
+        Ok(deletes.lists.at(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
     }
 
     async fn is_reachable(&self) -> bool {
@@ -149,23 +163,30 @@ impl Table for DeltaTable {
         });
         let mut reads = stream::iter(reads).buffer_unordered(LISTS_READ_AT_ONCE);
         while let Some((block, list)) = reads.next().await {
-            lists.add(&block.path, block.origin.received_max, list?);
+            let list = match list {
+                // A corrupt block covers nothing, so this replica writes its own copy.
+                Err(table::Error::Unreadable { .. }) => PushList::default(),
+                list => list?,
+            };
+            lists.add(&block.path, block.origin.received_max, list);
         }
         Ok(self.coverage_at(&snapshot))
     }
 
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64> {
         let built = self.build(tenant, part).await?;
-        let (blocks, app_id) = (self.upload(tenant, built).await?, self.app_id.clone());
+        let blocks = self.upload(tenant, built).await?;
         // The table's log recognises a part that completes the coverage by its last record, even when its blocks have been
         // merged since. It recognises others by the names of their blocks.
         let committed = match part.coverage {
             PartCoverage::Complete(last) => {
+                let app_id = self.app_id(self.lineage.writer(last));
                 let app_version =
                     i64::try_from(last).map_err(|_| Error::internal("the log has run out of numbers"))?;
                 self.catalog.commit_flush(tenant, &FlushCommit { blocks, app_id, app_version }).await?
             }
             PartCoverage::Partial(covered) => {
+                let app_id = self.app_id(self.lineage.writer(covered.unwrap_or(Lsn::MAX)));
                 let covered = covered.and_then(|lsn| i64::try_from(lsn).ok());
                 self.catalog.commit_copies(tenant, &CopiesCommit { blocks, app_id, covered }).await?
             }

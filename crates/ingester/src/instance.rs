@@ -1,13 +1,12 @@
 //! The identity of an ingester, which outlives restarts.
 //!
-//! A table remembers for each *application* which of its flushes it has. An application is an instance with one history
-//! of its log: if the log is lost, LSNs begin anew, and so must the application. Both are written to the file
-//! `instance` beside the log. A lock on it keeps a second process out.
+//! The name is stored in the file `instance` beside the log. A lock on that file keeps a second process out.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
+use crate::lineage::Lineage;
 use crate::wal::{Error, has_files};
 
 /// The identity of an ingester. The directory of its log stays locked until this is dropped or released.
@@ -15,8 +14,8 @@ use crate::wal::{Error, has_files};
 pub struct Instance {
     /// The name of the ingester, configured or random.
     pub id: String,
-    /// The application id of its flushes in the tables.
-    pub app_id: String,
+    /// The incarnations of its log.
+    pub lineage: Lineage,
     lock: Option<File>,
 }
 
@@ -24,7 +23,14 @@ impl Instance {
     /// Returns an instance without a log, which is a new one after every start.
     pub fn without_log(configured: &str) -> Self {
         let id = name(configured, &random());
-        Self { app_id: app_id(&id, &random()), id, lock: None }
+        let mut lineage = Lineage::default();
+        lineage.begin(0, 0);
+        Self { id, lineage, lock: None }
+    }
+
+    /// Returns true if a process holds the lock on the log in `dir`.
+    pub fn is_running(dir: &Path) -> bool {
+        File::open(dir.join("instance")).is_ok_and(|file| file.try_lock_shared().is_err())
     }
 
     /// Unlocks the directory of the log, which must be closed.
@@ -55,9 +61,10 @@ impl Instance {
         let mut text = String::new();
         file.read_to_string(&mut text).map_err(failed("reading"))?;
         let known = parse(&text).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
+        let has_log = has_files(dir)?;
         let (id, history) = match known {
             // A log belongs to the instance that wrote it, whatever the configuration says now.
-            Some((id, history)) if has_files(dir)? => {
+            Some((id, history)) if has_log => {
                 if !configured.is_empty() && configured != id {
                     tracing::warn!(
                         configured,
@@ -80,12 +87,9 @@ impl Instance {
             };
             write().map_err(failed("writing"))?;
         }
-        Ok(Self { app_id: app_id(&id, &history), id, lock: Some(file) })
+        let lineage = if has_log { Lineage::read(dir, &history) } else { Lineage::default() };
+        Ok(Self { id, lineage, lock: Some(file) })
     }
-}
-
-fn app_id(id: &str, history: &str) -> String {
-    format!("skald-ingester-{id}-{history}")
 }
 
 /// Returns the configured name with all characters replaced that file names do not allow, or `otherwise` if there is
@@ -124,15 +128,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = Instance::open(dir.path(), "").unwrap();
         assert!(matches!(Instance::open(dir.path(), ""), Err(Error::InUse { .. })));
-        let (id, app_id) = (first.id.clone(), first.app_id.clone());
+        let id = first.id.clone();
         drop(first);
         std::fs::write(dir.path().join("00000000000000000001.wal"), b"").unwrap();
-        assert_eq!(Instance::open(dir.path(), "").unwrap().app_id, app_id);
-        assert_eq!(Instance::open(dir.path(), "other").unwrap().app_id, app_id, "the log keeps its owner");
+        let lineage = Instance::open(dir.path(), "").unwrap().lineage;
+        assert_eq!(Instance::open(dir.path(), "other").unwrap().id, id, "the log keeps its owner");
+        assert_eq!(Instance::open(dir.path(), "").unwrap().lineage, lineage);
         std::fs::remove_file(dir.path().join("00000000000000000001.wal")).unwrap();
         let after_loss = Instance::open(dir.path(), "").unwrap();
         assert_eq!(after_loss.id, id);
-        assert_ne!(after_loss.app_id, app_id, "a new log is a new history");
+        assert_ne!(after_loss.lineage, lineage, "a new log is a new history");
     }
 
     #[test]

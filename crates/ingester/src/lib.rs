@@ -24,6 +24,7 @@ pub mod delta;
 mod flush;
 mod housekeeping;
 mod instance;
+mod lineage;
 mod log;
 pub mod metrics;
 pub mod patterns;
@@ -48,4 +49,5 @@ mod tests;
 
 pub use config::Config;
 pub use instance::Instance;
+pub use lineage::Lineage;
 pub use service::{Ingester, StartError, Status};

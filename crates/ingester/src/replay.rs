@@ -235,19 +235,12 @@ async fn look_patiently(
 /// Looks at a table once, and notes what it has.
 async fn look(core: &Arc<Core>, id: &TenantId) -> Result<ReplayLimits> {
     let mut table = core.table.coverage(id).await?;
-    if let Some(mark) = core.log.wal().and_then(|wal| wal.earlier_mark(id)) {
-        if table.version < mark.version && mark.version < i64::MAX {
-            tracing::error!(
-                tenant = %id, version = table.version, known = mark.version,
-                "the table has lost commits: it is older than it was when this ingester ran last; what the log still has is \
-                 brought back"
-            );
-            core.table.mend(id).await?;
-            table = core.table.coverage(id).await?;
-        } else if core.is_replicated() && mark.version <= table.version {
-            // The table does not count the blocks of other replicas as this ingester's.
-            table.covered = table.covered.max(Some(mark.lsn));
-        }
+    // A mark holds only if the table still has its version.
+    let mark =
+        core.log.wal().and_then(|wal| wal.earlier_mark(id)).filter(|mark| mark.version <= table.version);
+    if let Some(mark) = mark.filter(|_| core.is_replicated()) {
+        // The table does not count the blocks of other replicas as this ingester's.
+        table.covered = table.covered.max(Some(mark.lsn));
     }
     let forgotten = core.table.forgotten(id).await?;
     if let Some(lsn) = table.covered {

@@ -95,6 +95,9 @@ impl Ingester {
         let tasks = Tasks::new();
         if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining) {
             let clock = core.clock.clone();
+            let erasing =
+                patterns.clone().erase_deleted(core.table.clone(), clock.clone(), core.config.flush_interval);
+            tasks.spawn_cancellable("ingester-pattern-deletes", erasing);
             tasks.spawn("ingester-patterns", move |token| patterns.run(queue, clock, token));
         }
         let queue = Arc::new(tokio::sync::Mutex::new(flushes));
@@ -119,6 +122,11 @@ impl Ingester {
         let core = ingester.core.clone();
         ingester.tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
             housekeeping::tick(core.clone())
+        });
+        let core = ingester.core.clone();
+        ingester.tasks.spawn_every("ingester-wal-rotation", core.config.flush_interval, move || {
+            core.log.wal().into_iter().for_each(Wal::rotate);
+            std::future::ready(())
         });
         Ok(ingester)
     }
@@ -230,8 +238,10 @@ fn open_log(
         tracing::warn!("the write-ahead log is off: a crash loses what was not flushed");
         return Ok((Instance::without_log(&config.instance_id), Log::Off(AtomicU64::new(1)), None));
     }
-    let instance = Instance::open(&config.wal.dir, &config.instance_id)?;
+    let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
+    instance.lineage.begin(replay.oldest_lsn(), wal.first_lsn());
+    instance.lineage.write(&config.wal.dir)?;
     Ok((instance, Log::On(wal), Some(replay)))
 }
 
@@ -330,6 +340,7 @@ impl skald_rpc::Ingester for Ingester {
 
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
         let Some(patterns) = self.core.patterns.clone() else { return Ok(Vec::new()) };
+        patterns.apply_deletes(&task.tenant, &*self.core.table).await?;
         let tenant = task.tenant.clone();
         let work = move |_: &Cancellation| Ok(patterns.streams(&task.tenant, &task.selector, task.range));
         Ok(self.pool.run_for(&tenant, work).await?.0)
@@ -337,6 +348,7 @@ impl skald_rpc::Ingester for Ingester {
 
     async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
         let Some(patterns) = self.core.patterns.clone() else { return Ok(Vec::new()) };
+        patterns.apply_deletes(&task.tenant, &*self.core.table).await?;
         let tenant = task.tenant.clone();
         let work = move |_: &Cancellation| {
             let PatternsTask { tenant, selector, range, step, exclude } = &task;

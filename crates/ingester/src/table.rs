@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{Result, TenantId};
+use skald_removal::CompiledDelete;
 use skald_storage::block::PushList;
 
 use crate::push_lists::PushLists;
@@ -59,9 +60,9 @@ pub trait Table: Send + Sync + 'static {
     /// After an error the commit may have taken place all the same. [`Table::read_lists`] tells.
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64>;
 
-    /// Adds blocks to the tenant's table that lost commits had added, if this process is the only one that uses the tables.
-    async fn mend(&self, _tenant: &TenantId) -> Result<()> {
-        Ok(())
+    /// Returns the delete requests that queries of the tenant apply.
+    async fn delete_requests(&self, _tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
+        Ok(Arc::default())
     }
 
     /// Returns true if the store of the tables answers.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+const CORRUPT_BLOCK: &str = "failed to read block ";
+
 /// The kind of an error, which tells the caller what to do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
@@ -64,6 +66,17 @@ impl Error {
     pub fn limit(message: impl Into<String>, after: Duration) -> Self {
         Self { kind: Kind::LimitExceeded, message: message.into(), retry_after: Some(after) }
     }
+    /// Returns the error for a missing or corrupt block. `path` is relative to its table.
+    pub fn corrupt_block(path: &str, reason: impl std::fmt::Display) -> Self {
+        Self::internal(format!("{CORRUPT_BLOCK}{path}: {reason}; see `skald table check`"))
+    }
+
+    /// Returns the path given to [`Error::corrupt_block`]. It is part of the message, so it survives remote calls.
+    pub fn corrupt_block_path(&self) -> Option<&str> {
+        let (_, rest) = self.message.split_once(CORRUPT_BLOCK).filter(|_| self.kind == Kind::Internal)?;
+        Some(rest.split_once(": ")?.0)
+    }
+
     /// Returns the same error with `context: ` before the message.
     #[must_use]
     pub fn context(mut self, context: &str) -> Self {

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
-use object_store::ObjectStoreExt;
-use object_store::path::Path;
 use skald_model::{Chunk, Error, Result, Selector, TenantId, TimeRange, VolumeCollector};
 use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
@@ -46,7 +44,7 @@ pub(crate) struct Blocks {
 /// An open block.
 pub(crate) struct Block {
     name: Arc<str>,
-    location: Path,
+    tenant: TenantId,
     pub(crate) meta: BlockMeta,
     /// The whole file, if another tool has rewritten the block and it was converted back.
     converted: Option<Bytes>,
@@ -89,9 +87,8 @@ impl Blocks {
     /// Returns the count index of a block that has one. Reads it only if it is not cached.
     pub(crate) async fn counts(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<CountIndex>> {
         let load = async {
-            let location = self.catalog.location(tenant, &block.path);
             let place = block.tail_offset.saturating_sub(block.counts_bytes)..block.tail_offset;
-            let pages = self.read(&location, vec![place.clone()]).await?;
+            let pages = self.read(tenant, &block.path, vec![place.clone()]).await?;
             let index = pages.fetched.get(place).and_then(CountIndex::read);
             index.map(Arc::new).map_err(|e| damaged(&block.path, &e))
         };
@@ -108,9 +105,8 @@ impl Blocks {
         keys: &[LineIndexKeys],
     ) -> Result<Option<IdFilter>> {
         let Some(place) = id_filter_place(block).filter(|_| !keys.is_empty()) else { return Ok(None) };
-        let location = self.catalog.location(tenant, &block.path);
         let load = async {
-            let first = self.read(&location, vec![place.first_read(self.are_far_away())]).await?;
+            let first = self.read(tenant, &block.path, vec![place.first_read(self.are_far_away())]).await?;
             let filter = IdFilter::read(&place, first.fetched);
             filter.map(Arc::new).map_err(|e| damaged(&block.path, &e))
         };
@@ -119,7 +115,7 @@ impl Blocks {
         let missing = filter.missing_slices(keys);
         Ok(Some(match missing.is_empty() {
             true => IdFilter::clone(&filter),
-            false => filter.with_slices(self.read(&location, missing).await?.fetched),
+            false => filter.with_slices(self.read(tenant, &block.path, missing).await?.fetched),
         }))
     }
 
@@ -156,12 +152,15 @@ impl Blocks {
             let reservation = self.memory.reserve_none();
             return Ok(Pages { fetched: FetchedBytes::whole(file.clone()), read: 0, reservation });
         }
-        self.read(&block.location, pages.to_vec()).await
+        self.read(&block.tenant, &block.name, pages.to_vec()).await
     }
 
-    async fn read(&self, location: &Path, places: Vec<Range<u64>>) -> Result<Pages> {
-        let pages = self.catalog.reader().read(location, places, &self.memory).await;
-        pages.map_err(|e| unreadable(location, &e))
+    async fn read(&self, tenant: &TenantId, path: &str, places: Vec<Range<u64>>) -> Result<Pages> {
+        let end = places.iter().map(|place| place.end).max().unwrap_or(0);
+        match self.catalog.reader().read(&self.catalog.location(tenant, path), places, &self.memory).await {
+            Ok(pages) => Ok(pages),
+            Err(e) => Err(Box::pin(self.catalog.read_error(tenant, path, end, e)).await.into()),
+        }
     }
 }
 
@@ -177,30 +176,24 @@ pub(crate) fn end_bytes(block: &BlockRef) -> u64 {
 }
 
 async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
-    let location = catalog.location(&tenant, &block.path);
     let end = catalog.read_end(&tenant, &block.path, block.size, block.tail_offset).await?;
     let (meta, converted) = match end {
         Ok(meta) => (meta, None),
         Err(block::Error::Foreign(_)) => {
-            let file = read(&catalog, &location, 0..block.size).await?;
+            let file = catalog.read_range(&tenant, &block.path, 0..block.size).await?;
             let (file, meta) = convert(&block.path, file).await?;
             (meta, Some(file))
         }
         Err(e) => return Err(damaged(&block.path, &e)),
     };
-    Ok(Arc::new(Block { name: block.path, location, meta, converted }))
-}
-
-async fn read(catalog: &Catalog, location: &Path, range: Range<u64>) -> Result<Bytes> {
-    let bytes = catalog.store().get_range(location, range.clone()).await;
-    let bytes = bytes.map_err(|e| unreadable(location, &e))?;
-    if bytes.len() as u64 != range.end - range.start {
-        return Err(Error::internal(format!(
-            "block {location} is shorter than its table says: bytes {range:?} gave {}",
-            bytes.len()
-        )));
+    let totals = meta.streams().totals();
+    if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
+        return Err(Error::corrupt_block(
+            &block.path,
+            "the file and the Delta log disagree on the time range",
+        ));
     }
-    Ok(bytes)
+    Ok(Arc::new(Block { name: block.path, tenant, meta, converted }))
 }
 
 async fn convert(name: &Arc<str>, file: Bytes) -> Result<(Bytes, BlockMeta)> {
@@ -278,9 +271,8 @@ impl Block {
 }
 
 fn damaged(name: &str, e: &block::Error) -> Error {
-    Error::internal(format!("failed to read block {name}: {e}"))
-}
-
-fn unreadable(location: &Path, e: &object_store::Error) -> Error {
-    Error::unavailable(format!("failed to read {location}: {e}"))
+    match e {
+        block::Error::Cancelled => Error::new(skald_model::Kind::Cancelled, e.to_string()),
+        e => Error::corrupt_block(name, e),
+    }
 }

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Enables retention by age and size. If it is off, `retention_period` and the like have no effect.
     pub retention_enabled: bool,
+    /// The largest forward jump of the clock that retention follows at once. Downtime counts as a jump. 0 trusts any clock.
+    #[serde(with = "skald_runtime::units::duration")]
+    pub max_clock_jump: Duration,
     /// The time in which a delete request can be cancelled. Queries apply a request at once; the entries that it names are
     /// removed after this time.
     #[serde(with = "skald_runtime::units::duration")]
@@ -23,6 +26,11 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         let day = Duration::from_secs(24 * 3600);
-        Self { retention_enabled: false, delete_request_cancel_period: day, delete_max_interval: day }
+        Self {
+            retention_enabled: false,
+            max_clock_jump: Duration::from_secs(24 * 3600),
+            delete_request_cancel_period: day,
+            delete_max_interval: day,
+        }
     }
 }

@@ -15,6 +15,7 @@
 
 mod blocks;
 mod cache;
+mod clock_guard;
 mod config;
 mod delete;
 mod filters;
@@ -33,10 +34,11 @@ mod sieve;
 mod source;
 
 pub use cache::RulesCache;
+pub use clock_guard::ClockGuard;
 pub use config::Config;
 pub use delete::CompiledDelete;
 pub use flush::FlushRules;
-pub use lists::{CompiledList, DeleteLists};
+pub use lists::{CompiledList, DELETE_LIST_CODEC, DeleteLists};
 pub use requests::{DeleteList, DeleteRequest};
 pub use resolve::Resolver;
 pub use rewrite::{RewriteReason, RewriteRules};

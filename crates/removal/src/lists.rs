@@ -7,29 +7,35 @@
 //! A process that dies between the two steps leaves a list that nobody relies on, and that never counts. (If others told the
 //! table of it later, its request would concern what came until then: nobody has kept that apart from what came before.)
 
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::TryStreamExt as _;
-use object_store::path::Path;
-use object_store::{ObjectStoreExt, PutMode, PutOptions};
-use skald_model::{Error, Kind, Result, TenantId, Timestamp};
-use skald_storage::store::delete_if_there;
-use skald_storage::table::{self, Catalog, Snapshot};
+use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_storage::table::{self, Catalog, DeleteListCodec, Snapshot};
 
 use crate::delete::CompiledDelete;
 use crate::filters::DeleteFilters;
 use crate::requests::{DeleteList, DeleteRequest};
+use crate::rules::RemovalRules;
 
 /// The most lists that a process keeps in memory.
 const LISTS_MAX: u64 = 1024;
 /// The tries of a change while other processes change the list, too.
 const TRIES: usize = 16;
-/// The folder of the lists, in that of the tenant.
-const FOLDER: &str = "_skald/deletes";
-/// The number of older lists that stay, for queries of older versions of the table.
-const OLD_LISTS: u64 = 64;
+
+/// Interprets lists for checks and repairs of tables.
+pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
+    compile: |bytes, applied| {
+        let list = DeleteList::parse(bytes).ok()?;
+        let requests = list.requests.iter().filter(|r| r.processed.is_some() || r.generation <= applied);
+        let deletes = requests.filter_map(|r| CompiledDelete::compile(r.rule()).ok()).map(Arc::new).collect();
+        Some(Arc::new(RemovalRules { deletes, ..RemovalRules::default() }))
+    },
+    renumber: |bytes, generation| {
+        let mut list = bytes.and_then(|bytes| DeleteList::parse(bytes).ok()).unwrap_or_default();
+        list.generation = generation;
+        list.encode()
+    },
+};
 
 /// Reads and changes the lists of delete requests of all tenants.
 #[derive(Debug)]
@@ -97,7 +103,6 @@ impl DeleteLists {
             match self.catalog.commit_deletes(tenant, base, generation).await {
                 Ok(_) => {
                     self.keep(tenant, self.compile(tenant, next).await?);
-                    self.forget(tenant, base..generation).await;
                     return Ok(value);
                 }
                 Err(table::Error::Conflict { .. }) => {}
@@ -107,6 +112,11 @@ impl DeleteLists {
         Err(Error::unavailable(format!(
             "the delete requests of tenant {tenant} are changed by others all the time; nothing was changed, try again"
         )))
+    }
+
+    /// Drops the requests that were processed long ago. Their queries may quote the deleted text.
+    pub async fn expire(&self, tenant: &TenantId, now: Timestamp) -> Result<()> {
+        self.update(tenant, |loaded, _| Ok((loaded.list.without_expired(now), ()))).await
     }
 
     /// Marks requests as carried out.
@@ -119,20 +129,12 @@ impl DeleteLists {
         if let Some(known) = self.known.get(&key) {
             return Ok(known);
         }
-        let location = self.location(tenant, generation);
-        let bytes = self.read(&location).await.map_err(|e| {
-            // The table names the list, so it does not come back by waiting.
-            let is_lost = matches!(e, object_store::Error::NotFound { .. });
-            let kind = if is_lost { Kind::Internal } else { Kind::Unavailable };
-            let text = format!("failed to read the delete requests of tenant {tenant} at {location}: {e}");
-            Error::new(kind, text)
-        })?;
-        let damaged = |e: &dyn std::fmt::Display| {
+        let bytes = self.catalog.read_delete_list(tenant, generation).await?;
+        let list = DeleteList::parse(&bytes).map_err(|e| {
             Error::internal(format!(
-                "the delete requests of tenant {tenant} at {location} cannot be used: {e}"
+                "the delete requests of tenant {tenant} cannot be used: {e}; see `skald table check`"
             ))
-        };
-        let list = DeleteList::parse(&bytes).map_err(|e| damaged(&e))?;
+        })?;
         let loaded = self.compile(tenant, list).await?;
         self.keep(tenant, loaded.clone());
         Ok(loaded)
@@ -156,63 +158,15 @@ impl DeleteLists {
         if self.put(tenant, &list).await? {
             return Ok(Some(list));
         }
-        let highest = self.highest(tenant, list.generation).await?;
+        let highest =
+            self.catalog.delete_list_generations(tenant).await?.into_keys().fold(list.generation, u64::max);
         let list = list.numbered(highest + 1);
         Ok(self.put(tenant, &list).await?.then_some(list))
     }
 
     /// Writes the list under its number. Returns false if another list has the number.
     async fn put(&self, tenant: &TenantId, list: &DeleteList) -> Result<bool> {
-        let location = self.location(tenant, list.generation);
-        let failed = |e: &dyn std::fmt::Display| {
-            Error::unavailable(format!(
-                "failed to write the delete requests of tenant {tenant} to {location}: {e}"
-            ))
-        };
-        let bytes = Bytes::from(serde_json::to_vec(list).map_err(|e| failed(&e))?);
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        match self.catalog.store().put_opts(&location, bytes.clone().into(), options).await {
-            Ok(_) => Ok(true),
-            // This may be our own list: the answer to an earlier try was lost.
-            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
-                Ok(self.read(&location).await.map_err(|e| failed(&e))? == bytes)
-            }
-            Err(e) => Err(failed(&e)),
-        }
-    }
-
-    /// Returns the highest number of a list in the store, which is at least `from`.
-    async fn highest(&self, tenant: &TenantId, from: u64) -> Result<u64> {
-        let folder = self.catalog.location(tenant, FOLDER);
-        let mut later = self.catalog.store().list_with_offset(Some(&folder), &self.location(tenant, from));
-        let mut highest = from;
-        loop {
-            let next = later.try_next().await.map_err(|e| {
-                Error::unavailable(format!("failed to list the delete requests of tenant {tenant}: {e}"))
-            })?;
-            let Some(object) = next else { return Ok(highest) };
-            let name = object.location.filename().and_then(|name| name.strip_suffix(".json"));
-            highest = name.and_then(|name| name.parse().ok()).map_or(highest, |n: u64| highest.max(n));
-        }
-    }
-
-    async fn read(&self, location: &Path) -> object_store::Result<Bytes> {
-        self.catalog.store().get(location).await?.bytes().await
-    }
-
-    /// Deletes the lists that nobody needs since the table went from one generation to another.
-    async fn forget(&self, tenant: &TenantId, passed: Range<u64>) {
-        let old = passed.start.saturating_sub(OLD_LISTS - 1)..(passed.end + 1).saturating_sub(OLD_LISTS);
-        for generation in old.filter(|g| *g > 0) {
-            let location = self.location(tenant, generation);
-            if let Err(error) = delete_if_there(self.catalog.store(), &location).await {
-                tracing::warn!(%tenant, %location, %error, "failed to remove old delete requests");
-            }
-        }
-    }
-
-    fn location(&self, tenant: &TenantId, generation: u64) -> Path {
-        self.catalog.location(tenant, &format!("{FOLDER}/{generation:010}.json"))
+        Ok(self.catalog.create_delete_list(tenant, list.generation, &list.encode()).await?)
     }
 }
 

@@ -98,6 +98,16 @@ impl DeleteList {
         }
     }
 
+    /// Serializes the list with a checksum.
+    pub fn encode(&self) -> bytes::Bytes {
+        skald_storage::checksum::to_json(self, self.generation as i64).expect("a list is plain data")
+    }
+
+    /// Returns the next list if a request has been processed for longer than [`REMEMBERED_FOR`].
+    pub fn without_expired(&self, now: Timestamp) -> Option<Self> {
+        Some(self.next(now)).filter(|next| next.requests.len() < self.requests.len())
+    }
+
     /// Returns the request called `id`.
     pub fn find(&self, id: &str) -> Option<&DeleteRequest> {
         self.requests.iter().find(|r| r.id == id)

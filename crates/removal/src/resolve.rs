@@ -6,11 +6,14 @@ use skald_model::limits::DeletionMode;
 use skald_model::{Error, Limits, Result, Retention, TenantId, TenantLimits, Timestamp};
 use skald_storage::table::{Catalog, Snapshot};
 
+use crate::clock_guard::ClockGuard;
 use crate::lists::{CompiledList, DeleteLists};
 use crate::rules::RemovalRules;
 
 /// Puts the retention rules and the delete requests of tenants together.
+#[derive(Clone)]
 pub struct Resolver {
+    clock_guard: Option<Arc<ClockGuard>>,
     lists: Arc<DeleteLists>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) retention_enabled: bool,
@@ -38,7 +41,24 @@ impl Resolver {
     /// A resolver for the delete requests beside the tables of `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {
         let lists = Arc::new(DeleteLists::new(catalog));
-        Self { lists, limits, retention_enabled, compiled: moka::sync::Cache::new(COMPILED_MAX) }
+        Self {
+            clock_guard: None,
+            lists,
+            limits,
+            retention_enabled,
+            compiled: moka::sync::Cache::new(COMPILED_MAX),
+        }
+    }
+
+    /// Evaluates retention at the time that `guard` trusts.
+    #[must_use]
+    pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
+        Self { clock_guard: Some(guard), ..self }
+    }
+
+    /// Returns the time by which retention is evaluated when the clock shows `now`.
+    pub fn retention_time(&self, now: Timestamp) -> Timestamp {
+        self.clock_guard.as_ref().map_or(now, |guard| guard.clamp(now))
     }
 
     /// The lists of delete requests.
@@ -61,7 +81,7 @@ impl Resolver {
             return Ok(RemovalRules::default());
         }
         let CompiledList { list, deletes } = &*loaded.unwrap_or_default();
-        let rules = RemovalRules::new(list.generation, deletes.clone(), &retention, now);
+        let rules = RemovalRules::new(list.generation, deletes.clone(), &retention, self.retention_time(now));
         match sized {
             true => Ok(rules.with_size(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes)),
             false => Ok(rules),
@@ -71,7 +91,7 @@ impl Resolver {
     /// Returns the rules of retention by age at `now`, without a look at the table.
     pub fn expired(&self, tenant: &TenantId, now: Timestamp) -> Result<RemovalRules> {
         let retention = self.retention(tenant, &self.limits.of(tenant))?;
-        Ok(RemovalRules::new(0, Arc::default(), &retention, now))
+        Ok(RemovalRules::new(0, Arc::default(), &retention, self.retention_time(now)))
     }
 
     /// Returns the retention rules of a tenant; none if retention is off.

@@ -160,7 +160,7 @@ impl Resolver {
                 finished = completed(&compiled, snapshot, now, cancel_period, settle);
             }
         }
-        let mut applied = RemovalRules::new(generation, deletes, &retention, now);
+        let mut applied = RemovalRules::new(generation, deletes, &retention, self.retention_time(now));
         if self.retention_enabled {
             applied = applied.with_size(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes);
         }

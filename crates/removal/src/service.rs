@@ -9,7 +9,7 @@ use skald_model::time::SECOND;
 use skald_model::{Error, Result, TenantId};
 use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDelete};
 use skald_runtime::Clock;
-use skald_storage::table::Snapshot;
+use skald_storage::table::{ARCHIVE_APP, Catalog, Snapshot};
 
 use crate::delete::CompiledDelete;
 use crate::filters::DeleteFilters;
@@ -23,6 +23,7 @@ pub struct Service {
     clock: Arc<dyn Clock>,
     cancel_period: Duration,
     metrics: Metrics,
+    archive: Option<Arc<Catalog>>,
 }
 
 impl Service {
@@ -36,7 +37,13 @@ impl Service {
         cancel_period: Duration,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
-        Ok(Self { lists, clock, cancel_period, metrics: Metrics::new(registry)? })
+        Ok(Self { lists, clock, cancel_period, metrics: Metrics::new(registry)?, archive: None })
+    }
+
+    /// Reports which requests match blocks of `archive`. Without it, all requests of a table that was ever archived are reported.
+    #[must_use]
+    pub fn with_archive(self, archive: Option<Arc<Catalog>>) -> Self {
+        Self { archive, ..self }
     }
 
     /// Waits until `second` is over. A request concerns all that is received in its second, so whoever gets the answer
@@ -75,7 +82,8 @@ impl DeleteRequests for Service {
             .await?;
         self.until_next_second(request.accepted()).await;
         self.metrics.received.with_label_values(&[tenant.as_str()]).inc();
-        tracing::info!(%tenant, delete_request_id = id, query = request.query, start, end, "delete request added");
+        // The query may quote the deleted text, and this log is often collected into Skald.
+        tracing::info!(%tenant, delete_request_id = id, start, end, "delete request added");
         Ok(id)
     }
 
@@ -83,6 +91,10 @@ impl DeleteRequests for Service {
         let snapshot = self.lists.catalog().snapshot(tenant).await?;
         let compiled = self.lists.at(tenant, &snapshot).await?.unwrap_or_default();
         let now = self.clock.now();
+        let archived = match &self.archive {
+            Some(archive) => archive.snapshot(tenant).await.ok(),
+            None => None,
+        };
         let status = |(request, delete): (&DeleteRequest, &Arc<CompiledDelete>)| DeleteStatus {
             id: request.id.clone(),
             start: request.start,
@@ -90,6 +102,10 @@ impl DeleteRequests for Service {
             query: request.query.clone(),
             progress: progress(request, delete, &snapshot, now, self.cancel_period),
             created: request.created,
+            is_in_archive: match &archived {
+                Some(archived) => archived.blocks.iter().any(|block| delete.is_about(block)),
+                None => snapshot.txn(ARCHIVE_APP).is_some(),
+            },
         };
         let mut all: Vec<_> = compiled.list.requests.iter().zip(&*compiled.deletes).map(status).collect();
         all.sort_by_key(|s| s.created);
@@ -116,6 +132,12 @@ impl DeleteRequests for Service {
         self.metrics.cancelled.with_label_values(&[tenant.as_str()]).inc();
         tracing::info!(%tenant, delete_request_id = id, "delete request cancelled");
         Ok(())
+    }
+
+    async fn newest(&self, tenant: &TenantId) -> Result<Option<i64>> {
+        let snapshot = self.lists.catalog().snapshot_for_query(tenant).await?;
+        let compiled = self.lists.at(tenant, &snapshot).await?.unwrap_or_default();
+        Ok(compiled.list.requests.iter().map(|request| request.created).max())
     }
 
     async fn generation(&self, tenant: &TenantId) -> Result<u64> {

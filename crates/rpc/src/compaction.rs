@@ -34,6 +34,8 @@ pub struct TableStatus {
     pub oldest_request: Option<Timestamp>,
     /// Number of files that no version of the table names and that vacuum will delete.
     pub files_waiting: u64,
+    /// Unreferenced blocks that vacuum keeps, because they may hold entries that the table lacks.
+    pub files_quarantined: u64,
     /// Time since which the first of these files waits, nanoseconds.
     pub waiting_since: Option<Timestamp>,
     /// Time at which the compactor last looked at the table, nanoseconds.

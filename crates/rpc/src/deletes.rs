@@ -44,6 +44,8 @@ pub struct DeleteStatus {
     pub progress: DeleteProgress,
     /// Time at which the request was accepted.
     pub created: Timestamp,
+    /// True if the archive may hold matching entries. Delete requests do not apply to it.
+    pub is_in_archive: bool,
 }
 
 /// Keeps the delete requests of tenants.
@@ -63,4 +65,9 @@ pub trait DeleteRequests: Send + Sync + 'static {
 
     /// Returns the generation of the tenant's requests: a number that grows with each change of their list.
     async fn generation(&self, tenant: &TenantId) -> Result<u64>;
+
+    /// Returns the time at which the tenant's newest request was accepted, in nanoseconds.
+    async fn newest(&self, tenant: &TenantId) -> Result<Option<Timestamp>> {
+        Ok(self.list(tenant).await?.iter().map(|request| request.created).max())
+    }
 }

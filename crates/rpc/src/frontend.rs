@@ -10,6 +10,9 @@ use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
 use crate::tasks::{FieldColumns, HeldStream};
 
+/// The start of the warning on a result that `query_partial_data` let through.
+pub const PARTIAL_RESULT: &str = "the result may be incomplete";
+
 /// A query over a range of time.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {

@@ -56,6 +56,9 @@ pub(crate) struct Alert {
     pub(crate) value: f64,
     /// The first evaluation with a result.
     pub(crate) active_at: Timestamp,
+    /// The last evaluation with a result, from which the annotations stem.
+    #[serde(default)]
+    pub(crate) found_at: Timestamp,
     /// The evaluation at which the alert began to fire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fired_at: Option<Timestamp>,
@@ -112,6 +115,7 @@ impl Alerts {
                 Entry::Occupied(mut entry) if entry.get().is_active() => {
                     let alert = entry.get_mut();
                     (alert.annotations, alert.value, alert.kept_since) = (annotations, value, None);
+                    alert.found_at = time;
                 }
                 Entry::Occupied(mut entry) => drop(entry.insert(Alert::new(annotations, value, time))),
                 Entry::Vacant(entry) => drop(entry.insert(Alert::new(annotations, value, time))),
@@ -128,6 +132,18 @@ impl Alerts {
             return Err(format!("exceeded limit of {} with {active} alerts", bounds.limit));
         }
         Ok(())
+    }
+
+    /// Removes what alerts found until `deleted_at` may quote of deleted lines: resolved alerts, and the annotations that differ
+    /// from their `templates`.
+    pub(crate) fn redact(&mut self, templates: &Pairs, deleted_at: Timestamp) {
+        self.0.retain(|_, alert| alert.is_active() || alert.found_at > deleted_at);
+        let stale = self.0.values_mut().filter(|alert| alert.found_at <= deleted_at);
+        for (name, text) in stale.flat_map(|alert| &mut alert.annotations) {
+            if templates.get(name) != Some(text) {
+                *text = "<redacted after a delete request>".to_owned();
+            }
+        }
     }
 
     /// Lets a pending alert begin earlier, because there was a result for its series before anybody looked.
@@ -180,6 +196,7 @@ impl Alert {
             annotations,
             value,
             active_at: time,
+            found_at: time,
             fired_at: None,
             resolved_at: None,
             kept_since: None,

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::Ownership;
 use skald_model::{Result, TenantId, TenantLimits};
+use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::{CancellationToken, Clock, FairQueue, Tasks};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ use crate::metrics::Metrics;
 use crate::notify::Notifier;
 use crate::queries::{Queries, Sample};
 use crate::rules::RuleGroup;
-use crate::saver::{Saver, StoredGroup};
+use crate::saver::{EXPIRE_EVERY, Saver, StoredGroup};
 use crate::state::{GroupState, STALE};
 use crate::store::{KubernetesRules, RuleStore, WithKubernetes};
 use crate::template::Outside;
@@ -51,6 +52,8 @@ pub struct Dependencies {
     pub kubernetes: Option<Arc<KubernetesRules>>,
     /// The store that keeps the state of alerts.
     pub states: Arc<dyn ObjectStore>,
+    /// The delete requests, after which annotations are redacted.
+    pub deletes: Option<Arc<dyn DeleteRequests>>,
 }
 
 /// The ruler. See the documentation of the crate.
@@ -71,6 +74,7 @@ pub struct Ruler {
     /// The tenants whose rules have changed through the API.
     changed: Mutex<BTreeSet<TenantId>>,
     wake: Notify,
+    deletes: Option<Arc<dyn DeleteRequests>>,
 }
 
 /// A group that this ruler knows.
@@ -91,8 +95,17 @@ impl Ruler {
         tasks: &Tasks,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
-        let Dependencies { name, clock, limits, ownership, queries, rules: store, kubernetes, states } =
-            parts;
+        let Dependencies {
+            name,
+            clock,
+            limits,
+            ownership,
+            queries,
+            rules: store,
+            kubernetes,
+            states,
+            deletes,
+        } = parts;
         let rules: Arc<dyn RuleStore> = match &kubernetes {
             Some(kubernetes) => Arc::new(WithKubernetes { store, kubernetes: kubernetes.clone() }),
             None => store,
@@ -134,6 +147,7 @@ impl Ruler {
             evaluations: Tasks::new(),
             changed: Mutex::default(),
             wake: Notify::new(),
+            deletes,
         }))
     }
 
@@ -163,6 +177,8 @@ impl Ruler {
             let ruler = ruler.clone();
             async move { ruler.save(false).await }
         });
+        let saver = self.saver.clone();
+        tasks.spawn_every("ruler-state-expiry", EXPIRE_EVERY, move || saver.clone().delete_expired());
     }
 
     /// Returns true if clients may ask for rules and alerts.
@@ -416,20 +432,45 @@ impl Ruler {
         (enabled_tenants.is_empty() || lists(enabled_tenants)) && !lists(disabled_tenants)
     }
 
+    /// Redacts the alerts that were found before the tenant's newest delete request, or all if the requests cannot be read.
+    pub(crate) async fn redacted(
+        &self,
+        tenant: &TenantId,
+        mut groups: Vec<(Arc<Group>, GroupState)>,
+    ) -> Vec<(Arc<Group>, GroupState)> {
+        let has_alerts = groups
+            .iter()
+            .flat_map(|(_, state)| &state.rules)
+            .any(|rule| rule.alerts.stages().next().is_some());
+        let Some(deletes) = self.deletes.as_ref().filter(|_| has_alerts) else { return groups };
+        if let Some(accepted) = deletes.newest(tenant).await.unwrap_or(Some(i64::MAX)) {
+            // A request takes effect with its commit, shortly after its timestamp.
+            let deleted_at = accepted.saturating_add(skald_model::time::SECOND);
+            for (group, state) in &mut groups {
+                for (rule, state) in group.rules.iter().zip(&mut state.rules) {
+                    state.alerts.redact(&rule.rule.annotations, deleted_at);
+                }
+            }
+        }
+        groups
+    }
+
     /// Stores the states that are due, or all that have changed.
     async fn save(&self, all: bool) {
         for tenant in self.saver.take_due(all) {
             let groups: Vec<_> = {
                 let tenants = self.tenants.lock();
                 let running = tenants.get(&tenant).into_iter().flatten().filter(|(_, g)| g.stop.is_some());
-                let stored =
-                    |((namespace, group), running): (&(String, String), &RunningGroup)| StoredGroup {
-                        namespace: namespace.clone(),
-                        group: group.clone(),
-                        state: running.group.state.lock().clone(),
-                    };
-                running.map(stored).collect()
+                running
+                    .map(|(_, running)| (running.group.clone(), running.group.state.lock().clone()))
+                    .collect()
             };
+            let stored = |(group, state): (Arc<Group>, GroupState)| StoredGroup {
+                namespace: group.name.namespace.clone(),
+                group: group.name.name.clone(),
+                state,
+            };
+            let groups: Vec<_> = self.redacted(&tenant, groups).await.into_iter().map(stored).collect();
             if let Err(error) = self.saver.save(&tenant, &groups).await {
                 tracing::warn!(%tenant, %error, "the state of alerts is not stored; it is tried again");
             }

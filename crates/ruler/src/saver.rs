@@ -29,6 +29,9 @@ const LATER: Duration = Duration::from_secs(60);
 /// A state that nobody has changed for so long, in nanoseconds, is that of a ruler that is gone, and goes, too.
 const KEPT: i64 = 7 * 24 * 3600 * skald_model::time::SECOND;
 
+/// The period of [`Saver::delete_expired`].
+pub(crate) const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
+
 /// The stored state of a group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StoredGroup {
@@ -97,14 +100,7 @@ impl Saver {
         };
         let objects: Vec<ObjectMeta> = self.store.list(Some(&folder)).try_collect().await.map_err(failed)?;
         let mut newest = HashMap::<(String, String), GroupState>::new();
-        for object in objects {
-            let changed_at = object.last_modified.timestamp_nanos_opt().unwrap_or(i64::MAX);
-            if self.clock.now() - changed_at > KEPT {
-                if let Err(error) = delete_if_there(&self.store, &object.location).await {
-                    tracing::warn!(%tenant, at = %object.location, %error, "failed to delete the state of a ruler that is gone");
-                }
-                continue;
-            }
+        for object in objects.iter().filter(|object| !self.is_expired(object)) {
             let Some(text) = read_if_there(&self.store, &object.location).await.map_err(failed)? else {
                 continue;
             };
@@ -120,6 +116,26 @@ impl Saver {
             }
         }
         Ok(newest)
+    }
+
+    /// Deletes the states of rulers that are gone. They may quote lines that have been deleted since.
+    pub(crate) async fn delete_expired(self: Arc<Self>) {
+        let delete = async {
+            let objects: Vec<ObjectMeta> = self.store.list(Some(&Path::from(FOLDER))).try_collect().await?;
+            for object in
+                objects.iter().filter(|o| o.location.extension() == Some("json") && self.is_expired(o))
+            {
+                delete_if_there(&self.store, &object.location).await?;
+            }
+            Ok::<_, object_store::Error>(())
+        };
+        if let Err(error) = delete.await {
+            tracing::warn!(%error, "failed to delete expired ruler states");
+        }
+    }
+
+    fn is_expired(&self, object: &ObjectMeta) -> bool {
+        self.clock.now() - object.last_modified.timestamp_nanos_opt().unwrap_or(i64::MAX) > KEPT
     }
 }
 
@@ -164,6 +180,7 @@ mod tests {
         assert_eq!(saver.load(&tenant).await.unwrap().len(), 1);
         clock.set(clock.now() + KEPT + 3600 * skald_model::time::SECOND);
         assert!(saver.load(&tenant).await.unwrap().is_empty());
+        Arc::new(saver).delete_expired().await;
         assert!(store.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());
     }
 

@@ -93,7 +93,8 @@ impl Ruler {
             };
             (group, state)
         };
-        Ok(groups.into_iter().map(state).collect())
+        let groups = groups.into_iter().map(state).collect();
+        Ok(self.redacted(tenant, groups).await)
     }
 
     async fn check_limits(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()> {

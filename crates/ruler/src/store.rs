@@ -17,6 +17,7 @@ pub use bucket::BucketRules;
 pub use files::FileRules;
 pub use kubernetes::KubernetesRules;
 pub(crate) use kubernetes::WithKubernetes;
+pub use message::decode as decode_group;
 
 /// The groups of a namespace, or the reason why they cannot be read.
 pub type NamespaceRules = std::result::Result<Vec<Arc<RuleGroup>>, String>;

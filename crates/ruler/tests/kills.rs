@@ -313,6 +313,7 @@ impl Rulers {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let parts = Dependencies {
+            deletes: None,
             name: place.name.clone(),
             clock: Arc::new(SystemClock),
             limits: Arc::new(Arc::new(Limits::default())),

@@ -73,6 +73,7 @@ fn start(name: &str, url: &str, logs: &Arc<Logs>, store: &Arc<InMemory>) -> (Arc
         ..RemoteWriteConfig::default()
     };
     let parts = Dependencies {
+        deletes: None,
         name: name.to_owned(),
         clock: Arc::new(SystemClock),
         limits: Arc::new(Arc::new(Limits::default())),

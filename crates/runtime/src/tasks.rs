@@ -80,6 +80,17 @@ impl Tasks {
         }
     }
 
+    /// Starts a task whose future is dropped on shutdown, wherever it is.
+    pub fn spawn_cancellable(
+        &self,
+        name: impl Into<Cow<'static, str>>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn(name, move |token| async move {
+            token.run_until_cancelled(work).await;
+        });
+    }
+
     /// Starts a task that calls `tick` every `period`, for the first time after one period. A tick that takes longer delays
     /// the next one. Ticks are not interrupted; the task ends between them.
     pub fn spawn_every<F, Fut>(&self, name: impl Into<Cow<'static, str>>, period: Duration, mut tick: F)

@@ -50,9 +50,13 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Retention(RetentionCommand),
 
-    /// Check, mend and copy tables. Works on the store directly, with the configuration of the server.
+    /// Check, repair and copy tables. Works on the store directly, with the configuration of the server.
     #[command(subcommand)]
     Table(TableCommand),
+    /// Copy tables, delete requests and rules to another directory or bucket. Incremental, verified, and safe while servers run.
+    Backup(BackupArgs),
+    /// Copy a backup into the configured storage and verify it. Existing tables are never overwritten.
+    Restore(RestoreArgs),
     /// Check and test rules, compare them with those of a server, and try them on the past.
     #[command(subcommand)]
     Rules(Box<RulesCommand>),
@@ -118,28 +122,30 @@ pub(crate) enum RetentionCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TableCommand {
-    /// Check that every block is there, can be read and holds what the table says; exit code 1 if not.
+    /// Verify the Delta log, the delete requests and the checksum of every block; exit code 1 if there is a problem.
     Check {
         #[command(flatten)]
         tables: TableArgs,
-        /// Read every row, and compare it with the digests and with the columns of its fields. This reads everything.
-        #[arg(long)]
-        rows: bool,
+        #[command(flatten)]
+        depth: DepthArgs,
     },
     /// Show which fields of JSON and logfmt lines have columns, so that queries about them read no lines, and their cost.
     Fields(TableArgs),
-    /// Write damaged or lost commits of a table log anew, as the table's files tell what they said. Stop all servers before.
-    Mend(TableArgs),
-    /// Make a table again from its files, when its log is lost. Stop all servers before.
-    Rebuild {
+    /// List the Parquet files of the newest version, for engines that cannot read a Delta log.
+    Files(TableArgs),
+    /// Fix what `check` finds. A block that cannot be recovered is quarantined, and its streams and time range are reported.
+    #[command(aliases = ["mend", "rebuild"])]
+    Repair {
         #[command(flatten)]
-        table: TableArgs,
-        /// Take in files, too, that the table did not name any more when it was last vacuumed. What was deleted or expired
-        /// may come back.
+        tables: TableArgs,
+        #[command(flatten)]
+        depth: DepthArgs,
+        /// Print the plan and change nothing.
         #[arg(long)]
-        include_unused: bool,
+        dry_run: bool,
     },
     /// Take back compactions, retention and deletions that were committed after a version. What was flushed since stays.
+    /// Delete requests and retention rules that are still in effect apply again.
     Restore {
         #[command(flatten)]
         table: TableArgs,
@@ -157,24 +163,78 @@ pub(crate) enum TableCommand {
         /// The time after the last, as RFC 3339; everything up to the newest if not given.
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
-        /// The directory to copy to; the table lies there in a folder of the tenant's name.
+        /// The directory or bucket URL to copy to; the table lies there in a folder of the tenant's name.
         #[arg(
             long,
             value_name = "DIR",
             required_unless_present = "into_config",
             conflicts_with = "into_config"
         )]
-        into: Option<PathBuf>,
+        into: Option<String>,
         /// A configuration file whose common.storage names the bucket to copy to.
         #[arg(long, value_name = "FILE")]
         into_config: Option<PathBuf>,
     },
 }
 
+/// How much of each block is read.
+#[derive(Debug, Args)]
+pub(crate) struct DepthArgs {
+    /// Also decode every row, and compare it with the digests and with its field columns.
+    #[arg(long)]
+    pub(crate) rows: bool,
+    /// Read only the footers of blocks. This misses corruption inside a block.
+    #[arg(long, conflicts_with = "rows")]
+    pub(crate) quick: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// The location of the backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+    #[arg(
+        long,
+        value_name = "LOCATION",
+        required_unless_present = "to_config",
+        conflicts_with = "to_config"
+    )]
+    pub(crate) to: Option<String>,
+    /// A configuration file whose common.storage is the location of the backup.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) to_config: Option<PathBuf>,
+    /// Only this tenant; may be repeated.
+    #[arg(long = "tenant", value_name = "NAME")]
+    pub(crate) tenants: Vec<String>,
+    /// Also verify the blocks that earlier runs copied, and replace corrupt ones.
+    #[arg(long)]
+    pub(crate) verify: bool,
+    #[command(flatten)]
+    pub(crate) config: ServeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The location of the backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+    #[arg(
+        long,
+        value_name = "LOCATION",
+        required_unless_present = "from_config",
+        conflicts_with = "from_config"
+    )]
+    pub(crate) from: Option<String>,
+    /// A configuration file whose common.storage is the location of the backup.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_config: Option<PathBuf>,
+    /// Only this tenant; may be repeated.
+    #[arg(long = "tenant", value_name = "NAME")]
+    pub(crate) tenants: Vec<String>,
+    #[command(flatten)]
+    pub(crate) config: ServeArgs,
+}
+
 /// Which tables.
 #[derive(Debug, Args)]
 pub(crate) struct TableArgs {
-    /// The tenant; that of servers without tenants if not given.
+    /// The tenant. The default is all tenants for `check` and `repair`, and otherwise the one used without authentication.
     #[arg(long)]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]

@@ -16,6 +16,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Succeeds if `url` answers 200.
 pub(crate) fn check(url: &str, tls: &TlsFlags) -> Result<()> {
+    request("GET", url, tls, TIMEOUT)
+}
+
+/// Sends a request without a body. Succeeds if the response is 200 or 204 and arrives within `timeout`.
+pub(crate) fn request(method: &str, url: &str, tls: &TlsFlags, timeout: Duration) -> Result<()> {
     let (rest, port, is_tls) = match url.split_once("://") {
         Some(("http", rest)) => (rest, 80, false),
         Some(("https", rest)) => (rest, 443, true),
@@ -27,22 +32,22 @@ pub(crate) fn check(url: &str, tls: &TlsFlags) -> Result<()> {
     let address = address.with_context(|| format!("{host} has no address"))?;
     let stream = TcpStream::connect_timeout(&address, TIMEOUT)
         .with_context(|| format!("nobody listens on {address}"))?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     let answer = match is_tls {
-        false => ask(stream, host, path),
-        true => ask(over_tls(stream, &with_port, tls)?, host, path),
+        false => ask(stream, method, host, path),
+        true => ask(over_tls(stream, &with_port, tls)?, method, host, path),
     };
     let answer = answer.with_context(|| format!("{url} did not answer"))?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     match head.split_whitespace().nth(1) {
-        Some("200") => Ok(()),
+        Some("200" | "204") => Ok(()),
         _ => bail!("{url} answered: {} {}", head.lines().next().unwrap_or("nothing"), body.trim()),
     }
 }
 
-fn ask(mut stream: impl Read + Write, host: &str, path: &str) -> std::io::Result<String> {
-    write!(stream, "GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
+fn ask(mut stream: impl Read + Write, method: &str, host: &str, path: &str) -> std::io::Result<String> {
+    write!(stream, "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.take(64 << 10).read_to_string(&mut answer)?;
     Ok(answer)

@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "commands answer on standard output")]
 
+mod backup;
 mod build_info;
 mod cli;
 mod config;
@@ -10,9 +11,11 @@ mod descriptors;
 mod disk;
 mod health;
 mod inspect;
+mod last_start;
 mod node;
 mod retention;
 mod rules;
+mod stores;
 mod table;
 
 use std::io::Write as _;
@@ -79,6 +82,8 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Table(command) => runtime()?.block_on(table::run(command)),
+        Command::Backup(args) => runtime()?.block_on(backup::backup(&args)),
+        Command::Restore(args) => runtime()?.block_on(backup::restore(&args)),
         Command::Auth(AuthCommand::Hash { token }) => hash(token),
         Command::Health { url, tls } => health::check(&url, &tls),
         Command::Completions { shell } => {

@@ -9,6 +9,7 @@ mod foundation;
 mod lifecycle;
 mod process;
 mod roles;
+mod safeguards;
 mod surface;
 mod target;
 
@@ -36,6 +37,7 @@ use tokio::time::Instant;
 use tower::ServiceExt as _;
 
 use crate::config::{self, Config, LoadedConfig, Losses};
+use crate::last_start::LastStart;
 use crate::{build_info, descriptors};
 use cluster::Cluster;
 use foundation::Foundation;
@@ -309,6 +311,10 @@ impl Node {
         foundation.publish(roles.offers.services.clone());
 
         let (cluster, ingester) = (foundation.cluster.clone(), roles.offers.ingester.clone());
+        if ingester.is_some() {
+            LastStart::record(&config, self.address)?;
+        }
+        safeguards::start(&config, &foundation, ingester.as_ref())?;
         if let Some(ingester) = ingester.as_ref().filter(|_| cluster.is_some()) {
             ingester.wait_to_take_pushes();
         }

@@ -26,7 +26,7 @@ pub(crate) async fn describe(config: Config, tenants: &[String]) -> Result<Strin
     let store = store::open(&store_config, &registry).await?;
     let catalog = Catalog::new(&config.table, store, "", &registry)?;
     let tenants: Vec<TenantId> = match tenants {
-        [] => catalog.tenants().await?,
+        [] => crate::stores::tables(&catalog).await?.into_iter().map(|table| table.tenant).collect(),
         named => named.iter().map(|t| TenantId::new(t)).collect::<Result<_, _>>()?,
     };
     let now = SystemClock.now();

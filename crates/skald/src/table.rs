@@ -1,5 +1,7 @@
 //! `skald table` works on tables without a server.
 
+mod check;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,13 +11,16 @@ use prometheus::Registry;
 use skald_api::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TimeRange, Timestamp};
+use skald_removal::Resolver;
 use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::field_use::FieldUse;
-use skald_storage::store::{self, FilesystemConfig, StoreConfig};
-use skald_storage::table::{Catalog, DataFile};
+use skald_storage::rewrite::ExportOptions;
+use skald_storage::table::Catalog;
 
 use crate::cli::{TableArgs, TableCommand};
-use crate::config::{Config, Sources};
+use crate::config::{Config, Overrides};
+use crate::stores::{self, Access};
+use check::Mode;
 
 /// Carries out a command.
 ///
@@ -23,10 +28,12 @@ use crate::config::{Config, Sources};
 /// Fails if the command cannot be carried out, or if a check finds damage.
 pub(crate) async fn run(command: TableCommand) -> Result<()> {
     match command {
-        TableCommand::Check { tables, rows } => Box::pin(check(&tables, rows)).await,
+        TableCommand::Check { tables, depth } => Box::pin(check::run(&tables, &depth, Mode::Check)).await,
         TableCommand::Fields(table) => fields(&table).await,
-        TableCommand::Mend(table) => mend(&table).await,
-        TableCommand::Rebuild { table, include_unused } => rebuild(&table, include_unused).await,
+        TableCommand::Files(table) => files(&table).await,
+        TableCommand::Repair { tables, depth, dry_run } => {
+            Box::pin(check::run(&tables, &depth, if dry_run { Mode::DryRun } else { Mode::Repair })).await
+        }
         TableCommand::Restore { table, version } => restore(&table, version).await,
         TableCommand::Export { table, from, to, into, into_config } => {
             let range = range(from.as_deref(), to.as_deref())?;
@@ -43,75 +50,23 @@ struct Tables {
 }
 
 impl Tables {
-    async fn open(args: &TableArgs) -> Result<Self> {
+    /// Fails if the tenant has no table, which is mostly a typing error.
+    async fn open(args: &TableArgs, access: Access) -> Result<Self> {
         let config = crate::load(&args.config)?.config;
-        let catalog = open(&config, &config.common.storage.store()).await?;
+        let catalog = stores::open(&config, &config.common.storage, access).await?;
         let tenant = args.tenant.as_deref().unwrap_or(&config.no_auth_tenant);
         let tenant = TenantId::new(tenant).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?;
+        if !catalog.has_log(&tenant).await? {
+            bail!("there is no table of tenant {tenant} in {}", config.common.storage.place());
+        }
         Ok(Self { config, catalog, tenant })
     }
-
-    /// Fails if the tenant has no table, which is mostly a typing error.
-    async fn exists(&self) -> Result<()> {
-        if !self.catalog.has_log(&self.tenant).await? {
-            let place = self.config.common.storage.place();
-            bail!("there is no table of tenant {} in {place}", self.tenant);
-        }
-        Ok(())
-    }
 }
 
-async fn open(config: &Config, store: &StoreConfig) -> Result<Catalog> {
-    let registry = Registry::new();
-    let store = store::open(store, &registry).await?;
-    Ok(Catalog::new(&config.table, store, "", &registry)?)
-}
-
-async fn check(args: &TableArgs, rows: bool) -> Result<()> {
-    let tables = Tables::open(args).await?;
-    tables.exists().await?;
-    // Before the table is read, because a running ingester goes on writing.
-    let mark = skald_ingester::wal::mark_in(&tables.config.ingester.wal.dir, &tables.tenant);
-    let checked = tables.catalog.check(&tables.tenant, rows.then(skald_logql::field_readers)).await?;
-    for finding in &checked.findings {
-        println!("{}: {}", finding.path, finding.what);
-    }
-    println!(
-        "table of tenant {} at version {}: {} blocks, {} rows, {} bytes; {} found wrong",
-        tables.tenant,
-        checked.version,
-        checked.blocks,
-        checked.rows,
-        checked.bytes,
-        checked.findings.len()
-    );
-    if !checked.orphans.is_empty() {
-        let bytes: u64 = checked.orphans.iter().map(|f| f.size).sum();
-        println!(
-            "{} files ({bytes} bytes) that the table does not name and that vacuum will remove:",
-            checked.orphans.len()
-        );
-        checked.orphans.iter().for_each(|f| println!("  {}", f.path));
-    }
-    if !checked.unnamed.is_empty() {
-        println!(
-            "{} of these files were never part of the table: a flush failed, or a commit was lost; `skald table mend` adds \
-             them, and equal entries are joined",
-            checked.unnamed.len()
-        );
-    }
-    if let Some(mark) = mark.filter(|mark| mark.version < i64::MAX && mark.version > checked.version) {
-        bail!(
-            "the table of tenant {} is at version {}, but the ingester of {} has seen version {}: the last commits are lost; \
-             start the server, or see `skald table mend`",
-            tables.tenant,
-            checked.version,
-            tables.config.ingester.wal.dir.display(),
-            mark.version
-        );
-    }
-    if !checked.findings.is_empty() {
-        bail!("{} blocks of tenant {} are damaged", checked.findings.len(), tables.tenant);
+async fn files(args: &TableArgs) -> Result<()> {
+    let Tables { config, catalog, tenant } = Tables::open(args, Access::Read).await?;
+    for block in catalog.snapshot(&tenant).await?.blocks.iter() {
+        println!("{}/{tenant}/{}", config.common.storage.place(), block.path);
     }
     Ok(())
 }
@@ -129,8 +84,7 @@ struct ShownField {
 
 /// Shows the fields that have columns in the blocks of a table, and those that queries look at.
 async fn fields(args: &TableArgs) -> Result<()> {
-    let tables = Tables::open(args).await?;
-    tables.exists().await?;
+    let tables = Tables::open(args, Access::Read).await?;
     let snapshot = tables.catalog.snapshot(&tables.tenant).await?;
     let mut fields: BTreeMap<String, ShownField> = BTreeMap::new();
     let uses = FieldUse::new(tables.catalog.store().clone());
@@ -165,56 +119,8 @@ async fn fields(args: &TableArgs) -> Result<()> {
     Ok(())
 }
 
-async fn mend(args: &TableArgs) -> Result<()> {
-    let tables = Tables::open(args).await?;
-    tables.exists().await?;
-    let mended = tables.catalog.mend(&tables.tenant).await?;
-    mended.damaged.iter().for_each(|reason| println!("written anew: {reason}"));
-    for finding in &mended.unreadable {
-        println!("{}: left out: {}", finding.path, finding.what);
-    }
-    println!("table of tenant {}: {} blocks came back, {} rows", tables.tenant, mended.blocks, mended.rows);
-    mended.missing.iter().for_each(|path| println!("{path}: the file is missing"));
-    if !mended.missing.is_empty() {
-        bail!(
-            "{} blocks of tenant {} are lost; restore them from a backup",
-            mended.missing.len(),
-            tables.tenant
-        );
-    }
-    Ok(())
-}
-
-async fn rebuild(args: &TableArgs, include_unused: bool) -> Result<()> {
-    let Tables { config, catalog, tenant } = Tables::open(args).await?;
-    if catalog.has_log(&tenant).await? {
-        bail!(
-            "the table of tenant {tenant} in {} has a log; if it is damaged, move its folder _delta_log away first",
-            config.common.storage.place()
-        );
-    }
-    let mut files = catalog.data_files(&tenant).await?;
-    let marks = skald_compactor::vacuum::marks(&catalog, &tenant).await?;
-    let is_unused = |f: &DataFile| marks.since(&f.path).is_some();
-    let unused = files.iter().filter(|f| is_unused(f)).count();
-    if !include_unused {
-        files.retain(|f| !is_unused(f));
-    }
-    let rebuilt = catalog.rebuild(&tenant, &files).await?;
-    for finding in &rebuilt.unreadable {
-        println!("{}: left out: {}", finding.path, finding.what);
-    }
-    if unused > 0 && !include_unused {
-        println!("left out {unused} files that the table had not named any more (--include-unused)");
-    }
-    println!("table of tenant {tenant}: {} blocks, {} rows", rebuilt.blocks, rebuilt.rows);
-    Ok(())
-}
-
 async fn restore(args: &TableArgs, version: i64) -> Result<()> {
-    let tables = Tables::open(args).await?;
-    tables.exists().await?;
-    let Tables { config, catalog, tenant } = tables;
+    let Tables { config, catalog, tenant } = Tables::open(args, Access::Write).await?;
     let delay =
         i64::try_from(config.compactor.compaction.retention_delete_delay.as_secs()).unwrap_or(i64::MAX / 4);
     let now = SystemClock.now().div_euclid(SECOND);
@@ -229,30 +135,27 @@ async fn restore(args: &TableArgs, version: i64) -> Result<()> {
 async fn export(
     args: &TableArgs,
     range: TimeRange,
-    directory: Option<PathBuf>,
+    location: Option<String>,
     file: Option<PathBuf>,
 ) -> Result<()> {
-    let tables = Tables::open(args).await?;
-    tables.exists().await?;
-    let Tables { config, catalog, tenant } = tables;
-    let (target, place) = match (directory, file) {
-        (Some(directory), _) => {
-            let place = directory.display().to_string();
-            let filesystem = Some(FilesystemConfig { directory });
-            (open(&config, &StoreConfig { filesystem, ..StoreConfig::default() }).await?, place)
-        }
-        (None, Some(file)) => {
-            let sources = Sources { files: vec![file], ..Sources::default() };
-            let storage = Config::load(&sources).context("--into-config")?.config.common.storage;
-            (open(&config, &storage.store()).await?, storage.place())
-        }
-        (None, None) => bail!("say where to with --into or --into-config"),
+    let Tables { config, catalog, tenant } = Tables::open(args, Access::Read).await?;
+    let storage = stores::resolve(&config, location.as_deref(), file.as_deref())?;
+    let (target, place) = (stores::open(&config, &storage, Access::Write).await?, storage.place());
+    let limits = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
+        .context("runtime_config.file")?;
+    let (snapshot, catalog) = (catalog.snapshot(&tenant).await?, Arc::new(catalog));
+    // Expired entries are exported, because that is how they are archived by hand.
+    let rules =
+        Resolver::new(catalog.clone(), limits, false).at(&tenant, &snapshot, SystemClock.now()).await?;
+    let blocks = snapshot.blocks.iter().map(|block| (block.clone(), rules.block(block))).collect();
+    let compaction = &config.compactor.compaction;
+    let options = ExportOptions {
+        range,
+        removal: Arc::new(rules),
+        fields: compaction.field_options(),
+        memory_bytes: compaction.memory_budget,
     };
-    if place == config.common.storage.place() {
-        bail!("{place} is where the table lies already");
-    }
-    let target = Arc::new(target);
-    let exported = catalog.export(&tenant, range, &target, config.compactor.compaction.memory_budget).await?;
+    let exported = catalog.export(&tenant, blocks, &target, &options).await?;
     println!(
         "copied {} blocks, {} rows, {} bytes of tenant {tenant} to {place}",
         exported.blocks, exported.rows, exported.bytes

@@ -202,3 +202,23 @@ fn roles_that_need_others_say_how_to_find_them() {
     let error = failure(&["serve", "--set", "memberlist.join_members=dnssrv+x"]);
     assert!(error.contains("memberlist.join_members") && error.contains("dnssrv"), "{error}");
 }
+
+#[test]
+fn an_ingester_that_returns_with_an_empty_disk_does_not_count_as_a_replica() {
+    let cluster = Cluster::new();
+    let gateway = cluster.start("gateway", "distributor,query-frontend,querier", cluster.seed);
+    let [a, b] = ["a", "b"].map(|name| cluster.start(name, "ingester", 0));
+    gateway.await_status("/ready", 200);
+    await_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
+    push_and_check(&gateway, &mut Vec::new(), 10);
+    a.kill();
+    b.kill();
+    std::fs::remove_dir_all(cluster.data("b")).unwrap();
+    let b = cluster.start("b", "ingester", 0);
+    b.await_status("/ready", 200);
+    let (status, body) = gateway.get("/loki/api/v1/labels");
+    assert!(status == 503 && body.contains("b.lost-"), "{status} {body}");
+    let _a = cluster.start("a", "ingester", 0);
+    gateway.await_status("/loki/api/v1/labels", 200);
+    assert_eq!(count(&gateway), 10);
+}

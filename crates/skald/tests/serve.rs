@@ -188,7 +188,8 @@ fn a_file_of_loki_starts_a_server() {
     let server = Server::start(&dir.path().join("data"), &["-config.file", file.to_str().unwrap()]);
     server.push(&[(now(), "one")]);
     assert_eq!(server.post("/flush", "text/plain", "").0, 204);
-    assert!(!files(&dir.path().join("chunks")).is_empty());
+    assert!(files(&dir.path().join("data")).iter().any(|(path, _)| path.ends_with(".parquet")));
+    assert!(!dir.path().join("chunks").exists());
 }
 
 #[test]

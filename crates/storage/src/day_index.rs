@@ -124,6 +124,9 @@ impl<'a> DayIndexes<'a> {
         Ok(objects
             .iter()
             .filter_map(|o| o.location.filename())
+            .filter(|name| {
+                name.rsplit_once('-').is_some_and(|(date, hash)| date.len() == 10 && hash.len() == 32)
+            })
             .map(|name| DayIndexName(name.to_owned()))
             .collect())
     }

@@ -99,8 +99,10 @@ impl FieldUse {
     /// Fails if the store fails.
     pub async fn load(&self, tenant: &TenantId, now: i64) -> Result<Vec<(String, f64)>> {
         let objects: Vec<ObjectMeta> = self.store.list(Some(&folder(tenant))).try_collect().await?;
-        let (old, current): (Vec<_>, Vec<_>) =
-            objects.into_iter().partition(|object| object.last_modified.timestamp() < now - KEPT);
+        let (old, current): (Vec<_>, Vec<_>) = objects
+            .into_iter()
+            .filter(|object| object.location.extension() == Some("json"))
+            .partition(|object| object.last_modified.timestamp() < now - KEPT);
         for ObjectMeta { location, .. } in old {
             if let Err(error) = delete_if_there(&self.store, &location).await {
                 tracing::warn!(%location, %error, "failed to delete what a query frontend counted that is gone");

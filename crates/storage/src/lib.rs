@@ -20,8 +20,10 @@
 pub mod answer;
 pub mod block;
 pub mod cache;
+pub mod checksum;
 pub mod day_index;
 pub mod field_use;
+pub mod presence;
 pub mod reader;
 pub mod registry;
 pub mod rewrite;

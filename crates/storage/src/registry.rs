@@ -22,7 +22,7 @@ const FOLDER: &str = "_skald/ingesters";
 const SUFFIX: &str = ".json";
 
 /// An ingester that may hold what no table has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     /// Its name.
     pub name: String,
@@ -35,6 +35,29 @@ pub struct Registration {
     /// Its last known address.
     #[serde(default)]
     pub address: String,
+    /// The incarnation of the write-ahead log that registered; empty if unknown.
+    #[serde(default)]
+    pub incarnation: String,
+}
+
+/// Separates the ingester's name from the incarnation in the name of a lost log.
+const LOST: &str = ".lost-";
+
+impl Registration {
+    /// Returns an entry that stands for this ingester's lost write-ahead log. Queries count it as an absent replica.
+    #[must_use]
+    pub fn for_lost_log(&self) -> Self {
+        Self {
+            name: format!("{}{LOST}{}", self.name, self.incarnation),
+            address: String::new(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns true if `name` was made by [`Registration::for_lost_log`].
+    pub fn is_lost_log(name: &str) -> bool {
+        name.contains(LOST)
+    }
 }
 
 /// The register in the store.
@@ -106,7 +129,7 @@ fn parse(name: &str, text: &[u8]) -> Registration {
         Ok(entry) if entry.name == name => entry,
         other => {
             tracing::warn!(name, error = ?other.err(), "a registered ingester's entry is damaged");
-            Registration { name: name.to_owned(), zone: String::new(), started_at: 0, address: String::new() }
+            Registration { name: name.to_owned(), ..Registration::default() }
         }
     }
 }
@@ -117,7 +140,13 @@ mod tests {
     use object_store::memory::InMemory;
 
     fn entry(name: &str, address: &str) -> Registration {
-        Registration { name: name.into(), zone: "z".into(), started_at: 7, address: address.into() }
+        Registration {
+            name: name.into(),
+            zone: "z".into(),
+            started_at: 7,
+            address: address.into(),
+            incarnation: "i".into(),
+        }
     }
 
     #[tokio::test]

@@ -92,6 +92,7 @@ impl DeleteRequests for Services {
 
     async fn list(&self, tenant: &TenantId) -> Result<Vec<DeleteStatus>> {
         let status = |id: &str, progress| DeleteStatus {
+            is_in_archive: false,
             id: id.into(),
             start: NOW - 3_600_000_000_000,
             end: NOW - 500_000_000,

@@ -55,6 +55,7 @@ pub(crate) struct Metrics {
     pub(crate) file_bytes_removed: IntCounter,
     /// Files that wait to be removed.
     pub(crate) files_waiting: IntGauge,
+    pub(crate) files_quarantined: IntGauge,
     /// Tenants that are this compactor's own.
     pub(crate) tenants: IntGauge,
     /// Merges that are due, over all of them.
@@ -146,6 +147,10 @@ impl Metrics {
             files_waiting: r.gauge(
                 "skald_compactor_vacuum_waiting_files",
                 "Files that no table names and that are kept until their delay is over.",
+            )?,
+            files_quarantined: r.gauge(
+                "skald_compactor_quarantined_files",
+                "Unreferenced blocks that may hold entries which their table lacks.",
             )?,
             tenants: r.gauge("skald_compactor_tenants", "Tenants that this compactor works on.")?,
             pending: r.gauge("skald_compactor_pending_merges", "Merges that are due.")?,

@@ -20,6 +20,7 @@ use prometheus::IntCounter;
 use skald_cluster::View;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::Ingester;
+use skald_rpc::frontend::PARTIAL_RESULT;
 use tokio::time::Instant;
 
 pub(crate) use self::compare::{COMPARED_MAX, IdentitiesBySide, Identity, exclusions, requests};
@@ -36,7 +37,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Warnings(Arc<Mutex<BTreeSet<String>>>);
 
 impl Warnings {
-    fn add(&self, warning: String) {
+    pub(crate) fn add(&self, warning: String) {
         self.0.lock().insert(warning);
     }
 
@@ -214,7 +215,7 @@ impl Replicas {
         }
         self.options
             .warnings
-            .add(format!("the result may be incomplete, because too many ingesters do not answer: {text}"));
+            .add(format!("{PARTIAL_RESULT}, because too many ingesters do not answer: {text}"));
         Ok(())
     }
 

@@ -37,6 +37,6 @@ impl Bench {
 
     /// Looks at all lines, and returns how many had a template.
     pub fn run(&mut self) -> u64 {
-        self.miner.mine(&self.tenant, &self.batch, &self.batch.streams[0], self.now, 1).lines
+        self.miner.mine(&self.tenant, &self.batch, &self.batch.streams[0], 0, self.now, 1).lines
     }
 }

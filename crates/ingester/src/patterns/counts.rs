@@ -19,6 +19,8 @@ pub(super) type Point = (u32, u32);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Series {
     layers: [Vec<Point>; 3],
+    /// The Unix second in which the first counted line was received; 0 if unknown.
+    pub(super) first_received: i64,
 }
 
 impl Series {
@@ -27,6 +29,15 @@ impl Series {
         let age = now.saturating_sub(unit);
         let layer = LAYERS.iter().position(|l| age < l.age).unwrap_or(LAYERS.len() - 1);
         self.add_to(layer, unit, count);
+    }
+
+    /// Returns true if a count may lie in the units `start..end`.
+    pub(super) fn overlaps(&self, start: i64, end: i64) -> bool {
+        self.layers.iter().zip(&LAYERS).any(|(points, layer)| {
+            points
+                .iter()
+                .any(|(unit, _)| i64::from(*unit) < end && start < i64::from(*unit) + i64::from(layer.width))
+        })
     }
 
     fn add_to(&mut self, layer: usize, unit: u32, count: u32) {

@@ -1,17 +1,16 @@
 //! Stores patterns in a small file beside the log, so that they outlive a restart.
 //!
 //! ```text
-//! "SKPT" · u8 version (1) · u64 length of the body (LE) · body · u32 CRC-32 of the body (LE)
+//! "SKPT" · u8 version (2) · u64 length of the body (LE) · body · u32 CRC-32 of the body (LE)
 //! body: varint LSN · varint tenants · per tenant: text id · varint streams · per stream: u64 id (LE), text labels (packed)
 //!       varint services · per service: text name · varint templates · per template: text, varint tokens, (varint end, u8 kind)*
-//!       varint series · per series: u64 stream (LE), varint template, u8 level, three times: varint points,
+//!       varint series · per series: u64 stream (LE), varint template, u8 level, varint first second, three times: varint points,
 //!       (varint distance to the unit before, varint count)*
 //! ```
 //!
 //! A file that is not well formed is ignored as a whole. Patterns are a convenience, and the entries themselves are
 //! stored elsewhere.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use rustc_hash::FxHashMap;
@@ -25,21 +24,12 @@ use super::tokens::{TOKENS_MAX, TokenKind};
 use super::tree::{Template, TemplateId};
 
 const MAGIC: &[u8; 4] = b"SKPT";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const HEAD: usize = 13;
 
 /// Returns the path of the file.
 pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("patterns")
-}
-
-/// Writes `encoded` to the file. A crash leaves the old file or the new one.
-pub(super) fn write(path: &Path, encoded: &[u8]) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = std::fs::File::create(&new)?;
-    file.write_all(encoded)?;
-    file.sync_all()?;
-    std::fs::rename(new, path)
 }
 
 /// Encodes templates and counts of a miner.
@@ -107,6 +97,7 @@ fn put_service(out: &mut Vec<u8>, service: &Service) {
         out.extend_from_slice(&key.stream.0.to_le_bytes());
         put_varint(out, *number);
         out.push(key.level);
+        put_varint(out, series.first_received.max(0) as u64);
         for points in series.layers() {
             put_varint(out, points.len() as u64);
             let mut before = 0;
@@ -203,6 +194,7 @@ impl<'a> Reader<'a> {
             let stream = StreamId(self.fixed()?);
             let template = *ids.get(usize::try_from(self.number()?).ok()?)?;
             let level = self.byte()?.min(LEVELS.len() as u8 - 1);
+            let first_received = i64::try_from(self.number()?).ok()?;
             let mut layers: [Vec<(u32, u32)>; 3] = Default::default();
             for points in &mut layers {
                 let mut unit = 0u32;
@@ -211,7 +203,9 @@ impl<'a> Reader<'a> {
                     points.push((unit, self.small()?));
                 }
             }
-            service.series.insert(SeriesKey { stream, template, level }, Series::from_layers(layers));
+            let mut series = Series::from_layers(layers);
+            series.first_received = first_received;
+            service.series.insert(SeriesKey { stream, template, level }, series);
         }
         Some(service)
     }

@@ -1,10 +1,12 @@
 //! The patterns of all tenants. Each service has templates, and counts for each stream, template and level.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::time::SECOND;
 use skald_model::{Batch, BatchStream, Labels, Selector, StreamId, TenantId, TimeRange, Timestamp};
+use skald_removal::CompiledDelete;
 use skald_rpc::patterns::PatternSeries;
 
 use super::Config;
@@ -91,12 +93,13 @@ impl Miner {
     }
 
     /// Looks at the lines of one stream of a batch. Each stands for `share` lines, because others found no room in the
-    /// queue.
+    /// queue. The batch was `received` in that Unix second.
     pub(super) fn mine(
         &mut self,
         tenant: &TenantId,
         batch: &Batch,
         stream: &BatchStream,
+        received: i64,
         now: Timestamp,
         share: u64,
     ) -> MinedLines {
@@ -157,15 +160,32 @@ impl Miner {
                         *bytes += STREAM_BYTES + stream.labels.packed().len();
                     }
                     *bytes += SERIES_BYTES;
-                    service.series.entry(key).or_default()
+                    let series = service.series.entry(key).or_default();
+                    series.first_received = received;
+                    series
                 }
             };
+            series.first_received = series.first_received.min(received);
             let before = series.bytes();
             series.add(unit_of(entry.timestamp), count, unit_of(now));
             *bytes += series.bytes() - before;
         }
         mined.sampled_out = lines.saturating_sub(mined.lines + mined.refused);
         mined
+    }
+
+    /// Drops every series that may have counted a deleted line. Templates without a series are neither returned nor saved.
+    /// Returns true if any was dropped.
+    pub(super) fn apply_deletes(&mut self, tenant: &TenantId, deletes: &[Arc<CompiledDelete>]) -> bool {
+        let Some(Tenant { services, streams }) = self.tenants.get_mut(tenant) else { return false };
+        let is_deleted = |key: &SeriesKey, series: &mut Series| {
+            deletes.iter().filter(|delete| series.first_received <= delete.rule().accepted).any(|delete| {
+                let (start, end) = units_of(delete.rule().range);
+                series.overlaps(start, end)
+                    && streams.get(&key.stream).is_some_and(|l| delete.is_about_stream(l.as_ref()))
+            })
+        };
+        services.values_mut().map(|service| service.series.extract_if(is_deleted).count()).sum::<usize>() > 0
     }
 
     /// Ages the counts, forgets the oldest, and makes room if memory is short.

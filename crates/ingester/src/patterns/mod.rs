@@ -18,7 +18,7 @@ mod tree;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,6 +33,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::metrics::PatternMetrics;
 use crate::segment::HeldBatch;
+use crate::table::Table;
 use crate::wal::Lsn;
 pub(crate) use miner::{MinedLines, Miner};
 
@@ -91,6 +92,10 @@ pub(crate) struct Patterns {
     /// An earlier process has counted the log records up to this one.
     counted: Lsn,
     file: Option<PathBuf>,
+    /// Held while the file is written.
+    saving: Mutex<()>,
+    /// The file may have patterns of deleted lines.
+    needs_erasure: AtomicBool,
     metrics: PatternMetrics,
 }
 
@@ -118,6 +123,8 @@ impl Patterns {
             queue,
             queue_memory: MemoryBudget::new(QUEUE_BYTES),
             missed_lines: AtomicU64::new(0),
+            saving: Mutex::default(),
+            needs_erasure: AtomicBool::new(false),
             file,
             metrics: metrics.clone(),
         };
@@ -166,12 +173,47 @@ impl Patterns {
         self.tidy_and_save(clock.now()).await;
     }
 
+    /// Drops the tenant's patterns that may quote deleted lines.
+    pub(crate) async fn apply_deletes(
+        &self,
+        tenant: &TenantId,
+        table: &dyn Table,
+    ) -> skald_model::Result<()> {
+        let deletes = table.delete_requests(tenant).await?;
+        if !deletes.is_empty() && self.miner.lock().apply_deletes(tenant, &deletes) {
+            self.needs_erasure.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Applies the delete requests of all tenants to the saved patterns, every `period`.
+    pub(crate) async fn erase_deleted(
+        self: Arc<Self>,
+        table: Arc<dyn Table>,
+        clock: Arc<dyn Clock>,
+        period: Duration,
+    ) {
+        loop {
+            tokio::time::sleep(period).await;
+            let tenants: Vec<_> = self.miner.lock().tenants.keys().cloned().collect();
+            for tenant in tenants {
+                if let Err(error) = self.apply_deletes(&tenant, &*table).await {
+                    tracing::debug!(%tenant, %error, "failed to apply delete requests to patterns");
+                }
+            }
+            if self.needs_erasure.swap(false, Ordering::Relaxed) {
+                self.clone().tidy_and_save(clock.now()).await;
+            }
+        }
+    }
+
     async fn look_at(&self, QueuedBatch { tenant, held, .. }: &QueuedBatch, now: Timestamp) {
         let mut total = MinedLines::default();
         let share = self.share(&held.batch);
         let mut turn = 0;
         for stream in &held.batch.streams {
-            let of_stream = self.miner.lock().mine(tenant, &held.batch, stream, now, share);
+            let of_stream =
+                self.miner.lock().mine(tenant, &held.batch, stream, held.stamp.second, now, share);
             total.lines += of_stream.lines;
             total.sampled_out += of_stream.sampled_out;
             total.refused += of_stream.refused;
@@ -201,6 +243,7 @@ impl Patterns {
 
     async fn tidy_and_save(self: Arc<Self>, now: Timestamp) {
         let saving = skald_runtime::blocking(move || {
+            let _saving = self.saving.lock();
             let encoded = {
                 let mut miner = self.miner.lock();
                 miner.tidy(now);
@@ -208,7 +251,7 @@ impl Patterns {
                 self.file.as_ref().map(|file| (file, file::encode(&miner)))
             };
             if let Some((file, encoded)) = encoded
-                && let Err(error) = file::write(file, &encoded)
+                && let Err(error) = skald_runtime::replace_file(file, &encoded)
             {
                 tracing::warn!(%error, file = %file.display(), "failed to save patterns");
             }

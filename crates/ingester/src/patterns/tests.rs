@@ -160,7 +160,7 @@ fn selector(text: &str) -> Selector {
 fn mine(miner: &mut Miner, batch: &Batch, now: i64) -> MinedLines {
     let mut all = MinedLines::default();
     for stream in &batch.streams {
-        let mined = miner.mine(&tenant("t"), batch, stream, now, 1);
+        let mined = miner.mine(&tenant("t"), batch, stream, now / SECOND, now, 1);
         all.lines += mined.lines;
         all.sampled_out += mined.sampled_out;
         all.refused += mined.refused;

@@ -135,6 +135,11 @@ impl Files {
         state.end_is_old = true;
     }
 
+    /// Returns the number of the newest file that an earlier process wrote to.
+    pub(crate) fn last_earlier(&self) -> Option<u64> {
+        self.state.lock().earlier.end.map(|end| end.sequence)
+    }
+
     /// Returns how much of a file was on disk when an earlier process looked last; 0 if nobody knows.
     pub(crate) fn synced_earlier(&self, sequence: u64) -> u64 {
         let end = self.state.lock().earlier.end;

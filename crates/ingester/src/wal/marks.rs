@@ -11,7 +11,6 @@
 //! The table counts, not the marks: a table that is older than a mark says has lost commits, and what they had is replayed.
 //! If the file is missing or damaged, more records are replayed than necessary.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use rustc_hash::FxHashMap;
@@ -70,15 +69,7 @@ pub(crate) fn read(dir: &Path) -> Marks {
 /// Writes the marks to the log's directory, in place of the old ones. Blocks on the file system.
 pub(crate) fn write(dir: &Path, marks: &Marks) -> Result<()> {
     let path = path(dir);
-    let new = path.with_extension("new");
-    let written = || {
-        let mut file = std::fs::File::create(&new)?;
-        file.write_all(encode(marks).as_bytes())?;
-        // Without it a power failure could leave the new name without its content.
-        file.sync_all()?;
-        std::fs::rename(&new, &path)
-    };
-    written().map_err(|e| Error::io("writing", &path, e))
+    skald_runtime::replace_file(&path, encode(marks).as_bytes()).map_err(|e| Error::io("writing", &path, e))
 }
 
 fn path(dir: &Path) -> PathBuf {

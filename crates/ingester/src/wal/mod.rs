@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 
 pub use error::{Error, Result};
 pub use marks::Mark;
-pub use replay::{Record, Replay};
+pub use replay::{Record, Replay, count_unflushed};
 
 use crate::metrics::WalMetrics;
 use files::Files;
@@ -114,6 +114,7 @@ pub struct Wal {
     writes_here: bool,
     /// The number of the first file that this process has written.
     first_sequence: u64,
+    first_lsn: Lsn,
 }
 
 /// The place where the writer of the log runs.
@@ -218,8 +219,13 @@ impl Wal {
         std::fs::create_dir_all(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
         let files = Arc::new(Files::new(&config.dir));
         let replay = Replay::new(&files, config.corrupt_action, metrics)?;
-        let queue = Arc::new(LogQueue::new(next_term(replay.headers(), files.highest_marked())));
-        let sequence = replay.last_sequence().map_or(1, |s| s + 1);
+        let first_lsn = next_term(replay.headers(), files.highest_marked());
+        let queue = Arc::new(LogQueue::new(first_lsn));
+        if files.last_earlier() > replay.last_sequence() {
+            metrics.corruptions.inc();
+            tracing::error!(dir = %config.dir.display(), "the newest file of the write-ahead log is missing; its unflushed entries are lost");
+        }
+        let sequence = replay.last_sequence().max(files.last_earlier()).map_or(1, |s| s + 1);
         let writer = Writer::new(config, sequence, create, &files, metrics, &queue)?;
         let writing = match Deterministic::is_on() {
             true => Writing::Here(Box::new(writer)),
@@ -241,8 +247,28 @@ impl Wal {
             writing: Mutex::new(writing),
             writes_here: Deterministic::is_on(),
             first_sequence: sequence,
+            first_lsn,
         };
         Ok((wal, replay))
+    }
+
+    /// Returns the LSN of the first record that this process appends.
+    pub fn first_lsn(&self) -> Lsn {
+        self.first_lsn
+    }
+
+    /// Asks the writer to start a new file unless the current one is empty, so that flushed records do not stay on disk.
+    pub fn rotate(&self) {
+        self.queue.request_rotation();
+        self.write_if_simulated();
+    }
+
+    fn write_if_simulated(&self) {
+        if self.writes_here
+            && let Writing::Here(writer) = &mut *self.writing.lock()
+        {
+            writer.write_waiting();
+        }
     }
 
     /// Returns the records again that an earlier process left, as far as their files are still there.
@@ -262,11 +288,7 @@ impl Wal {
         let of_job = outcome.clone();
         let job = |lsn| Job { lsn, tenant: tenant.clone(), record, ack: sender, outcome: of_job, room };
         let lsn = self.queue.push(job)?;
-        if self.writes_here
-            && let Writing::Here(writer) = &mut *self.writing.lock()
-        {
-            writer.write_waiting();
-        }
+        self.write_if_simulated();
         Ok((lsn, Ack { receiver, outcome }))
     }
 
@@ -329,9 +351,10 @@ impl Drop for Wal {
     }
 }
 
-/// Returns the mark for `tenant` in the log's directory `dir`, which may belong to a running ingester.
-pub fn mark_in(dir: &std::path::Path, tenant: &TenantId) -> Option<Mark> {
-    marks::read(dir).covered.remove(tenant)
+/// Returns the table version at which each tenant was last flushed, as far as the log in `dir` remembers.
+pub fn flushed_versions(dir: &std::path::Path) -> Vec<(TenantId, i64)> {
+    let marks = marks::read(dir).covered.into_iter().filter(|(_, mark)| mark.version < i64::MAX);
+    marks.map(|(tenant, mark)| (tenant, mark.version)).collect()
 }
 
 /// Returns true if `dir` has files of a log.

@@ -112,6 +112,11 @@ impl Replay {
         &self.headers
     }
 
+    /// Returns a lower bound of the LSNs in the log.
+    pub fn oldest_lsn(&self) -> Lsn {
+        self.headers.first().copied().flatten().map_or(0, |header| header.first_lsn)
+    }
+
     pub(super) fn last_sequence(&self) -> Option<u64> {
         self.todo.back().map(|(sequence, _)| *sequence)
     }
@@ -284,6 +289,26 @@ impl OpenFile {
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
         Ok(Ok(FileRecord { file: self.sequence, lsn: header.lsn, tenant, stamp, batch }))
     }
+}
+
+/// Counts the records in `dir` that are not known to be flushed. Changes nothing, so the ingester may be running.
+///
+/// # Errors
+/// Fails if the directory cannot be listed.
+pub fn count_unflushed(dir: &std::path::Path) -> Result<usize> {
+    let (files, mut count) = (Files::new(dir), 0);
+    for sequence in list(dir)? {
+        // A file that has vanished was flushed.
+        let bytes = Bytes::from(std::fs::read(files.path(sequence)).unwrap_or_default());
+        let is_unflushed = |(at, header): &(usize, RecordHeader)| {
+            let payload = decode_payload(&bytes.slice(at + RECORD_HEADER_LEN..), VERSION);
+            payload
+                .and_then(|(tenant, ..)| files.earlier_mark(&tenant))
+                .is_none_or(|mark| mark.lsn < header.lsn)
+        };
+        count += WholeRecords { bytes: &bytes, at: 0 }.filter(is_unflushed).count();
+    }
+    Ok(count)
 }
 
 /// Finds whole records anywhere in some bytes.

@@ -44,12 +44,14 @@ struct QueueState {
     jobs: Vec<Job>,
     next_lsn: Lsn,
     closing: bool,
+    wants_rotation: bool,
     failure: Option<String>,
 }
 
 impl LogQueue {
     pub(super) fn new(next_lsn: Lsn) -> Self {
-        let queue = QueueState { jobs: Vec::new(), next_lsn, closing: false, failure: None };
+        let queue =
+            QueueState { jobs: Vec::new(), next_lsn, closing: false, wants_rotation: false, failure: None };
         Self { state: Mutex::new(queue), wake: Condvar::new() }
     }
 
@@ -69,6 +71,18 @@ impl LogQueue {
         Ok(lsn)
     }
 
+    pub(super) fn request_rotation(&self) {
+        self.state.lock().wants_rotation = true;
+        self.wake.notify_one();
+    }
+
+    /// Takes a pending request for a rotation, and returns the first LSN of the new file.
+    fn take_rotation(&self) -> Option<Lsn> {
+        let mut queue = self.state.lock();
+        let is_wanted = std::mem::take(&mut queue.wants_rotation) && queue.failure.is_none();
+        is_wanted.then(|| queue.jobs.first().map_or(queue.next_lsn, |job| job.lsn))
+    }
+
     pub(super) fn close(&self) {
         self.state.lock().closing = true;
         self.wake.notify_one();
@@ -86,13 +100,13 @@ impl LogQueue {
         std::mem::take(&mut self.state.lock().jobs)
     }
 
-    /// Waits for records and returns all that wait; `None` when no more will come.
-    fn take(&self) -> Option<Vec<Job>> {
+    /// Waits for records or a rotation. Returns false when the log is closed and no record is queued.
+    fn wait(&self) -> bool {
         let mut queue = self.state.lock();
-        while queue.jobs.is_empty() && !queue.closing {
+        while queue.jobs.is_empty() && !queue.closing && !queue.wants_rotation {
             self.wake.wait(&mut queue);
         }
-        Some(std::mem::take(&mut queue.jobs)).filter(|jobs| !jobs.is_empty())
+        !queue.jobs.is_empty() || !queue.closing
     }
 }
 
@@ -180,14 +194,24 @@ impl Writer {
 
     /// Writes group after group until the log is closed and the queue is empty.
     pub(super) fn run(mut self) {
-        while let Some(jobs) = self.queue.take() {
-            self.write_and_acknowledge(jobs);
+        while self.queue.wait() {
+            self.write_waiting();
         }
         self.finish();
     }
 
     /// Writes all records that wait as one group.
     pub(super) fn write_waiting(&mut self) {
+        if let Some(first_lsn) = self.queue.take_rotation()
+            && self.len > FILE_HEADER_LEN as u64
+            && let Err(error) = self.rotate(first_lsn)
+        {
+            tracing::warn!(%error, "failed to rotate the write-ahead log");
+            // The current file stays usable if only the new one could not be created.
+            if !matches!(error, Error::Io { action: "creating", .. }) {
+                self.queue.fail(error.to_string());
+            }
+        }
         let jobs = self.queue.take_waiting();
         if !jobs.is_empty() {
             self.write_and_acknowledge(jobs);

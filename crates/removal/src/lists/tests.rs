@@ -1,12 +1,17 @@
 //! Lists in a store that others change, too, and in which somebody died half way.
 
-use object_store::ObjectStore;
 use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
 use prometheus::Registry;
 use skald_storage::table::CatalogConfig;
 
 use super::*;
 use crate::requests::DeleteRequest;
+
+fn location(generation: u64) -> Path {
+    format!("tables/t/_skald/deletes/{generation:010}.json").into()
+}
 
 fn tenant() -> TenantId {
     TenantId::new("t").unwrap()
@@ -73,7 +78,7 @@ async fn a_list_that_the_table_was_not_told_of_never_counts() {
     let next = DeleteList::default().with(request("a"), 5).unwrap().unwrap();
     let dead = next.with(request("dead"), 5).unwrap().unwrap();
     for generation in [dead.generation, dead.generation + 1] {
-        let path = lists.location(&tenant(), generation);
+        let path = location(generation);
         let dead = dead.clone().numbered(generation);
         store.put(&path, serde_json::to_vec(&dead).unwrap().into()).await.unwrap();
     }
@@ -93,8 +98,7 @@ async fn a_repeated_change_whose_answer_was_lost_counts_once() {
     let store = Arc::new(InMemory::new());
     let lists = lists(&store);
     let next = DeleteList::default().with(request("a"), 5).unwrap().unwrap();
-    let path = lists.location(&tenant(), 1);
-    store.put(&path, serde_json::to_vec(&next).unwrap().into()).await.unwrap();
+    store.put(&location(1), next.encode().into()).await.unwrap();
     add(&lists, "a").await.unwrap();
     assert_eq!(ids(&lists).await, ["a"]);
 }
@@ -103,11 +107,15 @@ async fn a_repeated_change_whose_answer_was_lost_counts_once() {
 async fn old_lists_go() {
     let store = Arc::new(InMemory::new());
     let lists = lists(&store);
-    for i in 0..OLD_LISTS + 3 {
+    for i in 0..4 {
         add(&lists, &i.to_string()).await.unwrap();
     }
-    assert!(store.get(&lists.location(&tenant(), 3)).await.is_err());
-    assert!(store.get(&lists.location(&tenant(), 4)).await.is_ok());
+    lists.catalog().vacuum_delete_lists(&tenant(), 4, 0).await.unwrap();
+    assert!(store.get(&location(1)).await.is_ok(), "it was superseded only now");
+    store.delete(&location(4)).await.unwrap();
+    lists.catalog().vacuum_delete_lists(&tenant(), 4, i64::MAX).await.unwrap();
+    assert!(store.get(&location(3)).await.is_err());
+    assert!(store.get(&location(4)).await.is_ok());
 }
 
 #[tokio::test]
@@ -117,8 +125,8 @@ async fn a_list_that_cannot_be_read_is_named() {
     lists.catalog().commit_deletes(&tenant(), 0, 3).await.unwrap();
     let snapshot = lists.catalog().snapshot(&tenant()).await.unwrap();
     let error = lists.at(&tenant(), &snapshot).await.unwrap_err();
-    assert!(error.message.contains("tenant t") && error.message.contains("0000000003.json"), "{error}");
-    store.put(&lists.location(&tenant(), 3), "{".into()).await.unwrap();
+    assert!(error.message.contains("tables/t") && error.message.contains("0000000003.json"), "{error}");
+    store.put(&location(3), "{".into()).await.unwrap();
     let error = lists.at(&tenant(), &snapshot).await.unwrap_err();
     assert_eq!(error.kind, skald_model::Kind::Internal);
 }

@@ -109,12 +109,17 @@ impl RuleStore for BucketRules {
     async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()> {
         let objects = match group {
             Some(name) => {
-                self.group(tenant, namespace, name).await?;
-                vec![location(tenant, namespace, name)]
+                // The group is not decoded, so that a corrupt one can be deleted.
+                let at = location(tenant, namespace, name);
+                read_if_there(&self.store, &at)
+                    .await
+                    .map_err(|e| failed("read", &at, &e))?
+                    .ok_or_else(no_group)?;
+                vec![at]
             }
             None => {
                 let all = self.list(folder(tenant).join(URL_SAFE.encode(namespace))).await?;
-                all.into_iter().map(|object| object.location).collect()
+                all.into_iter().map(|object| object.location).filter(|at| names(at).is_some()).collect()
             }
         };
         if objects.is_empty() {

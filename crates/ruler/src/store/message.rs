@@ -6,6 +6,9 @@ use prost::Message;
 
 use crate::rules::{Pairs, Rule, RuleGroup};
 
+/// The tag of the leading `fixed32` field 2000, a CRC-32 of the rest. Loki skips the field and does not write it.
+const CHECKSUM_TAG: [u8; 2] = [0x85, 0x7d];
+
 #[derive(Clone, PartialEq, Message)]
 struct GroupMessage {
     #[prost(string, tag = "1")]
@@ -83,15 +86,24 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
         query_offset: query_offset.map(period_message),
         labels: pair_messages(labels),
     };
-    message.encode_to_vec()
+    let message = message.encode_to_vec();
+    [&CHECKSUM_TAG[..], &crc32fast::hash(&message).to_le_bytes(), &message].concat()
 }
 
 /// Reads a group.
 ///
 /// # Errors
 /// Fails if the bytes are no group.
-pub(super) fn decode(bytes: &[u8]) -> Result<RuleGroup, prost::DecodeError> {
-    let message = GroupMessage::decode(bytes)?;
+pub fn decode(bytes: &[u8]) -> Result<RuleGroup, String> {
+    if let Some((crc, rest)) = bytes.strip_prefix(&CHECKSUM_TAG).and_then(<[u8]>::split_first_chunk)
+        && *crc != crc32fast::hash(rest).to_le_bytes()
+    {
+        return Err("checksum mismatch".into());
+    }
+    let message = GroupMessage::decode(bytes).map_err(|e| e.to_string())?;
+    if message.name.is_empty() {
+        return Err("the group has no name".into());
+    }
     let rule = |rule: RuleMessage| Rule {
         record: rule.record,
         alert: rule.alert,
@@ -157,6 +169,9 @@ mod tests {
             labels: pairs("team"),
             rules: vec![rule, Rule::default()],
         };
-        assert_eq!(decode(&encode("t", "ns", &group)).unwrap(), group);
+        let stored = encode("t", "ns", &group);
+        assert_eq!(decode(&stored).unwrap(), group);
+        assert_eq!(decode(&stored[6..]).unwrap(), group, "without a checksum");
+        assert!((0..stored.len()).all(|length| decode(&stored[..length]).is_err()));
     }
 }

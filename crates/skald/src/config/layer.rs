@@ -16,6 +16,8 @@ pub(super) struct Layer {
     /// The origin of a key, for errors.
     origin: Origin,
     tree: Value,
+    /// True for a file of Loki's that does not choose a prefix for Skald's tables.
+    pub(super) names_loki_store: bool,
 }
 
 #[derive(Clone)]
@@ -32,7 +34,15 @@ const VARIABLE_PREFIX: &str = "SKALD_";
 /// The same for variables that are weaker than the file: the defaults of an image or a package.
 const DEFAULT_PREFIX: &str = "SKALD_DEFAULT_";
 
+/// The JSON pointer of `common.storage.prefix`.
+pub(super) const PREFIX_POINTER: &str = "/common/storage/prefix";
+
 impl Layer {
+    /// Returns true if this layer is not the file and sets the key at a JSON pointer.
+    pub(super) fn overrides(&self, pointer: &str) -> bool {
+        !matches!(self.origin, Origin::File(_)) && self.tree.pointer(pointer).is_some()
+    }
+
     /// Reads a file. Returns the layer and the keys of Loki that have no effect.
     pub(super) fn file(
         path: &Path,
@@ -47,10 +57,11 @@ impl Layer {
             text = expand::expand(&text, environment).map_err(|e| fail(e.0))?;
         }
         let mut tree = yaml::parse(&text).map_err(fail)?;
+        let names_loki_store = loki_file::is_for_loki(&tree) && tree.pointer(PREFIX_POINTER).is_none();
         let moved = loki_file::adopt(&mut tree).map_err(fail)?;
         let unused = keys::check(&mut tree, defaults, moved.as_ref()).map_err(fail)?;
         coerce(&mut tree, defaults, false);
-        Ok((Self { origin: Origin::File(name), tree }, unused))
+        Ok((Self { origin: Origin::File(name), tree, names_loki_store }, unused))
     }
 
     /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`. Returns the layer and the variables without effect.
@@ -89,7 +100,7 @@ impl Layer {
             texts.set(name, &key, value, defaults).map_err(fail)?;
         }
         let (tree, unused) = texts.finish(defaults).map_err(|e| Error(format!("environment: {e}")))?;
-        Ok((Self { origin: Origin::Environment(prefix), tree }, unused))
+        Ok((Self { origin: Origin::Environment(prefix), tree, names_loki_store: false }, unused))
     }
 
     /// Reads keys from the command line. Returns the layer and the flags without effect.
@@ -107,7 +118,7 @@ impl Layer {
             }
         }
         let (tree, unused) = texts.finish(defaults).map_err(|e| Error(format!("flags: {e}")))?;
-        Ok((Self { origin: Origin::Flags(known), tree }, unused))
+        Ok((Self { origin: Origin::Flags(known), tree, names_loki_store: false }, unused))
     }
 }
 

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::keys::{is_off, object};
 use super::rule_storage;
+use super::sections::{Common, Storage};
 use super::storage::{self, Moved};
 
 /// Keys that Loki has, or once had, in other places than Skald. The key in Skald's place wins; of several others, the first.
@@ -52,8 +53,24 @@ pub(super) fn adopt(tree: &mut Value) -> Result<Option<Moved>, String> {
 }
 
 /// Returns true if a file is meant for Loki. Loki does not start without this section, and Skald has no use for it.
-fn is_for_loki(tree: &Value) -> bool {
+pub(super) fn is_for_loki(tree: &Value) -> bool {
     tree.get("schema_config").is_some_and(|schema| !is_off(schema))
+}
+
+/// Keeps the tables out of the store that Loki's file names, where Loki has a folder for each tenant too. They go below the prefix
+/// `skald`, or with `uses_data_flag` into the data directory instead of Loki's local one.
+pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
+    let storage = &mut common.storage;
+    if !storage.is_named() {
+        return;
+    }
+    common.loki_storage = Some(storage.clone());
+    if uses_data_flag && storage.directory().is_some() {
+        *storage = Storage::default();
+    } else {
+        storage.prefix =
+            format!("{}/skald", storage.prefix.trim_matches('/')).trim_start_matches('/').to_owned();
+    }
 }
 
 /// Sets what Loki does if the file says nothing: it listens on every interface, and asks for the tenant of each request.

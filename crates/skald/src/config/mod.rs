@@ -181,6 +181,11 @@ impl Config {
         }
         layers.push(Layer::environment(&sources.environment, &defaults)?);
         layers.push(Layer::flags(&sources.flags, &defaults)?);
+        let is_overridden = |pointer| layers.iter().any(|(layer, _)| layer.overrides(pointer));
+        let shares_loki_store =
+            layers.iter().any(|(layer, _)| layer.names_loki_store) && !is_overridden(layer::PREFIX_POINTER);
+        let uses_data_flag = sources.flags.iter().any(|flag| flag.name == "--data")
+            && !is_overridden("/common/storage/filesystem/chunks_directory");
         let mut unused = Vec::new();
         let mut figment = Figment::from(Serialized::defaults(Config::default()));
         for (layer, without_effect) in layers {
@@ -188,6 +193,9 @@ impl Config {
             unused.extend(without_effect);
         }
         let mut config: Config = figment.extract().map_err(|e| Error(layer::explain(e)))?;
+        if shares_loki_store {
+            loki_file::separate_tables(&mut config.common, uses_data_flag);
+        }
         config.fill_in();
         config.validate()?;
         Ok(LoadedConfig { config, unused, file })

@@ -136,6 +136,11 @@ pub(crate) struct Common {
     /// The address at which other processes reach this one. If it is empty, Skald finds it out; see `memberlist`.
     pub(crate) instance_addr: String,
     pub(crate) storage: Storage,
+    /// Starts even if `storage` has changed and the previous location holds data that the new one lacks.
+    pub(crate) abandon_previous_storage: bool,
+    /// The store of Loki's own data, if the file is Loki's and the tables were given a location apart from it.
+    #[serde(skip)]
+    pub(crate) loki_storage: Option<Storage>,
 }
 
 impl Default for Common {
@@ -145,6 +150,8 @@ impl Default for Common {
             replication_factor: 0,
             instance_addr: String::new(),
             storage: Storage::default(),
+            abandon_previous_storage: false,
+            loki_storage: None,
         }
     }
 }
@@ -183,7 +190,7 @@ impl Storage {
     }
 
     /// Returns true if a bucket or a directory is configured.
-    fn is_named(&self) -> bool {
+    pub(super) fn is_named(&self) -> bool {
         !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.named().is_empty()
     }
 
@@ -222,6 +229,16 @@ impl Storage {
         Ok(())
     }
 
+    /// Returns the settings of a local directory.
+    pub(crate) fn from_directory(chunks_directory: PathBuf) -> Self {
+        Self { filesystem: Filesystem { chunks_directory }, ..Self::default() }
+    }
+
+    /// Returns the directory of the tables, including the prefix; `None` for a bucket.
+    pub(crate) fn directory(&self) -> Option<PathBuf> {
+        self.named().is_empty().then(|| self.place().into())
+    }
+
     /// Returns the configured store.
     pub(crate) fn store(&self) -> StoreConfig {
         let Self { kind: _, filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix } =
@@ -237,6 +254,7 @@ impl Storage {
             prefix,
             hedging: HedgingConfig::default(),
             faults: None,
+            read_only: false,
         }
     }
 

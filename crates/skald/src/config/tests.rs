@@ -42,7 +42,7 @@ fn check_error(text: &str, parts: &[&str]) {
 #[test]
 fn the_example_of_loki_starts() {
     let LoadedConfig { config, unused, .. } = load_fixture("single-binary-filesystem.yaml");
-    assert_eq!(config.common.storage.place(), "/tmp/loki/chunks");
+    assert_eq!(config.common.storage.place(), "/tmp/loki/chunks/skald");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/tmp/loki/wal"));
     assert_eq!(config.server.log_level, "debug");
     assert_eq!(config.querier.clone().config(&config.query_range).results_cache_bytes, 100 << 20);
@@ -56,7 +56,7 @@ fn the_example_of_loki_starts() {
 #[test]
 fn a_compose_file_of_some_years_starts() {
     let LoadedConfig { config, unused, .. } = load_fixture("docker-compose.yaml");
-    assert_eq!(config.common.storage.place(), "/loki/chunks");
+    assert_eq!(config.common.storage.place(), "/loki/chunks/skald");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/loki/wal"));
     assert!(config.ingester.wal.flush_on_shutdown);
     assert_eq!(config.ingester.max_chunk_age, Duration::from_secs(3600));
@@ -143,7 +143,7 @@ storage_config: {use_thanos_objstore: true}",
         ("filesystem", "storage_config: {use_thanos_objstore: true, object_store: {filesystem: {dir: /d}}}", "/d"),
     ] {
         let loaded = load_text(&format!("{}{text}", schema(store))).unwrap();
-        assert_eq!(loaded.config.common.storage.place(), place, "{text}");
+        assert_eq!(loaded.config.common.storage.place(), format!("{place}/skald"), "{text}");
     }
     check_error(&schema("s3"), &["should be s3", "no bucket is named"]);
     check_error(&schema("mine"), &["mine", "named_stores"]);
@@ -349,7 +349,9 @@ fn variables_are_checked_but_those_of_kubernetes_are_left_alone() {
 
 #[test]
 fn what_is_shown_can_be_read_again() {
-    let shown = load_fixture("docker-compose.yaml").config;
+    let mut shown = load_fixture("docker-compose.yaml").config;
+    // This is not a setting.
+    shown.common.loki_storage = None;
     let again = load_text(&shown.to_yaml()).unwrap();
     assert_eq!(again.config, shown);
     assert!(again.unused.is_empty());

@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::assembly::{Assembler, LocalServices, ViewPlan};
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::{LifecyclerConfig, Membership, Role, State, Topology, View};
-use skald_ingester::Ingester;
-use skald_model::Timestamp;
+use skald_ingester::{Ingester, Lineage};
 use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
@@ -34,6 +34,8 @@ use register::Register;
 
 /// The places of an ingester on the ring, as many as in Loki.
 const TOKENS: usize = 128;
+/// The longest time that an ingester waits after a crash for the others to flush.
+const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses between tries to register.
 const REGISTER_BACKOFF: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
@@ -131,13 +133,14 @@ impl Cluster {
         ingester: Option<Arc<Ingester>>,
         token: CancellationToken,
     ) {
-        self.membership.set_grpc(grpc_port).await;
-        if ingester.is_some() {
-            let address = std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port);
-            tokio::select! {
-                () = self.become_known(address.to_string()) => {}
-                () = token.cancelled() => return,
+        match &ingester {
+            Some(ingester) => {
+                let joining = self.become_known(grpc_port, &ingester.instance().lineage);
+                if token.run_until_cancelled(joining).await.is_none() {
+                    return;
+                }
             }
+            None => self.membership.set_grpc(grpc_port).await,
         }
         let entered = self.state.send_if_modified(|state| {
             let joins = *state == State::Joining;
@@ -159,38 +162,52 @@ impl Cluster {
     /// Proof: a query frontend that reads the register later finds the ingester there, and before that it answers nothing
     /// (see [`View::is_complete`]). One that read it earlier was a member by then. So this process has heard of it
     /// `join_after` later, and waits for its word.
-    async fn become_known(&self, address: String) {
-        let started_at = self.register_self(address).await;
-        let since = Duration::from_nanos(self.clock.now().saturating_sub(started_at).max(0).unsigned_abs());
+    async fn become_known(&self, grpc_port: u16, lineage: &Lineage) {
+        let name = self.membership.name();
+        let earlier = until_stored(|| self.register.store.find(name)).await;
+        if let Some(lost) = earlier.as_ref().filter(|earlier| !lineage.continues(&earlier.incarnation)) {
+            self.register_lost_log(lost).await;
+        }
+        self.membership.set_grpc(grpc_port).await;
+        let own = Registration {
+            name: name.to_owned(),
+            zone: self.lifecycler.availability_zone.clone(),
+            started_at: earlier.as_ref().map_or_else(|| self.clock.now(), |earlier| earlier.started_at),
+            address: std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port).to_string(),
+            incarnation: lineage.current().to_owned(),
+        };
+        until_stored(|| self.register.enter(own.clone())).await;
+        let registered_for =
+            earlier.as_ref().map_or(0, |earlier| self.clock.now().saturating_sub(earlier.started_at));
+        let since = Duration::from_nanos(registered_for.max(0).unsigned_abs());
         tokio::time::sleep(self.lifecycler.join_after.saturating_sub(since)).await;
         self.membership.until_readers_know().await;
+        let view = self.topology.view();
+        if earlier.is_some() && view.write_quorum() > 1 {
+            // A snapshot taken during the last run looks like an intact volume. Flushing the other replicas makes up for what it
+            // lacks. Their flushes continue after a timeout.
+            let others = view.ingesters().iter().filter(|member| member.name != name);
+            drop(
+                tokio::time::timeout(
+                    PEER_FLUSH_TIMEOUT,
+                    join_all(others.map(|member| member.service.flush(None))),
+                )
+                .await,
+            );
+        }
     }
 
-    /// Registers this ingester, and tries until it works, because nothing may be acknowledged before. Returns the time since
-    /// which it has been registered.
-    async fn register_self(&self, address: String) -> Timestamp {
-        let name = self.membership.name();
-        let mut failures = 0;
-        loop {
-            let known = self.register.store.find(name).await;
-            let done = match known {
-                Ok(known) => {
-                    let started_at = known.as_ref().map_or_else(|| self.clock.now(), |k| k.started_at);
-                    let zone = self.lifecycler.availability_zone.clone();
-                    let entry =
-                        Registration { name: name.to_owned(), zone, started_at, address: address.clone() };
-                    self.register.enter(entry).await.map(|()| started_at)
-                }
-                Err(error) => Err(error),
-            };
-            let error = match done {
-                Ok(started_at) => return started_at,
-                Err(error) => error,
-            };
-            failures += 1;
-            let pause = REGISTER_BACKOFF.pause(failures);
-            tracing::warn!(%error, retry_in = ?pause, "failed to register this ingester");
-            tokio::time::sleep(pause).await;
+    /// Registers the log that this ingester has lost as an absent replica, until the others have flushed their copies. The
+    /// ingester is not queried before its gRPC address is published.
+    async fn register_lost_log(&self, earlier: &Registration) {
+        tracing::error!(
+            "this ingester's write-ahead log is empty or outdated; its unflushed entries remain only on other replicas, if any"
+        );
+        if self.topology.view().write_quorum() > 1 {
+            let lost = earlier.for_lost_log();
+            until_stored(|| self.register.store.register(&lost)).await;
+            // Query frontends poll the register at this period after a member has changed.
+            tokio::time::sleep(register::PERIOD_BUSY * 2).await;
         }
     }
 
@@ -300,5 +317,22 @@ impl Cluster {
     /// Stops gossiping: other members will see this process as gone.
     pub(super) fn stop(&self) {
         self.membership.stop();
+    }
+}
+
+/// Retries a request to the register until it succeeds, because nothing may be acknowledged before.
+async fn until_stored<T, F: Future<Output = skald_storage::registry::Result<T>>>(
+    request: impl Fn() -> F,
+) -> T {
+    let mut failures = 0;
+    loop {
+        let error = match request().await {
+            Ok(value) => return value,
+            Err(error) => error,
+        };
+        failures += 1;
+        let pause = REGISTER_BACKOFF.pause(failures);
+        tracing::warn!(%error, retry_in = ?pause, "failed to register this ingester");
+        tokio::time::sleep(pause).await;
     }
 }

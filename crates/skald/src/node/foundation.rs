@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures::stream::{self, StreamExt as _};
 use prometheus::Registry;
 use skald_cluster::{Role, Topology, View};
 use skald_model::TenantLimits;
-use skald_removal::DeleteLists;
+use skald_removal::{ClockGuard, DELETE_LIST_CODEC, DeleteLists};
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::tls::ClientTls;
@@ -24,7 +25,8 @@ use super::process::Process;
 use super::roles::ingester;
 use super::target::Targets;
 use crate::config::Config;
-use crate::disk;
+use crate::stores::{self, Access};
+use crate::{backup, disk, last_start};
 
 /// The number of tables that are read when the process starts.
 const TABLES_READ_MAX: usize = 64;
@@ -40,6 +42,10 @@ pub(super) struct Foundation {
     pub(super) catalog: Arc<Catalog>,
     pub(super) caches: CacheMetrics,
     pub(super) delete_lists: Arc<DeleteLists>,
+    pub(super) deletes: Arc<skald_removal::Service>,
+    pub(super) clock_guard: Arc<ClockGuard>,
+    /// The tables of the archive, in a compactor that has one.
+    pub(super) archive: Option<Arc<Catalog>>,
     pub(super) query_memory: QueryMemory,
     /// The roles of this process.
     pub(super) targets: Targets,
@@ -68,11 +74,16 @@ impl Foundation {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
         let catalog = open_tables(config, process, targets.has(Role::Querier), &caches, &registry).await?;
+        Box::pin(last_start::check_storage(config, &catalog)).await?;
+        backup::take_over(&catalog, &config.common.storage.place()).await?;
+        if targets.has(Role::Ingester) {
+            Box::pin(last_start::report_lost_commits(config, &catalog)).await;
+        }
+        if config.common.storage.directory().is_some() {
+            Box::pin(read_local_tables(&catalog, &config.no_auth_tenant)).await?;
+        }
         if targets.has(Role::QueryFrontend) && !config.common.storage.store().is_directory() {
-            let catalog = catalog.clone();
-            tasks.spawn("first-tables", move |token| async move {
-                token.run_until_cancelled(read_first_tables(catalog)).await;
-            });
+            tasks.spawn_cancellable("first-tables", read_first_tables(catalog.clone()));
         }
         tracing::info!(
             tables = config.common.storage.place(),
@@ -99,7 +110,19 @@ impl Foundation {
         };
         let delete_lists = Arc::new(DeleteLists::new(catalog.clone()));
         registry.register(Box::new(delete_lists.set_aside().clone()))?;
+        let (removal, archive) = (&config.compactor.removal, Box::pin(open_archive(config, &targets)).await?);
+        let deletes = skald_removal::Service::new(
+            delete_lists.clone(),
+            clock.clone(),
+            removal.delete_request_cancel_period,
+            &registry,
+        )?;
+        let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
+        let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
         Ok(Self {
+            deletes: Arc::new(deletes.with_archive(archive.clone())),
+            clock_guard: Arc::new(clock_guard),
+            archive,
             clock,
             limits,
             registry,
@@ -163,26 +186,36 @@ async fn open_tables(
         let reads = config.chunk_store_config.chunk_cache_config.bucket_reads(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::of_bucket(store, reads, caches).await);
     }
-    let catalog = Arc::new(if config.is_clustered() { catalog } else { catalog.for_only_user() });
-    if store_config.filesystem.is_some() {
-        refuse_foreign_tables(&catalog).await?;
-    }
-    Ok(catalog)
+    Ok(Arc::new(if config.is_clustered() { catalog } else { catalog.for_only_user(DELETE_LIST_CODEC) }))
 }
 
-/// Fails if another program has written all of the tables: then the directory is not Skald's. If it is one of several, only its
-/// tenant is refused. On a bucket this waits for the first use of a table: checking all of them would make every start slow.
-async fn refuse_foreign_tables(catalog: &Catalog) -> Result<()> {
+async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<Catalog>>> {
+    let Some(storage) = config.compactor.archive().filter(|_| targets.has(Role::Compactor)) else {
+        return Ok(None);
+    };
+    tracing::info!(place = storage.place(), "archiving what expires");
+    Ok(Some(Arc::new(stores::open(config, storage, Access::Write).await.context("compactor.archive")?)))
+}
+
+/// Logs the tables that cannot be used. Fails if the only folder is the default tenant's and holds another program's table. On a bucket this
+/// waits for the first use of a table, because reading all of them would make every start slow.
+async fn read_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<()> {
     let tenants = catalog.tenants().await.context("failed to list the tables")?;
     let looks = tenants.iter().take(TABLES_READ_MAX).map(|tenant| catalog.snapshot(tenant));
-    let outcomes: Vec<_> = stream::iter(looks).buffer_unordered(TABLES_AT_ONCE).collect().await;
-    let is_foreign = |e: &table::Error| matches!(e, table::Error::Foreign { .. });
-    let are_all_foreign = outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_foreign));
-    for error in outcomes.into_iter().filter_map(Result::err) {
-        if are_all_foreign {
-            return Err(error.into());
+    let outcomes: Vec<_> = stream::iter(looks).buffered(TABLES_AT_ONCE).collect().await;
+    for (tenant, outcome) in tenants.iter().zip(outcomes) {
+        match outcome {
+            Err(error @ table::Error::Foreign { .. })
+                if tenants.len() == 1 && tenant.as_str() == default_tenant =>
+            {
+                return Err(error.into());
+            }
+            Err(error @ table::Error::Foreign { .. }) => tracing::warn!(%error, "ignoring a table"),
+            Err(error) => {
+                tracing::error!(%error, "a table can't be used; its tenant's pushes and queries will fail")
+            }
+            Ok(_) => {}
         }
-        tracing::error!(%error, "a table can't be used; its tenant's pushes and queries will fail");
     }
     Ok(())
 }

@@ -90,7 +90,9 @@ impl Roles {
             .add(Role::Ingester, ingester::create(ingester, pattern_ingester, copies, compactor, base))
             .await?;
         roles.add(Role::Querier, querier::create(querier, query_range, base)).await?;
-        roles.add(Role::Compactor, compactor::create(compactor, table, ingester, base)).await?;
+        roles
+            .add(Role::Compactor, compactor::create(compactor, &common.storage, table, ingester, base))
+            .await?;
         roles.add(Role::Distributor, distributor::create(distributor, base)).await?;
         roles.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, base)).await?;
         roles.add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, base)).await?;

@@ -64,7 +64,10 @@ pub(super) fn http(
         distributor: services.distributor,
         frontend: services.frontend,
         files: Some(Arc::new(ParquetFiles)),
-        deletes: Some(deletes(&config.compactor.removal, base)?),
+        deletes: Some(Deletes {
+            requests: base.deletes.clone(),
+            max_interval: config.compactor.removal.delete_max_interval,
+        }),
         flush,
         members: Some(members(base, address)),
         lifecycle: ingester.map(|_| departure as Arc<dyn Lifecycle>),
@@ -87,13 +90,6 @@ pub(super) fn grpc(config: &Server, services: Services, name: &str) -> Router {
         send: config.grpc_server_max_send_msg_size,
     };
     skald_runtime::grpc::router(services.into_routes(limits, name))
-}
-
-fn deletes(config: &skald_removal::Config, base: &Foundation) -> Result<Deletes> {
-    let (lists, clock) = (base.delete_lists.clone(), base.clock.clone());
-    let cancel_period = config.delete_request_cancel_period;
-    let requests = skald_removal::Service::new(lists, clock, cancel_period, &base.registry)?;
-    Ok(Deletes { requests: Arc::new(requests), max_interval: config.delete_max_interval })
 }
 
 fn members(base: &Foundation, address: SocketAddr) -> Arc<dyn Members> {

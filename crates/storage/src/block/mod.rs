@@ -62,7 +62,7 @@ pub use pushes::{PushList, PushesPlace};
 pub use scan::{Row, ScanPart, ScanStats, scan_all, scan_columns, scan_pages};
 pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
 pub(crate) use stream_index::{BuiltStream, StreamIndexBuilder};
+pub(crate) use summary::is_zero;
 pub use summary::{BlockSummary, LABEL_VALUES};
-pub(crate) use summary::{LabelValues, is_zero};
 pub use top::{TopRow, TopRows, TopStep};
 pub use writer::{BlockOptions, BlockWriter, FinishedBlock};

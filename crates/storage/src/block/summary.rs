@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skald_model::{Digest, LabelsRef, MatchOp, Selector, TimeRange, Timestamp};
 
+use super::{BlockMeta, Result};
+
 /// A summary has all values of a label name that has no more than so many.
 pub const LABEL_VALUES: usize = 64;
 /// It also has those of names with more values, up to this number, as long as they are short together: the names with the shortest
@@ -64,6 +66,33 @@ pub(crate) fn is_zero(n: &u64) -> bool {
 }
 
 impl BlockSummary {
+    /// Reconstructs the summary of a block, except for its checksum.
+    pub(crate) fn from_footer(meta: &BlockMeta) -> Result<Self> {
+        let totals = meta.streams().totals();
+        let mut values = LabelValues::default();
+        for ordinal in 0..meta.streams().len() as u32 {
+            values.add(meta.streams().get(ordinal)?.labels.as_ref());
+        }
+        Ok(Self {
+            rows: totals.rows,
+            raw_bytes: totals.raw_bytes,
+            metadata_bytes: totals.metadata_bytes,
+            streams: totals.streams,
+            min_ts: totals.min_ts,
+            max_ts: totals.max_ts,
+            file_size: meta.file_size(),
+            tail_offset: meta.tail_offset(),
+            counts_bytes: meta.counts_bytes(),
+            id_head_bytes: meta.id_bytes().0,
+            id_slices_bytes: meta.id_bytes().1,
+            label_values: values.finish(),
+            digest: totals.digest,
+            fields: meta.shown_fields()?,
+            crc32: None,
+            schema_order: meta.has_schema_order(),
+        })
+    }
+
     /// Returns true if the block may have rows in `range` of streams that `selector` matches.
     pub fn may_hold(&self, selector: &Selector, range: TimeRange) -> bool {
         self.rows > 0

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustc_hash::FxHashSet;
 use skald_runtime::Repeats;
 use skald_runtime::memory::MemoryBudget;
 
-use super::PageKey;
 use super::files::{CacheFiles, FoundPage};
+use super::{FileId, PageKey};
 use crate::cache::{CacheInstruments, CacheMetrics};
 
 /// Most bytes that wait to be written. What comes while a slow disk has that many is not kept.
@@ -89,6 +90,18 @@ impl DiskCache {
         };
         // It goes on by itself.
         drop(skald_runtime::blocking(write));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.bytes() == 0
+    }
+
+    /// Erases the pages of all files that are not `live`.
+    pub(super) async fn erase_except(self: &Arc<Self>, live: FxHashSet<FileId>) {
+        let cache = self.clone();
+        if let Ok(Err(error)) = skald_runtime::blocking(move || cache.files.erase_except(&live)).await {
+            tracing::warn!(%error, "failed to erase deleted blocks from the disk cache");
+        }
     }
 
     /// Waits until everything is written.

@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::PageKey;
+use super::{FileId, PageKey};
 
 /// Files that the cache consists of when it is full.
 const FILES: u64 = 32;
@@ -102,7 +102,7 @@ impl CacheFiles {
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok());
-            numbers.extend(number.filter(|_| path.extension().is_some_and(|e| e == "pages")));
+            numbers.extend(number.filter(|n| path == path_of(directory, *n, "pages")));
         }
         numbers.sort_unstable();
         let mut index = Index { next: numbers.last().map_or(0, |n| n.wrapping_add(1)), ..Index::default() };
@@ -160,6 +160,33 @@ impl CacheFiles {
             *writer = None;
         }
         outcome
+    }
+
+    /// Overwrites all pages of the files that are not `live` with zeros, including superseded copies of these pages.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub(super) fn erase_except(&self, live: &FxHashSet<FileId>) -> io::Result<()> {
+        let _writer = self.writer.lock();
+        let numbers: Vec<u32> = {
+            let mut index = self.index.lock();
+            index.places.retain(|key, _| live.contains(&key.file));
+            index.files.iter().map(|file| file.number).collect()
+        };
+        for number in numbers {
+            let open = |kind| File::options().write(true).open(path_of(&self.directory, number, kind));
+            let (pages, index) = (open("pages")?, open("index")?);
+            let records = fs::read(path_of(&self.directory, number, "index"))?;
+            for (position, record) in records.chunks_exact(RECORD_BYTES).enumerate() {
+                if let Some((_, place)) =
+                    read_record(record, number).filter(|(key, _)| !live.contains(&key.file))
+                {
+                    pages.write_all_at(&vec![0; place.length as usize], u64::from(place.offset))?;
+                    index.write_all_at(&[0; RECORD_BYTES], (position * RECORD_BYTES) as u64)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Bytes on the disk, about.
@@ -274,7 +301,7 @@ fn read_record(record: &[u8], file: u32) -> Option<(PageKey, Place)> {
     let (id, rest) = record.split_first_chunk::<16>()?;
     let (start, rest) = rest.split_first_chunk::<8>()?;
     let number = |at: usize| Some(u32::from_le_bytes(*rest[4 * at..].first_chunk()?));
-    let key = PageKey { file: super::FileId(*id), start: u64::from_le_bytes(*start) };
+    let key = PageKey { file: FileId(*id), start: u64::from_le_bytes(*start) };
     let place = Place { file, offset: number(0)?, length: number(1)?, crc: number(2)? };
     (number(3)? == crc32fast::hash(&record[..36])).then_some((key, place))
 }

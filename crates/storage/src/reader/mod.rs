@@ -186,6 +186,18 @@ impl BlockReader {
         Ok(bytes)
     }
 
+    /// Returns true if the disk cache holds any page.
+    pub(crate) fn has_pages_on_disk(&self) -> bool {
+        self.0.disk.as_ref().is_some_and(|disk| !disk.is_empty())
+    }
+
+    /// Erases the pages of all files but `live` from the disk cache.
+    pub(crate) async fn erase_except(&self, live: &[Path]) {
+        if let Some(disk) = &self.0.disk {
+            disk.erase_except(live.iter().map(|location| self.0.file_id(location)).collect()).await;
+        }
+    }
+
     /// Keeps the pages of a block that this process has written, because what is new is read most.
     pub(crate) fn keep(&self, location: &Path, file: &Bytes) {
         let Some(disk) = &self.0.disk else { return };

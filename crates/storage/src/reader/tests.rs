@@ -220,6 +220,22 @@ async fn a_file_that_is_too_short_is_an_error() {
     }
 }
 
+#[tokio::test]
+async fn pages_of_deleted_files_are_erased_from_the_disk() {
+    let rig = Rig::new(4).await;
+    let reader = rig.reader(0, 64 << 20).await;
+    rig.read(&reader, 0..4).await;
+    reader.settle().await;
+    reader.erase_except(std::slice::from_ref(&rig.location)).await;
+    assert_eq!(rig.read(&reader, 0..4).await, 0);
+    let has_data =
+        || rig.files("pages").iter().any(|file| std::fs::read(file).unwrap().iter().any(|byte| *byte != 0));
+    assert!(has_data());
+    reader.erase_except(&[]).await;
+    assert!(!has_data());
+    assert!(rig.read(&reader, 0..4).await > 0);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 

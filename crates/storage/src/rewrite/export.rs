@@ -2,14 +2,26 @@
 
 use std::sync::Arc;
 
-use object_store::ObjectStoreExt as _;
-use skald_model::{TenantId, TimeRange};
+use skald_model::{TenantId, TimeRange, Verdict};
 
-use super::{KeepAll, Removal, RewriteOptions, rewrite_into};
+use super::{Removal, RewriteOptions, rewrite_into};
+use crate::block::FieldOptions;
 use crate::table::{BlockEntry, Catalog, CopiesCommit, Error, NewBlock, Result};
 
 /// Bytes that are copied at a time.
 const PART_BYTES: usize = 8 << 20;
+
+/// Options of an export.
+pub struct ExportOptions {
+    /// The time range to copy.
+    pub range: TimeRange,
+    /// Selects the deleted and expired rows, which are not copied.
+    pub removal: Arc<dyn Removal>,
+    /// The field columns of blocks that have to be rewritten.
+    pub fields: Option<FieldOptions>,
+    /// The memory budget of a rewrite, in bytes.
+    pub memory_bytes: u64,
+}
 
 /// The totals of a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,33 +35,36 @@ pub struct ExportTotals {
 }
 
 impl Catalog {
-    /// Copies what the tenant's table has in `range` to the tenant's table of `target`, which is made if it is not there.
-    /// Blocks that lie within the range are copied as they are, others without what lies outside. One commit adds
-    /// everything.
+    /// Copies `inputs` to the tenant's table of `target` in one commit, and creates that table if necessary. Each block comes
+    /// with the verdict of the removal rules on it. Blocks that lose no rows are copied byte for byte.
     ///
     /// # Errors
     /// If a store fails or a block can't be read; then the target's table is as it was.
     pub async fn export(
         &self,
         tenant: &TenantId,
-        range: TimeRange,
+        inputs: Vec<(Arc<BlockEntry>, Verdict)>,
         target: &Self,
-        memory_bytes: u64,
+        options: &ExportOptions,
     ) -> Result<ExportTotals> {
-        let snapshot = self.snapshot(tenant).await?;
-        let wanted = snapshot.blocks.iter().filter(|b| range.overlaps(b.summary.min_ts, b.summary.max_ts));
-        let removal: Arc<dyn Removal> = Arc::new(KeepAll::default());
+        let ExportOptions { range, removal, fields, memory_bytes } = options;
         let mut blocks: Vec<NewBlock> = Vec::new();
-        for block in wanted {
-            if range.covers(block.summary.min_ts, block.summary.max_ts) {
-                blocks.push(self.copy_block(tenant, block, target, &block.path).await?);
+        for (block, verdict) in inputs {
+            let summary = &block.summary;
+            if verdict == Verdict::Drop || !range.overlaps(summary.min_ts, summary.max_ts) {
                 continue;
             }
-            let options =
-                RewriteOptions { range, ..RewriteOptions::alone(block, None, memory_bytes, "export".into()) };
-            let runs = [vec![block.clone()]];
-            let written = rewrite_into(self, target, tenant, &runs, &removal, &options).await?;
-            blocks.extend(written.blocks);
+            if verdict == Verdict::Keep
+                && summary.schema_order
+                && range.covers(summary.min_ts, summary.max_ts)
+            {
+                blocks.push(self.copy_block(tenant, &block, target, &block.path).await?);
+                continue;
+            }
+            let alone = RewriteOptions::alone(&block, fields.clone(), *memory_bytes, "export".into());
+            let options = RewriteOptions { range: *range, ..alone };
+            blocks
+                .extend(rewrite_into(self, target, tenant, &[vec![block]], removal, &options).await?.blocks);
         }
         let exported = ExportTotals {
             blocks: blocks.len(),
@@ -66,7 +81,7 @@ impl Catalog {
     /// Copies the file of a block as it is to `path` in the tenant's table of `target`. No commit names it there yet.
     ///
     /// # Errors
-    /// If a store fails.
+    /// Fails if a store fails, or if the file is missing or does not match its checksum.
     pub async fn copy_block(
         &self,
         tenant: &TenantId,
@@ -74,19 +89,19 @@ impl Catalog {
         target: &Self,
         path: &str,
     ) -> Result<NewBlock> {
-        let location = self.location(tenant, &block.path);
+        let mut crc = crc32fast::Hasher::new();
         let mut upload = target.begin_block(tenant, path, PART_BYTES);
         let mut at = 0;
         while at < block.size() {
             let end = block.size().min(at + PART_BYTES as u64);
-            let part = self.store().get_range(&location, at..end).await;
-            let part = part.map_err(|e| Error::Store {
-                what: "read a block",
-                tenant: tenant.clone(),
-                source: Arc::new(e),
-            })?;
+            let part = self.read_range(tenant, &block.path, at..end).await?;
+            crc.update(&part);
             upload.write(part.into()).await?;
             at = end;
+        }
+        if block.summary.crc32.is_some_and(|expected| expected != crc.finalize()) {
+            upload.abort().await;
+            return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));
         }
         upload.finish().await?;
         let origin = block.origin.in_another_table();

@@ -14,22 +14,16 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use object_store::ObjectStore as _;
 use skald_model::{TenantId, TimeRange};
 
 pub use crate::block::merge::MergeStats;
 use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Prune, Rewriter, StreamVerdicts};
 use crate::block::{self, BlockMeta, BlockOptions, FetchedBytes, FieldOptions};
 use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
-pub use export::ExportTotals;
+pub use export::{ExportOptions, ExportTotals};
 pub use removal::{KeepAll, Removal, RowTest};
 pub use slices::{slice_of, slices};
 
-/// Bytes of the end of a file that are read first.
-const TAIL_FIRST: u64 = 64 << 10;
-/// The most requests for the end of a file.
-const TAIL_ROUNDS: usize = 12;
 /// The memory that an input needs beside its fetched bytes: for a decoded page of each column, the streams ahead, and its page
 /// table.
 const INPUT_BYTES: u64 = 2 << 20;
@@ -60,8 +54,10 @@ pub struct RewriteOptions {
 
 /// Returns the name of the block with this `number` that one call writes. `call` is a random number for the call.
 pub fn block_name(origin: &BlockOrigin, call: u64, number: usize) -> String {
-    let BlockOrigin { received_min, level, writer, .. } = origin;
-    format!("{received_min}-{writer}-c{level}-{call:016x}-{number:04}")
+    let BlockOrigin { received_min, level, writer, deletes, .. } = origin;
+    let name = format!("{received_min}-{writer}-c{level}-{call:016x}-{number:04}");
+    // A table rebuilt from its files must not apply a delete request to entries that arrived after it.
+    if *deletes == 0 { name } else { format!("{name}-d{deletes}") }
 }
 
 /// The result of a rewrite. No commit names it yet.
@@ -328,55 +324,28 @@ impl Rewrite<'_> {
             // The line index is in memory again as a part of the output, up to twice while it grows and is put together.
             true => BlockMeta::parse_for_copies(pieces, size, self.options.memory_bytes / 5),
         };
-        let size = block.size();
-        let mut pieces = FetchedBytes::new();
-        let mut wanted = size.saturating_sub(TAIL_FIRST)..size;
-        for _ in 0..TAIL_ROUNDS {
-            for (range, bytes) in self.read(block, &[wanted]).await? {
-                pieces.insert(range.start, bytes);
-            }
-            match parse(&pieces, size) {
-                Ok(meta) => return Ok(meta),
-                Err(block::Error::NotFetched { start, end }) => wanted = start..end,
-                Err(e) => return Err(unreadable(self.tenant, &block.path, &e)),
-            }
+        let (meta, bytes) = self.catalog.read_footer(self.tenant, &block.path, block.size(), parse).await?;
+        self.done.bytes_read += bytes;
+        if meta.streams().totals().digest != block.summary.digest {
+            return Err(Error::unreadable(
+                self.tenant,
+                &block.path,
+                "the file and the Delta log disagree on the digest",
+            ));
         }
-        let reason = "its end is not where it says";
-        Err(Error::Unreadable {
-            tenant: self.tenant.clone(),
-            path: block.path.clone(),
-            reason: reason.into(),
-        })
+        Ok(meta)
     }
 
     async fn fetch(&mut self, block: &BlockEntry, ranges: &[Range<u64>]) -> Result<FetchedBytes> {
-        let mut fetched = FetchedBytes::new();
-        for (range, bytes) in self.read(block, ranges).await? {
-            fetched.insert(range.start, bytes);
-        }
+        let fetched = self.catalog.fetch(self.tenant, &block.path, ranges).await?;
+        self.done.bytes_read += fetched.len() as u64;
         Ok(fetched)
-    }
-
-    async fn read(&mut self, block: &BlockEntry, ranges: &[Range<u64>]) -> Result<Vec<(Range<u64>, Bytes)>> {
-        let location = self.catalog.location(self.tenant, &block.path);
-        let pieces = self.catalog.store().get_ranges(&location, ranges).await;
-        let pieces = pieces.map_err(|e| Error::Store {
-            what: "read a block",
-            tenant: self.tenant.clone(),
-            source: Arc::new(e),
-        })?;
-        self.done.bytes_read += pieces.iter().map(|b| b.len() as u64).sum::<u64>();
-        Ok(ranges.iter().cloned().zip(pieces).collect())
     }
 
     fn unreadable(&self, inputs: &[Arc<BlockEntry>], e: &block::Error) -> Error {
         let paths: Vec<_> = inputs.iter().map(|b| b.path.as_str()).collect();
-        unreadable(self.tenant, &paths.join(", "), e)
+        Error::unreadable(self.tenant, &paths.join(", "), e)
     }
-}
-
-fn unreadable(tenant: &TenantId, path: &str, e: &block::Error) -> Error {
-    Error::Unreadable { tenant: tenant.clone(), path: path.to_owned(), reason: e.to_string() }
 }
 
 /// Runs the next step of a merge on a thread for heavy work.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use object_store::ObjectStore as _;
 use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
 use prometheus::Registry;
@@ -204,7 +205,7 @@ async fn a_rewrite_that_fails_leaves_nothing_behind() {
     for path in ["-c1-", "-c1-"] {
         rig.faults.arm(Request::Put, path, Fault::Lost);
     }
-    (0..2000).for_each(|_| rig.faults.arm(Request::Put, "-0002.parquet", Fault::Error));
+    (0..2000).for_each(|_| rig.faults.arm(Request::Put, "-0002-", Fault::Error));
     let config =
         CatalogConfig { commit_timeout: std::time::Duration::from_millis(200), ..Default::default() };
     let impatient = Catalog::new(&config, rig.catalog.store().clone(), "", &Registry::new()).unwrap();

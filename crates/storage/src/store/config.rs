@@ -29,6 +29,9 @@ pub struct StoreConfig {
     pub prefix: String,
     /// Further requests for bytes of a bucket that are late.
     pub hedging: HedgingConfig,
+    /// Skips the write probe when opening, for commands that only read. A directory must exist then.
+    #[serde(skip)]
+    pub read_only: bool,
     /// Faults to inject, for tests of the real process only. Not documented on purpose.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub faults: Option<FaultConfig>,

@@ -58,6 +58,19 @@ pub(crate) fn is_full(error: &object_store::Error) -> bool {
     matches!(error, object_store::Error::Generic { source, .. } if source.is::<StorageFull>())
 }
 
+/// Returns true if a read failed because the object ends before the requested range. `object_store` has no public type for this.
+pub(crate) fn is_out_of_range(error: &object_store::Error) -> bool {
+    const MESSAGES: [&str; 5] = [
+        "Range Not Satisfiable",
+        "Wanted range starting at",
+        "Requested range was invalid",
+        "Out of range of file",
+        "failed to fill whole buffer",
+    ];
+    let text = error.to_string();
+    MESSAGES.iter().any(|message| text.contains(message))
+}
+
 impl Error {
     /// The kind of error, by what the caller should do next.
     pub fn kind(&self) -> Kind {

@@ -30,10 +30,12 @@ use parking_lot::Mutex;
 
 use super::buffers::ReadBuffers;
 use super::error::StorageFull;
+use super::space;
 
 const STORE: &str = "LocalStore";
 const STAGING: &str = ".staging";
-/// Files that a killed process left in staging are removed at the next start once they are this old, so that a process
+const WRITES_PER_HOUSEKEEPING: u64 = 16;
+/// Files that a killed process left in staging are removed once they are this old, so that a process
 /// that shares the directory and is still writing keeps its files.
 const STAGING_AGE_MAX: Duration = Duration::from_secs(3600);
 
@@ -47,14 +49,19 @@ pub(crate) struct LocalStore {
 }
 
 impl LocalStore {
-    /// Opens `root`, making it if it is not there, and clears what an earlier process left in staging.
+    /// Opens `root`, creating it if necessary.
     pub(crate) fn open(root: &FsPath) -> io::Result<Self> {
         create_dir_durably(root)?;
+        let store = Self::open_existing(root)?;
+        store.housekeep();
+        Ok(store)
+    }
+
+    /// Opens `root` without writing to it.
+    pub(crate) fn open_existing(root: &FsPath) -> io::Result<Self> {
         let root = fs::canonicalize(root)?;
         let inner = LocalFileSystem::new_with_prefix(&root).map_err(io::Error::other)?;
-        let store = Self { inner, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() };
-        store.clear_staging();
-        Ok(store)
+        Ok(Self { inner, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() })
     }
 
     /// Removes the staging folder if nothing is in it.
@@ -63,12 +70,16 @@ impl LocalStore {
         let _ = fs::remove_dir(self.root.join(STAGING));
     }
 
-    fn clear_staging(&self) {
+    /// Refills the space reserve, and deletes the staging files of killed processes. Failures are retried the next time.
+    fn housekeep(&self) {
+        let _ = space::fill_reserve(&self.root);
         let Ok(entries) = fs::read_dir(self.root.join(STAGING)) else { return };
         for entry in entries.flatten() {
             let modified = entry.metadata().and_then(|m| m.modified());
             let age = modified.ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > STAGING_AGE_MAX) {
+            if age.is_some_and(|age| age > STAGING_AGE_MAX)
+                && entry.file_name().to_str().is_some_and(is_staging_name)
+            {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -77,6 +88,9 @@ impl LocalStore {
     fn stage(&self) -> Result<StagedFile> {
         let folder = self.root.join(STAGING);
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        if (sequence + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
+            self.housekeep();
+        }
         let random = skald_runtime::random();
         // `#` and digits at the end: a name that `LocalFileSystem` never lists.
         let path = folder.join(format!("{}-{random}#{sequence}", std::process::id()));
@@ -92,6 +106,11 @@ impl LocalStore {
     fn destination(&self, location: &Path) -> Result<PathBuf> {
         self.inner.path_to_filesystem(location)
     }
+}
+
+/// Returns true for a name of the form `<pid>-<random>#<sequence>`.
+fn is_staging_name(name: &str) -> bool {
+    name.replace(|c: char| c.is_ascii_digit(), "") == "-#"
 }
 
 /// A file that has no name in the store yet. Dropping it removes it.
@@ -209,6 +228,10 @@ impl ObjectStore for LocalStore {
         }
         let (store, to) = (self.clone(), self.destination(location)?);
         blocking(move || {
+            if opts.mode == PutMode::Create {
+                // Commits are conditional puts. Without a reserve the write below reports the full disk.
+                let _ = space::make_room(&store.root, payload.content_length() as u64);
+            }
             let mut staged = store.stage()?;
             staged.write(&payload)?;
             staged.publish(&to, &opts.mode)

@@ -13,6 +13,7 @@ pub mod instrumented;
 mod local;
 mod open;
 pub mod retry;
+mod space;
 mod whole;
 
 pub use config::{
@@ -22,6 +23,7 @@ pub(crate) use error::is_full;
 pub use error::{Error, Result};
 pub use hedge::HedgingConfig;
 pub use open::{open, open_when_usable};
+pub use space::{disk_space, is_nearly_full};
 pub use whole::{delete_if_there, put_whole, read_if_there};
 
 #[cfg(test)]

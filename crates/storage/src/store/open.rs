@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum, S3ConditionalPut};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
@@ -78,23 +78,26 @@ fn layered(core: Arc<dyn ObjectStore>, config: &StoreConfig, metrics: StoreMetri
 
 async fn open_core(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     match (&config.filesystem, &config.s3, &config.gcs, &config.azure) {
-        (None, None, None, None) => open_directory(&FilesystemConfig::default()).await,
-        (Some(filesystem), None, None, None) => open_directory(filesystem).await,
-        (None, Some(s3), None, None) => open_s3(s3).await,
-        (None, None, Some(gcs), None) => open_gcs(gcs).await,
-        (None, None, None, Some(azure)) => open_azure(azure).await,
+        (None, None, None, None) => open_directory(&FilesystemConfig::default(), config.read_only).await,
+        (Some(filesystem), None, None, None) => open_directory(filesystem, config.read_only).await,
+        (None, Some(s3), None, None) => open_s3(s3, config).await,
+        (None, None, Some(gcs), None) => open_gcs(gcs, config).await,
+        (None, None, None, Some(azure)) => open_azure(azure, config).await,
         _ => Err(Error::Config("set only one of filesystem, s3, gcs and azure under common.storage".into())),
     }
 }
 
-async fn open_directory(config: &FilesystemConfig) -> Result<Arc<dyn ObjectStore>> {
+async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Arc<dyn ObjectStore>> {
     let shown = config.directory.display().to_string();
     let unusable =
         |source: Box<dyn std::error::Error + Send + Sync>| Error::Directory { path: shown.clone(), source };
+    if read_only {
+        return Ok(Arc::new(LocalStore::open_existing(&config.directory).map_err(|e| unusable(e.into()))?));
+    }
     let directory = config.directory.clone();
     let opened = skald_runtime::blocking(move || LocalStore::open(&directory)).await;
     let store = opened.map_err(|e| unusable(e.into()))?.map_err(|e| unusable(e.into()))?;
-    let probed = probe(&store).await;
+    let probed = probe(&store, "").await;
     store.tidy();
     match probed {
         Ok(()) => Ok(Arc::new(store)),
@@ -105,7 +108,7 @@ async fn open_directory(config: &FilesystemConfig) -> Result<Arc<dyn ObjectStore
     }
 }
 
-async fn open_s3(config: &S3Config) -> Result<Arc<dyn ObjectStore>> {
+async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     let bucket = required("s3.bucketnames", &config.bucketnames)?;
     if bucket.contains(',') {
         return Err(Error::Config(format!(
@@ -140,7 +143,14 @@ async fn open_s3(config: &S3Config) -> Result<Arc<dyn ObjectStore>> {
     }
     builder = encrypted(builder, &config.sse)?;
     let place = format!("bucket {bucket:?}");
-    finish(place, "common.storage.s3", builder.build()).await
+    match finish(place.clone(), "common.storage.s3", builder.clone().build(), store).await {
+        // Object Lock requires upload checksums, but some S3-compatible stores reject them.
+        Err(Error::Unusable { source, .. }) if source.to_string().contains("400 Bad Request") => {
+            let builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            finish(place, "common.storage.s3", builder.build(), store).await
+        }
+        opened => opened,
+    }
 }
 
 /// Lets every request ask for encryption.
@@ -178,7 +188,7 @@ fn is_address(endpoint: &str) -> bool {
     host.starts_with('[') || host.split(':').next().is_some_and(|h| h.parse::<Ipv4Addr>().is_ok())
 }
 
-async fn open_gcs(config: &GcsConfig) -> Result<Arc<dyn ObjectStore>> {
+async fn open_gcs(config: &GcsConfig, store: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     let bucket = required("gcs.bucket_name", &config.bucket_name)?;
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
@@ -187,10 +197,10 @@ async fn open_gcs(config: &GcsConfig) -> Result<Arc<dyn ObjectStore>> {
     if !config.service_account.is_empty() {
         builder = builder.with_service_account_key(config.service_account.reveal());
     }
-    finish(format!("bucket {bucket:?}"), "common.storage.gcs", builder.build()).await
+    finish(format!("bucket {bucket:?}"), "common.storage.gcs", builder.build(), store).await
 }
 
-async fn open_azure(config: &AzureConfig) -> Result<Arc<dyn ObjectStore>> {
+async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     let container = required("azure.container_name", &config.container_name)?;
     let account = required("azure.account_name", &config.account_name)?;
     let mut builder = MicrosoftAzureBuilder::from_env()
@@ -209,16 +219,20 @@ async fn open_azure(config: &AzureConfig) -> Result<Arc<dyn ObjectStore>> {
     if !config.endpoint_suffix.is_empty() {
         builder = builder.with_endpoint(format!("https://{account}.{}", config.endpoint_suffix));
     }
-    finish(format!("container {container:?}"), "common.storage.azure", builder.build()).await
+    finish(format!("container {container:?}"), "common.storage.azure", builder.build(), store).await
 }
 
 async fn finish<S: ObjectStore>(
     place: String,
     setting: &'static str,
     built: object_store::Result<S>,
+    config: &StoreConfig,
 ) -> Result<Arc<dyn ObjectStore>> {
     let store = built.map_err(|e| Error::Config(format!("{setting}: {e}")))?;
-    match probe(&store).await {
+    if config.read_only {
+        return Ok(Arc::new(store));
+    }
+    match probe(&store, &config.prefix).await {
         Ok(()) => Ok(Arc::new(store)),
         Err(Probe::Failed(source)) => Err(Error::Unusable { place, setting, source }),
         Err(Probe::Overwrote(outcome)) => Err(Error::NoConditionalPut { place, outcome }),
@@ -268,19 +282,21 @@ enum Probe {
     Overwrote(String),
 }
 
-/// Writes an object, tries to create it a second time, and deletes it.
-async fn probe(store: &dyn ObjectStore) -> std::result::Result<(), Probe> {
+/// Writes an object below `prefix`, tries to create it a second time, and deletes it.
+async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), Probe> {
     let unique = skald_runtime::random();
-    let path = Path::from(format!(".skald-probe-{}-{unique:016x}", std::process::id()));
+    let path = Path::from(format!("{prefix}/.skald-probe-{}-{unique:016x}", std::process::id()));
     let create = |text: &'static str| {
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
         store.put_opts(&path, PutPayload::from_static(text.as_bytes()), options)
     };
     create("first").await.map_err(Probe::Failed)?;
     let second = create("second").await;
-    let deleted = store.delete(&path).await;
+    if let Err(error) = store.delete(&path).await {
+        tracing::warn!(%error, "the store refuses deletes; vacuum cannot reclaim space");
+    }
     match second {
-        Err(object_store::Error::AlreadyExists { .. }) => deleted.map_err(Probe::Failed),
+        Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
         Err(object_store::Error::NotImplemented { .. }) => {
             Err(Probe::Overwrote("is not implemented by this store".into()))
         }
@@ -295,6 +311,6 @@ pub(super) mod testing {
     use super::*;
 
     pub(crate) async fn verdict<S: ObjectStore>(store: S) -> Result<Arc<dyn ObjectStore>> {
-        finish("bucket \"test\"".into(), "common.storage.s3", Ok(store)).await
+        finish("bucket \"test\"".into(), "common.storage.s3", Ok(store), &StoreConfig::default()).await
     }
 }

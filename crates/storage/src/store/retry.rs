@@ -22,7 +22,7 @@ use object_store::{
 use skald_runtime::Backoff;
 use tokio::time::Instant;
 
-use super::error::is_full;
+use super::error::{is_full, is_out_of_range};
 use super::hedge::{Hedging, HedgingConfig};
 
 /// Bodies up to this size are read here, so that one that breaks off is asked for again; larger ones stream.
@@ -111,7 +111,7 @@ impl<S: ObjectStore> RetryStore<S> {
 
 /// Returns true if trying again may help. Refusals and absences stay what they are.
 fn may_pass(e: &Error) -> bool {
-    matches!(e, Error::Generic { .. } | Error::JoinError { .. }) && !is_full(e)
+    matches!(e, Error::Generic { .. } | Error::JoinError { .. }) && !is_full(e) && !is_out_of_range(e)
 }
 
 /// Reads a small body to its end, so that nothing is left to break off later. A file is opened already.

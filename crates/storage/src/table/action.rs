@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::checksum;
+
 /// Names with values that may be null.
 pub(super) type Properties = BTreeMap<String, Option<String>>;
 
@@ -34,6 +36,8 @@ pub(super) struct CommitInfo {
     pub(super) engine_info: &'static str,
     /// The number of actions in the commit, this one included. So a reader sees if the end is lost.
     pub(super) actions: usize,
+    /// See [`crate::checksum`].
+    pub(super) skald_checksum: &'static str,
 }
 
 /// The versions of the Delta protocol that a reader and a writer of the table need.
@@ -163,13 +167,18 @@ impl Line {
     }
 }
 
-/// Writes one action per line.
-pub(super) fn encode(actions: &[Action]) -> serde_json::Result<Bytes> {
+/// Encodes commit `version` with one action per line, and completes its `commitInfo`.
+pub(super) fn encode(mut actions: Vec<Action>, version: i64) -> serde_json::Result<Bytes> {
+    let count = actions.len();
+    if let Some(Action::CommitInfo(info)) = actions.first_mut() {
+        info.actions = count;
+    }
     let mut out = Vec::with_capacity(1024 * actions.len());
-    for action in actions {
+    for action in &actions {
         serde_json::to_writer(&mut out, action)?;
         out.push(b'\n');
     }
+    checksum::seal(&mut out, version);
     Ok(out.into())
 }
 
@@ -229,7 +238,7 @@ mod tests {
     #[test]
     fn missing_fields_are_not_written() {
         let remove = Remove { path: "p".into(), ..Default::default() };
-        let text = encode(&[Action::Remove(remove)]).unwrap();
+        let text = encode(vec![Action::Remove(remove)], 0).unwrap();
         assert_eq!(text, "{\"remove\":{\"path\":\"p\",\"dataChange\":false}}\n");
     }
 }

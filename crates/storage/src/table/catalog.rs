@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use object_store::ObjectStore;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
 use prometheus::Registry;
 use skald_model::TenantId;
 use skald_runtime::Repeats;
@@ -15,11 +17,12 @@ use super::commit::{
     AppliedCommit, Commit, CommitReceipt, CopiesCommit, DeletesCommit, FlushCommit, RewriteCommit,
 };
 use super::config::CatalogConfig;
+use super::delete_lists::DeleteListCodec;
 use super::entry::BlockEntry;
 use super::error::{Error, Result};
-use super::metrics::TableMetrics;
+use super::metrics::{ObjectKind, TableMetrics};
 use super::snapshot::{NO_VERSION, Snapshot};
-use super::tenant::{Maintenance, TenantTable};
+use super::tenant::{Maintenance, TenantTable, Tombstones};
 use crate::block::{self, BlockMeta, PushList};
 use crate::reader::BlockReader;
 use crate::store::retry::{Retries, RetryPolicy};
@@ -46,10 +49,12 @@ pub struct Catalog {
     root: Path,
     pub(super) metrics: TableMetrics,
     upload_failures: Repeats,
-    /// No other process uses the tables, so that this one may mend them.
-    pub(super) is_only_user: bool,
-    /// The tenants whose tables this process has tried to mend.
-    pub(super) mended: tokio::sync::Mutex<BTreeSet<TenantId>>,
+    /// Set in a standalone process, which repairs corrupt Delta logs by itself.
+    pub(super) standalone: Option<DeleteListCodec>,
+    /// True while a standalone process sees another one on the same store.
+    is_shared: AtomicBool,
+    /// The tenants whose tables this process has tried to repair.
+    pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
     tables: moka::sync::Cache<TenantId, Arc<TenantTable>>,
 }
 
@@ -77,17 +82,23 @@ impl Catalog {
             root: Path::from(root),
             metrics: TableMetrics::new(registry)?,
             upload_failures: Repeats::default(),
-            is_only_user: false,
-            mended: Default::default(),
+            standalone: None,
+            is_shared: AtomicBool::new(false),
+            repaired: Default::default(),
             tables,
         })
     }
 
-    /// The same catalog in a process that uses the tables alone. It mends tables that have lost commits when it first reads
-    /// them.
+    /// Configures the catalog for a process that uses the tables alone: queries trust cached snapshots, and a corrupt Delta log
+    /// is repaired when it is first read.
     #[must_use]
-    pub fn for_only_user(self) -> Self {
-        Self { is_only_user: true, ..self }
+    pub fn for_only_user(self, codec: DeleteListCodec) -> Self {
+        Self { standalone: Some(codec), ..self }
+    }
+
+    /// Makes queries refresh their snapshot while another process unexpectedly writes to the tables.
+    pub fn set_shared(&self, is_shared: bool) {
+        self.is_shared.store(is_shared, Ordering::Relaxed);
     }
 
     /// The same catalog, whose blocks queries read by `reader`.
@@ -108,22 +119,18 @@ impl Catalog {
     async fn snapshot_trusting(&self, tenant: &TenantId, trust: Duration) -> Result<Arc<Snapshot>> {
         let table = self.table(tenant);
         let before = table.known();
-        let snapshot = match table.refresh_trusting(trust).await {
-            Err(error @ Error::Damaged { .. }) => {
-                match self.mend_at_once(tenant, &error.to_string()).await {
-                    true => table.refresh().await?,
-                    // Another caller may have been faster.
-                    false => table.refresh().await.map_err(|_| error)?,
-                }
-            }
-            Ok(none) if none.version == NO_VERSION && before.is_none() => {
-                match self.mend_if_lost(tenant).await? {
-                    true => table.refresh().await?,
-                    false => none,
-                }
-            }
-            refreshed => refreshed?,
+        let mut refreshed = table.refresh_trusting(trust).await;
+        let may_be_corrupt = match &refreshed {
+            Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
+            Err(error) => matches!(error, Error::Damaged { .. }),
         };
+        if let Some(codec) = self.standalone.filter(|_| may_be_corrupt)
+            && (refreshed.is_err() || !self.data_files(tenant).await?.is_empty())
+        {
+            self.repair_log_once(tenant, codec).boxed().await;
+            refreshed = table.refresh().await;
+        }
+        let snapshot = refreshed?;
         self.weigh_again(&table, before.as_ref(), &snapshot);
         Ok(snapshot)
     }
@@ -133,7 +140,7 @@ impl Catalog {
     ///
     /// Costs no request while this process is the only user. What a tool commits meanwhile is seen within half a minute.
     pub async fn snapshot_for_query(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
-        if !self.is_only_user {
+        if self.standalone.is_none() || self.is_shared.load(Ordering::Relaxed) {
             return self.snapshot(tenant).await;
         }
         match self.table(tenant).confirmed_within(ONLY_USER_TRUST) {
@@ -159,10 +166,15 @@ impl Catalog {
     /// A file that an earlier try left at `path` is replaced, because one name stands for one content; but a block that
     /// the table has already is left alone.
     pub async fn put_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
-        let table = self.table(tenant);
-        if table.known_or_load().await?.block(path).is_some() {
+        if self.table(tenant).known_or_load().await?.block(path).is_some() {
             return Ok(());
         }
+        self.upload_block(tenant, path, bytes).await
+    }
+
+    /// Uploads the file of a block with retries, replacing any file at `path`.
+    pub(super) async fn upload_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
+        let table = self.table(tenant);
         let location = self.location(tenant, path);
         let policy = RetryPolicy { elapsed_max: self.config.commit_timeout, ..Default::default() };
         let mut retries = Retries::new(policy);
@@ -203,13 +215,9 @@ impl Catalog {
     /// The pushes that the entries of a block came with; empty if it does not tell.
     pub async fn pushes(&self, tenant: &TenantId, block: &BlockEntry) -> Result<PushList> {
         let Some(place) = &block.origin.pushes else { return Ok(PushList::default()) };
-        let location = self.location(tenant, &block.path);
         let range = place.offset..place.offset.saturating_add(place.length);
-        let bytes = self.store.get_range(&location, range).await;
-        let bytes = bytes.map_err(|e| self.table(tenant).failed("read the pushes of a block", e))?;
-        let damaged =
-            |e: crate::block::Error| Error::Damaged { table: location.to_string(), reason: e.to_string() };
-        PushList::read(&bytes, place).map_err(damaged)
+        let bytes = self.read_range(tenant, &block.path, range).await?;
+        PushList::read(&bytes, place).map_err(|e| Error::unreadable(tenant, &block.path, e))
     }
 
     /// Reads the end of a block's file of `size` bytes, with its line index: from `from` on, or from an earlier position if the
@@ -248,8 +256,10 @@ impl Catalog {
     ) -> Result<block::Result<BlockMeta>> {
         let (location, mut from) = (self.location(tenant, path), from.min(size));
         loop {
-            let tail = reader.read_end(&location, from..size).await;
-            let tail = tail.map_err(|e| self.table(tenant).failed("read a block", e))?;
+            let tail = match reader.read_end(&location, from..size).await {
+                Ok(tail) => tail,
+                Err(e) => return Err(self.read_error(tenant, path, size, e).await),
+            };
             if tail.len() as u64 != size - from {
                 let detail = format!("it has fewer than the {size} bytes that the table says");
                 return Ok(Err(block::Error::Corrupt { what: "file", detail }));
@@ -307,7 +317,18 @@ impl Catalog {
         self.table(tenant).maintain().await
     }
 
-    /// The tenants that have a folder, in order.
+    /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes expired log files.
+    /// Returns the tombstones, by which vacuum knows obsolete files.
+    pub async fn vacuum_log(&self, tenant: &TenantId) -> Result<Tombstones> {
+        self.table(tenant).vacuum_log().await
+    }
+
+    /// Counts a missing or corrupt object in `skald_storage_corruptions_total`.
+    pub fn count_corruption(&self, kind: ObjectKind) {
+        self.metrics.count_corruption(kind);
+    }
+
+    /// Returns the top-level folders whose names are valid tenant ids, in order. In a shared store some are not Skald's.
     pub async fn tenants(&self) -> Result<Vec<TenantId>> {
         let root = (!self.root.as_ref().is_empty()).then_some(&self.root);
         let listing = self.store.list_with_delimiter(root).await;

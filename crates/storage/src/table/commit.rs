@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::action::{Action, CommitInfo, Txn};
-use super::entry::{BlockEntry, NewBlock};
-use super::snapshot::{DELETES, NO_VERSION, REWRITES, Snapshot};
+use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
+use super::entry::NewBlock;
+use super::snapshot::{DELETES, NO_VERSION, RESETS, REWRITES, Snapshot};
 
 const ENGINE: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
@@ -64,6 +64,14 @@ pub(super) struct DeletesCommit {
     pub(super) base: i64,
     /// The generation. Its list lies in place.
     pub(super) generation: i64,
+}
+
+/// Records that a repair accepts the loss of data, and removes the blocks that it gives up.
+#[derive(Clone, Debug)]
+pub(super) struct LossCommit {
+    pub(super) paths: Vec<String>,
+    /// From [`new_fork_id`](super::snapshot::new_fork_id).
+    pub(super) fork_id: String,
 }
 
 /// A commit that the table has.
@@ -219,25 +227,29 @@ impl Commit for DeletesCommit {
     }
 }
 
-/// Takes the place of a commit that was damaged.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Mending {
-    /// Blocks that the commit must have added, as far as one can tell.
-    pub(super) adds: Vec<NewBlock>,
-    /// Blocks that it must have removed.
-    pub(super) removes: Vec<Arc<BlockEntry>>,
-    /// The generation of the tenant's delete requests, if the commit may have told it.
-    pub(super) deletes: Option<i64>,
-}
+impl Commit for LossCommit {
+    fn adds(&self) -> &[NewBlock] {
+        &[]
+    }
 
-impl Mending {
-    pub(super) fn actions(&self, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        let mut actions = vec![Operation::Mend.info(now_ms)];
-        actions.extend(self.removes.iter().map(|block| Action::Remove(block.remove(true, now_ms))));
-        add(&mut actions, &self.adds, true, now_ms)?;
-        actions.extend(self.deletes.map(|generation| txn(DELETES, generation, now_ms)));
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        if snapshot.txn(&self.fork_id).is_some() { CommitState::Done } else { CommitState::Open }
+    }
+
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        let mut actions = vec![Operation::Delete.info(now_ms), txn(&self.fork_id, 0, now_ms)];
+        // A removal at time 0 leaves no tombstone, so vacuum spares the file if it turns up again.
+        let remove =
+            |path| Remove { path, deletion_timestamp: Some(0), data_change: true, ..Remove::default() };
+        actions.extend(self.paths.iter().cloned().map(remove).map(Action::Remove));
         Ok(actions)
     }
+}
+
+/// Returns the actions of a reset commit; see [`RESETS`].
+pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Vec<Action> {
+    let protocol = Action::Protocol(Protocol::of_new_table());
+    vec![Operation::Reset.info(now_ms), protocol, Action::MetaData(metadata), txn(RESETS, version, now_ms)]
 }
 
 /// The state of a rewrite that began on `base`, needs the blocks at `paths`, and is not done in `snapshot`.
@@ -263,7 +275,7 @@ fn rewrite_txn(base: &Snapshot, now_ms: i64) -> Action {
     txn(REWRITES, base.txn(REWRITES).unwrap_or(0) + 1, now_ms)
 }
 
-fn txn(app_id: &str, version: i64, now_ms: i64) -> Action {
+pub(super) fn txn(app_id: &str, version: i64, now_ms: i64) -> Action {
     Action::Txn(Txn { app_id: app_id.to_owned(), version, last_updated: Some(now_ms) })
 }
 
@@ -292,8 +304,8 @@ enum Operation {
     Requests,
     /// Notes that requests were applied to blocks in which nothing had to go.
     Applied,
-    /// Takes the place of a commit that was damaged.
-    Mend,
+    /// Replaces the state of the table with a checkpoint.
+    Reset,
 }
 
 impl Operation {
@@ -304,7 +316,7 @@ impl Operation {
             Self::Delete => ("DELETE", &[("predicate", "[]")]),
             Self::Requests => ("SKALD DELETE REQUESTS", &[]),
             Self::Applied => ("SKALD DELETES APPLIED", &[]),
-            Self::Mend => ("SKALD MENDED", &[]),
+            Self::Reset => ("SKALD RESET", &[]),
         };
         Action::CommitInfo(CommitInfo {
             timestamp: now_ms,
@@ -313,6 +325,7 @@ impl Operation {
             is_blind_append: matches!(self, Self::Flush),
             engine_info: ENGINE,
             actions: 0,
+            skald_checksum: crate::checksum::UNSEALED,
         })
     }
 }

@@ -44,6 +44,36 @@ pub struct BlockOrigin {
 }
 
 impl BlockOrigin {
+    /// Parses the part of the origin that a file name records. Returns `None` for a name that Skald does not generate.
+    ///
+    /// ```text
+    /// flushed    <received>-<writer>-<first LSN>-<last LSN>-<attempt>-<hash>[-d<generation>-<deletes>][-p<part>]
+    /// rewritten  <received>-<writer>-c<level>-<hash>-<part>[-d<deletes>]
+    /// ```
+    pub fn from_path(path: &str) -> Option<Self> {
+        let parts: Vec<&str> = path.rsplit('/').next()?.strip_suffix(".parquet")?.split('-').collect();
+        let hash =
+            parts.iter().rposition(|part| part.len() == 16 && u64::from_str_radix(part, 16).is_ok())?;
+        let [received, _, .., kind] = &parts[..hash] else { return None };
+        let number = |part: &str, prefix: &str| part.strip_prefix(prefix)?.parse::<u64>().ok();
+        let level = number(kind, "c");
+        let mut suffix = &parts[hash + 1..];
+        if let [rest @ .., last] = suffix
+            && number(last, "p").is_some()
+        {
+            suffix = rest;
+        }
+        let deletes = match (level, suffix) {
+            (Some(_), [part]) => number(part, "").and(Some(0)),
+            (Some(_), [part, deletes]) => number(part, "").and(number(deletes, "d")),
+            (None, []) => number(kind, "").and(Some(0)),
+            (None, [generation, deletes]) => number(generation, "d").and(number(deletes, "")),
+            _ => None,
+        }?;
+        let (received, level) = (received.parse().ok()?, level.unwrap_or(0).try_into().ok()?);
+        Some(Self { level, received_min: received, received_max: received, deletes, ..Self::default() })
+    }
+
     /// The same for a copy in another table. That has delete requests of its own, counted anew; and lists of pushes are for
     /// ingesters, of which none writes there.
     pub fn in_another_table(&self) -> Self {
@@ -68,6 +98,11 @@ impl BlockEntry {
     /// Length of the file in bytes.
     pub fn size(&self) -> u64 {
         self.summary.file_size
+    }
+
+    /// Returns true if the time ranges of both blocks overlap.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.summary.min_ts <= other.summary.max_ts && other.summary.min_ts <= self.summary.max_ts
     }
 
     /// Reads a block from the action that adds it.

@@ -23,8 +23,18 @@ pub enum Error {
         reason: String,
     },
 
-    /// The log of the table can't be understood.
-    #[error("the log of the table at {table} is damaged: {reason}")]
+    /// Another Delta writer has changed one of Skald's tables.
+    #[error(
+        "the table at {table} was modified by another program: {reason}; `skald table repair` reverts the change"
+    )]
+    Modified {
+        /// The location of the table.
+        table: String,
+        /// The change.
+        reason: String,
+    },
+    /// The Delta log or another metadata file of the table is corrupt.
+    #[error("the table at {table} is corrupt: {reason}; see `skald table check`")]
     Damaged {
         /// The place of the table.
         table: String,
@@ -32,6 +42,14 @@ pub enum Error {
         reason: String,
     },
 
+    /// Updating a backup would delete data that its source lacks.
+    #[error(
+        "the backup of tenant {tenant} may hold data that the table lacks, because the table was replaced, restored, or repaired with a loss; keep this backup and choose another location"
+    )]
+    Diverged {
+        /// The tenant.
+        tenant: TenantId,
+    },
     /// A block that the caller wants to commit breaks a rule of the table.
     #[error("block {path} can't be added to the table: {reason}")]
     InvalidBlock {
@@ -117,11 +135,17 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn unreadable(tenant: &TenantId, path: &str, reason: impl std::fmt::Display) -> Self {
+        Self::Unreadable { tenant: tenant.clone(), path: path.to_owned(), reason: reason.to_string() }
+    }
+
     /// The kind of error, by what the caller should do next.
     pub fn kind(&self) -> Kind {
         match self {
             Error::Foreign { .. }
             | Error::Damaged { .. }
+            | Error::Modified { .. }
+            | Error::Diverged { .. }
             | Error::InvalidBlock { .. }
             | Error::Unreadable { .. } => Kind::Internal,
             Error::Conflict { .. }
@@ -136,7 +160,10 @@ impl Error {
 
 impl From<Error> for skald_model::Error {
     fn from(e: Error) -> Self {
-        skald_model::Error::new(e.kind(), e.to_string())
+        match e {
+            Error::Unreadable { path, reason, .. } => Self::corrupt_block(&path, reason),
+            e => Self::new(e.kind(), e.to_string()),
+        }
     }
 }
 
@@ -145,6 +172,8 @@ impl From<Error> for skald_model::Error {
 pub(super) enum LogError {
     /// Well formed, but not of Skald's kind.
     Foreign(String),
+    /// A well formed change to Skald's table by another writer.
+    Modified(String),
     /// Not well formed.
     Damaged(String),
 }
@@ -155,6 +184,7 @@ impl LogError {
         let table = table.to_string();
         match self {
             Self::Foreign(reason) => Error::Foreign { table, reason },
+            Self::Modified(reason) => Error::Modified { table, reason },
             Self::Damaged(reason) => Error::Damaged { table, reason },
         }
     }

@@ -6,7 +6,8 @@
 //!
 //! The files build on each other in this order, and never the other way round: `action` and `paths` (the log's own terms),
 //! `entry` and `schema` (Skald's terms for them), `snapshot`, `replay` and `checkpoint`, `commit` (the kinds), `tenant` (one
-//! table), `catalog` (all of them), and the jobs that use it (`check`, `files`, `mend`, `rebuild`, `upload`).
+//! table), `catalog` (all of them), and the jobs that use it (`files`, `upload`, `delete_lists`, `verify`, `orphans`, `check`,
+//! `repair`, `mirror`).
 //!
 //! The rules that keep the promises:
 //! * A commit is one conditional put of the next number in the log. Nobody goes on to a number without having
@@ -23,18 +24,21 @@ pub mod check;
 mod checkpoint;
 mod commit;
 mod config;
+mod delete_lists;
 mod entry;
 mod error;
 mod files;
-mod mend;
 mod metrics;
+mod mirror;
+mod orphans;
 mod paths;
-mod rebuild;
+mod repair;
 mod replay;
 mod schema;
 mod snapshot;
 mod tenant;
 mod upload;
+mod verify;
 
 pub use catalog::Catalog;
 pub use commit::{AppliedCommit, CommitReceipt, CopiesCommit, FlushCommit, RewriteCommit};
@@ -42,14 +46,17 @@ pub use config::CatalogConfig;
 pub use entry::{BlockEntry, BlockOrigin, NewBlock};
 
 pub use crate::block::BlockSummary;
+pub use delete_lists::DeleteListCodec;
 pub use error::{Error, Result};
 pub use files::DataFile;
-pub use mend::MendReport;
-pub use paths::{block_path, date_text};
-pub use rebuild::RebuildReport;
-pub use snapshot::{NO_VERSION, Snapshot};
-pub use tenant::Maintenance;
+pub use metrics::ObjectKind;
+pub use mirror::{MirrorMode, MirrorReport};
+pub use paths::{block_path, date_of_path, date_text};
+pub use repair::{QUARANTINE_FOLDER, RepairOptions};
+pub use snapshot::{ARCHIVE_APP, INGESTER_APP_PREFIX, NO_VERSION, Snapshot};
+pub use tenant::{Maintenance, Tombstones};
 pub use upload::BlockUpload;
+pub use verify::Depth;
 
 #[cfg(test)]
 mod tests;

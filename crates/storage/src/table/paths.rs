@@ -6,6 +6,9 @@ use object_store::path::Path;
 /// The folder of the table's log, below the table's own.
 pub(super) const LOG_FOLDER: &str = "_delta_log";
 
+/// See [`head_path`].
+pub(super) const HEAD_FILE: &str = "_skald/head.json";
+
 /// Days from the first day of the common era to the Unix epoch.
 const UNIX_EPOCH_DAYS: i32 = 719_163;
 
@@ -27,9 +30,10 @@ pub(super) fn date_of_text(text: &str) -> Option<i32> {
     text.parse::<NaiveDate>().ok().map(|d| d.num_days_from_ce() - UNIX_EPOCH_DAYS)
 }
 
-/// The day of the block at `path`, as the path tells it.
-pub(super) fn date_of_path(path: &str) -> Option<i32> {
-    date_of_text(path.strip_prefix("date=")?.split('/').next()?)
+/// Returns the day of a path of the form `date=YYYY-MM-DD/<name>.parquet`; `None` for any other path.
+pub fn date_of_path(path: &str) -> Option<i32> {
+    let (date, name) = path.strip_prefix("date=")?.split_once('/')?;
+    date_of_text(date).filter(|_| name.ends_with(".parquet") && !name.contains('/'))
 }
 
 /// A file of the log that matters.
@@ -73,7 +77,7 @@ impl LogFile {
 }
 
 /// The version that a file of the log belongs to, whatever its kind. All but `_last_checkpoint` begin with it.
-pub(super) fn version_of_name(name: &str) -> Option<i64> {
+fn version_of_name(name: &str) -> Option<i64> {
     let (digits, _) = name.split_once('.')?;
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
 }
@@ -95,6 +99,11 @@ pub(super) fn checkpoint_path(table: &Path, version: i64, part: u32, parts: u32)
 /// The path of the file that names the newest checkpoint.
 pub(super) fn last_checkpoint_path(table: &Path) -> Path {
     table.clone().join(LOG_FOLDER).join("_last_checkpoint")
+}
+
+/// The path of the file that records the newest committed version. It lies outside the log, so it reveals lost commits.
+pub(super) fn head_path(table: &Path) -> Path {
+    HEAD_FILE.split('/').fold(table.clone(), Path::join)
 }
 
 /// A whole checkpoint.

@@ -6,6 +6,7 @@ use super::action::{self, Action};
 use super::entry::{BlockEntry, decode_path};
 use super::error::LogError;
 use super::snapshot::Changes;
+use crate::checksum;
 
 /// The actions of a commit or a checkpoint, checked and summed up.
 #[derive(Debug, Default)]
@@ -26,9 +27,21 @@ impl Replay {
     /// Reads a whole commit.
     pub(super) fn of_commit(version: i64, commit: &[u8]) -> Result<Self, LogError> {
         let mut replay = Self::new(version);
-        let actions = action::decode_whole(commit);
-        for action in actions.map_err(|e| LogError::Damaged(format!("commit {version}: {e}")))? {
-            replay.apply(action)?;
+        let corrupt = |reason| LogError::Damaged(format!("commit {version}: {reason}"));
+        let has_checksum = checksum::verify(commit, version).map_err(corrupt)?;
+        let actions = action::decode_whole(commit).map_err(corrupt)?;
+        // The first commit decides whose table this is.
+        let may_be_external = version > 0 && !has_checksum;
+        let modified = |reason: &str| LogError::Modified(format!("commit {version}: {reason}"));
+        match actions.into_iter().try_for_each(|action| replay.apply(action)) {
+            Err(LogError::Foreign(reason)) if may_be_external => return Err(modified(&reason)),
+            applied => applied?,
+        }
+        // Vacuum trusts tombstones, so only Skald may write them.
+        let changes = &replay.changes;
+        let names_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
+        if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !names_skald() {
+            return Err(modified("it removes files"));
         }
         Ok(replay)
     }

@@ -72,6 +72,11 @@ impl Metadata {
         }
     }
 
+    /// Returns true if Skald created the table, in the format of this version.
+    pub(super) fn has_known_format(&self) -> bool {
+        self.configuration.get(FORMAT_PROPERTY).is_some_and(|format| format.as_deref() == Some(FORMAT))
+    }
+
     /// Returns what is different if this is not a table of Skald's.
     pub(super) fn check(&self) -> Result<(), String> {
         match self.configuration.get(FORMAT_PROPERTY).map(Option::as_deref) {

@@ -18,6 +18,24 @@ pub(super) const REWRITES: &str = "skald.rewrite";
 /// The application id whose version is the generation of the tenant's delete requests.
 pub(super) const DELETES: &str = "skald.deletes";
 
+/// The application id of reset commits. The state of such a version is in its checkpoint alone, not derived from earlier commits.
+pub(super) const RESETS: &str = "skald.reset";
+
+/// The application id whose version names the last list of blocks that was handed over to the archive.
+pub const ARCHIVE_APP: &str = "skald.archive";
+
+/// The prefix of application ids that mark a break in a table's history. The version counts the earlier table versions whose
+/// entries are accounted for: all up to the restored one after a restore, and none after a repair that lost data.
+const FORK_PREFIX: &str = "skald.fork.";
+
+/// Returns a new application id with [`FORK_PREFIX`].
+pub(super) fn new_fork_id() -> String {
+    format!("{FORK_PREFIX}{:016x}", skald_runtime::random())
+}
+
+/// The prefix of ingesters' application ids. Each process start uses a new id, so checkpoints expire the old ones.
+pub const INGESTER_APP_PREFIX: &str = "skald-ingester-";
+
 /// A table at one version. Immutable; sharing it is cheap.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
@@ -43,6 +61,11 @@ pub(super) struct Changes {
 }
 
 impl Changes {
+    /// Returns true if readers must load this version from its checkpoint.
+    pub(super) fn is_reset(&self) -> bool {
+        self.txns.iter().any(|(id, _)| id == RESETS)
+    }
+
     /// Returns true if the commit is a rewrite.
     pub(super) fn is_rewrite(&self) -> bool {
         self.txns.iter().any(|(id, _)| id == REWRITES)
@@ -60,6 +83,32 @@ impl Snapshot {
         blocks.sort_by(|a, b| a.path.cmp(&b.path));
         let blocks_bytes = blocks.iter().map(|b| b.memory_bytes()).sum();
         Self { version, blocks: blocks.into(), txns: Arc::new(txns), metadata: None, blocks_bytes }
+    }
+
+    /// Returns the table's UUID; `None` while there is no table.
+    pub fn table_id(&self) -> Option<&str> {
+        self.metadata.as_ref().map(|metadata| metadata.id.as_str())
+    }
+
+    /// Returns true if this is a later state of `earlier`, reached without losing data, so that a copy of `earlier` is dispensable.
+    pub(super) fn supersedes(&self, earlier: &Self) -> bool {
+        let forks = |of: &Self, other: &Self| -> Vec<i64> {
+            let own = of.txns.iter().filter(|(id, _)| id.starts_with(FORK_PREFIX) && other.txn(id).is_none());
+            own.map(|(_, shared_versions)| *shared_versions).collect()
+        };
+        let is_same = || self.blocks.iter().all(|block| earlier.block(&block.path).is_some());
+        // Without an id, `earlier` is empty or its log is unreadable.
+        earlier.table_id().is_none_or(|id| self.table_id() == Some(id))
+            && (self.version > earlier.version
+                || self.version == earlier.version && (earlier.blocks.is_empty() || is_same()))
+            && forks(earlier, self).is_empty()
+            && forks(self, earlier).iter().all(|shared_versions| *shared_versions > earlier.version)
+    }
+
+    /// Returns the same version without the blocks at `paths`.
+    #[must_use]
+    pub fn without(&self, paths: Vec<String>) -> Self {
+        self.after(&[Changes { version: self.version, removes: paths, ..Changes::default() }])
     }
 
     /// The block at `path`.

@@ -75,7 +75,7 @@ impl BlockUpload<'_> {
     pub async fn finish(mut self) -> Result<String> {
         let rest = self.buffer.split().freeze();
         let Some(upload) = &mut self.parts else {
-            self.catalog.put_block(&self.tenant, &self.path, rest).await?;
+            self.catalog.upload_block(&self.tenant, &self.path, rest).await?;
             return Ok(self.path);
         };
         let completed = async {
@@ -109,12 +109,17 @@ impl BlockUpload<'_> {
     /// Aborts the upload if `outcome` is an error.
     async fn check(&mut self, outcome: object_store::Result<()>) -> Result<()> {
         let Err(e) = outcome else { return Ok(()) };
+        self.abort().await;
+        Err(self.catalog.table(&self.tenant).failed("upload a block", e))
+    }
+
+    /// Discards the parts uploaded so far.
+    pub(crate) async fn abort(&mut self) {
         if let Some(mut upload) = self.parts.take()
             && let Err(error) = upload.abort().await
         {
             tracing::debug!(tenant = %self.tenant, path = self.path, %error, "failed to abort an upload");
         }
-        Err(self.catalog.table(&self.tenant).failed("upload a block", e))
     }
 }
 

@@ -12,6 +12,7 @@ use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::ingester::FlushProgress;
 use skald_runtime::CancellationToken;
+use skald_storage::registry::Registration;
 
 use super::Cluster;
 
@@ -39,7 +40,12 @@ impl Cluster {
             for absent in view.absent() {
                 dead_since.entry(absent.name.clone()).or_insert(now);
             }
-            let [dead] = view.absent() else { continue };
+            // Of several absent ingesters one may return with entries that only they had; a lost log never returns.
+            let are_all_lost = view.absent().iter().all(|absent| Registration::is_lost_log(&absent.name));
+            let Some(dead) = view.absent().first().filter(|_| view.absent().len() == 1 || are_all_lost)
+            else {
+                continue;
+            };
             let horizon = dead_since[&dead.name] + margin.as_secs() as i64;
             if now <= horizon || !self.is_first_of_the_active(&view) {
                 continue;

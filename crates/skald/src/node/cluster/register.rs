@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The time between readings of the store while an ingester is missing or something has changed, and otherwise.
-const PERIOD_BUSY: Duration = Duration::from_secs(2);
+pub(super) const PERIOD_BUSY: Duration = Duration::from_secs(2);
 const PERIOD_QUIET: Duration = Duration::from_secs(10);
 /// The time after a change in which the store is read often.
 const BUSY_FOR: Duration = Duration::from_secs(30);
@@ -61,8 +61,8 @@ impl RegisteredIngesters {
                 self.by_name.entry(info.name.clone()).or_insert_with(|| Registration {
                     name: info.name.clone(),
                     zone: info.zone.clone(),
-                    started_at: 0,
                     address: info.grpc.clone(),
+                    ..Registration::default()
                 });
             }
         }

@@ -29,7 +29,13 @@ fn info(name: &str, state: State) -> MemberInfo {
 }
 
 fn registration(name: &str) -> Registration {
-    Registration { name: name.into(), zone: "z".into(), started_at: 1, address: "x".into() }
+    Registration {
+        name: name.into(),
+        zone: "z".into(),
+        started_at: 1,
+        address: "x".into(),
+        incarnation: String::new(),
+    }
 }
 
 fn names(entries: &RegisteredIngesters) -> Vec<&str> {

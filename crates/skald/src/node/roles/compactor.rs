@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
-use prometheus::Registry;
+use anyhow::Result;
 use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
-use skald_storage::store;
-use skald_storage::table::{Catalog, CatalogConfig};
+use skald_storage::table::CatalogConfig;
 
 use super::{Offers, Role, RunningRole};
 use crate::config::{CompactorSection, Storage};
@@ -16,6 +14,7 @@ use crate::node::foundation::Foundation;
 /// Starts the compactor. It counts on ingesters that have the settings of this process.
 pub(super) async fn create(
     section: &CompactorSection,
+    storage: &Storage,
     table: &CatalogConfig,
     ingester: &skald_ingester::Config,
     base: &Foundation,
@@ -30,22 +29,22 @@ pub(super) async fn create(
     // Whoever flushes without knowing of a request has looked at the table before that.
     let unaware_max = settle_after + table.commit_timeout * 2;
     let (catalog, clock, limits) = (base.catalog.clone(), base.clock.clone(), base.limits.clone());
-    let archive = match section.archive() {
-        Some(place) => Some(open_archive(place, table).await?),
-        None => None,
-    };
     let name = base.member_name();
     let parts = Dependencies {
         name: file_name(name),
         clock: clock.clone(),
         catalog: catalog.clone(),
         ownership: Ownership::new(base.topology.clone(), Role::Compactor, name.to_owned()),
-        removals: Arc::new(RetentionAndDeletes::new(catalog, limits, clock, removal, unaware_max)),
-        archive,
+        removals: Arc::new(
+            RetentionAndDeletes::new(catalog, limits, clock, removal, unaware_max)
+                .with_clock_guard(base.clock_guard.clone()),
+        ),
+        archive: base.archive.clone(),
         settle_after,
     };
     let compactor = Compactor::new(compaction, parts, &base.registry)?;
     compactor.start(&base.tasks);
+    crate::node::safeguards::watch_disk(storage, base, compactor.clone());
     Ok(compactor)
 }
 
@@ -59,13 +58,4 @@ impl RunningRole for Compactor {
 pub(super) fn file_name(name: &str) -> String {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     name.chars().map(allowed).collect()
-}
-
-/// Opens the tables of the archive. Their store is not in the metrics: its instruments would have the names of the other
-/// one's.
-async fn open_archive(place: &Storage, config: &CatalogConfig) -> Result<Arc<Catalog>> {
-    let registry = Registry::new();
-    let store = store::open(&place.store(), &registry).await.context("compactor.archive")?;
-    tracing::info!(place = place.place(), "archiving what expires");
-    Ok(Arc::new(Catalog::new(config, store, "", &registry)?))
 }

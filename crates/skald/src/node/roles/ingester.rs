@@ -38,6 +38,13 @@ pub(super) async fn create(
 ) -> Result<Arc<Ingester>> {
     let mut config = Config { patterns: patterns.clone(), ..config.clone() };
     config.instance_id = base.ingester_name.clone().unwrap_or_default();
+    // A log that fills a small disk leaves no room for the flush that would free it.
+    if let Ok((_, disk_bytes)) = skald_storage::store::disk_space(&config.wal.dir)
+        && disk_bytes > 0
+    {
+        config.wal.size_target_bytes = config.wal.size_target_bytes.min(disk_bytes / 8);
+        config.wal.segment_bytes = config.wal.segment_bytes.min(disk_bytes / 32);
+    }
     let fields = compactor.compaction.field_options().filter(|_| config.field_columns);
     let open_table = |instance: &Instance| -> Arc<dyn Table> {
         let deletes = FlushDeletes {

@@ -36,6 +36,7 @@ pub(super) async fn create(
     let (clock, limits, memory) = (base.clock.clone(), base.limits.clone(), base.query_memory.clone());
     let (catalog, topology) = (base.catalog.clone(), base.topology.clone());
     let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &base.registry)?;
+    let frontend = frontend.with_clock_guard(base.clock_guard.clone());
     let (counting, name) = (frontend.clone(), file_name(base.member_name()));
     base.tasks.spawn("field-use", move |token| counting.keep_field_use(name, token));
     Ok(Arc::new(frontend))

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
-use object_store::prefix::PrefixStore;
 use prometheus::Registry;
 use skald_cluster::Ownership;
 use skald_kubernetes::Client;
@@ -17,9 +16,6 @@ use super::compactor::file_name;
 use super::{Offers, Role, RunningRole};
 use crate::config::RulerStorage;
 use crate::node::foundation::Foundation;
-
-/// The folder of rules beside the tables, if they have no other place. No tenant can have this name.
-const FOLDER: &str = "_skald";
 
 /// Starts the ruler. Its queries go to the query frontends of the cluster, or to the one of this process.
 pub(super) async fn create(
@@ -38,6 +34,7 @@ pub(super) async fn create(
         rules: open_rules(storage, base).await?,
         kubernetes: open_kubernetes(&config.kubernetes, no_auth_tenant, base)?,
         states: base.catalog.store().clone(),
+        deletes: Some(base.deletes.clone()),
     };
     let ruler = Ruler::new(config, parts, &base.tasks, &base.registry)?;
     ruler.start(&base.tasks);
@@ -92,8 +89,6 @@ async fn open_rules(storage: &RulerStorage, base: &Foundation) -> Result<Arc<dyn
             tracing::info!(place = place.place(), "keeping rules");
             Ok(Arc::new(BucketRules::new(store)))
         }
-        None => {
-            Ok(Arc::new(BucketRules::new(Arc::new(PrefixStore::new(base.catalog.store().clone(), FOLDER)))))
-        }
+        None => Ok(Arc::new(BucketRules::new(crate::stores::default_rule_store(&base.catalog)))),
     }
 }

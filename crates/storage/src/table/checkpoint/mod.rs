@@ -7,7 +7,7 @@ mod sum;
 mod write;
 
 pub(super) use read::{read, read_whole};
-pub(super) use sum::{Checkpoint, sum_up};
+pub(super) use sum::{Checkpoint, from_actions, sum_up};
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::schema::types::Type;
 
 use super::write::schema;
+use crate::checksum;
 use crate::table::action::{self, Action};
 use crate::table::error::LogError;
 use crate::table::replay::Replay;
@@ -37,7 +38,23 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
     let is_read = |action: &str, field: &str| {
         SNAPSHOT_FIELDS.iter().any(|(name, fields)| *name == action && fields.contains(&field))
     };
-    for_each_action(file, is_read, |action| replay.apply(action))
+    let has_checksum = checksum::verify(&file, replay.changes.version).map_err(damaged)?;
+    let (mut foreign, mut is_skald_table) = (None, false);
+    for_each_action(file, is_read, |action| {
+        is_skald_table |= matches!(&action, Action::MetaData(metadata) if metadata.has_known_format());
+        match replay.apply(action) {
+            Err(LogError::Foreign(reason)) => drop(foreign.get_or_insert(reason)),
+            applied => applied?,
+        }
+        Ok(())
+    })?;
+    match foreign {
+        None => Ok(()),
+        Some(reason) if is_skald_table && !has_checksum => {
+            Err(LogError::Modified(format!("checkpoint: {reason}")))
+        }
+        Some(reason) => Err(LogError::Foreign(reason)),
+    }
 }
 
 /// Hands every action of a checkpoint's file to `apply`, with the fields that Skald writes.

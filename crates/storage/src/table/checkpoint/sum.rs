@@ -9,6 +9,11 @@ use super::write::ActionWriter;
 use crate::table::action::{self, Action, Metadata, Protocol, Txn};
 use crate::table::entry::decode_path;
 use crate::table::error::LogError;
+use crate::table::snapshot::INGESTER_APP_PREFIX;
+
+/// An idle ingester's transaction outlives tombstones by 90 days, in milliseconds. A write-ahead log that is older is replayed
+/// in full, and the duplicates are removed.
+const INGESTER_TXN_EXTRA_MS: i64 = 90 * 24 * 3600 * 1000;
 
 /// A new checkpoint.
 #[derive(Debug)]
@@ -33,8 +38,7 @@ pub(in crate::table) fn sum_up(
     for action in commits.iter().flat_map(|commit| action::decode(commit)) {
         recent.apply(action.map_err(|e| LogError::Damaged(format!("a commit: {e}")))?)?;
     }
-    let mut rows =
-        Rows { writer: ActionWriter::new().map_err(unwritten)?, tombstones_since, actions: 0, adds: 0 };
+    let mut rows = Rows::new(tombstones_since)?;
     for file in older {
         read_whole(file, |action| if recent.replaces(&action)? { Ok(()) } else { rows.add(&action) })?;
     }
@@ -43,8 +47,19 @@ pub(in crate::table) fn sum_up(
     for action in table.chain(txns.into_values().map(Action::Txn)).chain(files.into_values()) {
         rows.add(&action)?;
     }
-    let Rows { writer, actions, adds, .. } = rows;
-    Ok(Checkpoint { file: writer.finish().map_err(unwritten)?.into(), actions, adds })
+    rows.finish()
+}
+
+/// Makes a checkpoint from the complete state of a table. `tombstones_since` is as for [`sum_up`].
+pub(in crate::table) fn from_actions(
+    actions: impl Iterator<Item = serde_json::Result<Action>>,
+    tombstones_since: i64,
+) -> Result<Checkpoint, LogError> {
+    let mut rows = Rows::new(tombstones_since)?;
+    for action in actions {
+        rows.add(&action.map_err(unwritten)?)?;
+    }
+    rows.finish()
 }
 
 /// The last action of the commits on each subject.
@@ -92,9 +107,24 @@ struct Rows {
 }
 
 impl Rows {
+    fn new(tombstones_since: i64) -> Result<Self, LogError> {
+        Ok(Self { writer: ActionWriter::new().map_err(unwritten)?, tombstones_since, actions: 0, adds: 0 })
+    }
+
+    fn finish(self) -> Result<Checkpoint, LogError> {
+        let Self { writer, actions, adds, .. } = self;
+        Ok(Checkpoint { file: writer.finish().map_err(unwritten)?.into(), actions, adds })
+    }
+
     fn add(&mut self, action: &Action) -> Result<(), LogError> {
         match action {
             Action::Remove(remove) if remove.deletion_timestamp.unwrap_or(0) < self.tombstones_since => {
+                return Ok(());
+            }
+            Action::Txn(Txn { app_id, last_updated: Some(at), .. })
+                if app_id.starts_with(INGESTER_APP_PREFIX)
+                    && at.saturating_add(INGESTER_TXN_EXTRA_MS) < self.tombstones_since =>
+            {
                 return Ok(());
             }
             Action::Add(_) => self.adds += 1,
@@ -170,7 +200,7 @@ mod tests {
     }
 
     fn commit(actions: &[Action]) -> Bytes {
-        action::encode(actions).unwrap()
+        action::encode(actions.to_vec(), 0).unwrap()
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parquet::basic::{Compression, Repetition, Type as PhysicalType};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, Int32Type, Int64Type};
 use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::KeyValue;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
 use parquet::schema::parser::parse_message_type;
@@ -90,7 +91,11 @@ impl ActionWriter {
     /// Begins a file.
     pub(super) fn new() -> Result<Self> {
         let schema = Arc::new(schema()?);
-        let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+        let checksum = KeyValue::new("skald.checksum".to_owned(), crate::checksum::unsealed_field());
+        let properties = WriterProperties::builder()
+            .set_compression(Compression::SNAPPY)
+            .set_key_value_metadata(Some(vec![checksum]))
+            .build();
         let file = SerializedFileWriter::new(Vec::new(), Arc::clone(&schema), Arc::new(properties))?;
         let columns = file.schema_descr().columns().iter().map(|c| Column::new(c.physical_type()));
         let columns = columns.collect::<Result<_>>()?;

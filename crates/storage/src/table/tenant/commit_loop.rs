@@ -34,7 +34,12 @@ impl TenantTable {
             Err(_) => Err(self.unconfirmed(last_failure)),
         };
         match &result {
-            Ok(_) => timer.observe_duration(),
+            Ok(receipt) => {
+                timer.observe_duration();
+                if !receipt.already {
+                    self.write_head(&receipt.snapshot).await;
+                }
+            }
             Err(_) => {
                 timer.stop_and_discard();
             }
@@ -132,11 +137,7 @@ impl TenantTable {
             {
                 actions.insert(1, Action::MetaData(metadata));
             }
-            let count = actions.len();
-            if let Some(Action::CommitInfo(info)) = actions.first_mut() {
-                info.actions = count;
-            }
-            action::encode(&actions)
+            action::encode(actions, version)
         };
         encode().map_err(|e: serde_json::Error| Error::Encode {
             file: "a commit",

@@ -1,6 +1,7 @@
 //! Reading a table's log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -11,12 +12,13 @@ use super::TenantTable;
 use crate::store::read_if_there;
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::error::{Error, LogError, Result};
+use crate::table::metrics::ObjectKind;
 use crate::table::paths::{
     CheckpointFiles, LOG_FOLDER, LogFile, checkpoint_path, commit_path, commits_after, last_checkpoint_path,
     newest_checkpoint,
 };
 use crate::table::replay::Replay;
-use crate::table::snapshot::Snapshot;
+use crate::table::snapshot::{Changes, Snapshot};
 
 /// Commits read at the same time when there are many to catch up with. There are seldom more since the last checkpoint, so that a bucket
 /// is asked for them in one round.
@@ -26,9 +28,28 @@ const GUESSES_MAX: usize = 16;
 /// Number of times that a load begins anew because files of the log were removed meanwhile.
 const LOADS_MAX: usize = 4;
 
+/// The age of a cached snapshot from which a refresh compares it with the head.
+const HEAD_CHECK_AFTER: Duration = Duration::from_secs(10);
+
 impl TenantTable {
+    /// Reads on from `known`. A missing commit looks like the end of the log, so a process that may be far behind also reads the head.
+    pub(super) async fn catch_up(&self, known: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+        if self.confirmed_within(HEAD_CHECK_AFTER).is_some() {
+            return self.follow(known).await;
+        }
+        let (head, mut snapshot) = futures::try_join!(self.read_head(), self.follow(known))?;
+        if head.version > snapshot.version {
+            // The commit may have been written between the two reads.
+            snapshot = self.follow(&snapshot).await?;
+        }
+        if head.version > snapshot.version {
+            return Err(self.damaged(format!("commit {} is missing", snapshot.version + 1)));
+        }
+        Ok(snapshot)
+    }
+
     /// Reads on from `known`: the next commit, and if there is one, more and more at a time.
-    pub(super) async fn follow(&self, known: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+    async fn follow(&self, known: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
         let mut log = Vec::new();
         let mut next = known.version + 1;
         let mut window = 1;
@@ -38,7 +59,7 @@ impl TenantTable {
                 .buffered(window);
             while let Some((version, bytes)) = fetched.try_next().await? {
                 let Some(bytes) = bytes else { break 'news };
-                log.push(self.decode(version, &bytes)?.changes);
+                log.push(self.changes(version, &bytes)?);
             }
             next += window as i64;
             window = (window * 2).min(GUESSES_MAX);
@@ -61,6 +82,9 @@ impl TenantTable {
         let mut log = Vec::with_capacity(commits.len());
         for (number, commit) in (base.version + 1..).zip(commits) {
             let changes = self.decode(number, &commit)?.changes;
+            if changes.is_reset() {
+                return Ok(None);
+            }
             if number <= version || !changes.is_rewrite() {
                 log.push(changes);
             }
@@ -71,7 +95,11 @@ impl TenantTable {
     /// Reads the table from its newest checkpoint, or its begin. Returns it with the checkpoint's version.
     pub(super) async fn load(&self) -> Result<(Arc<Snapshot>, i64)> {
         for _ in 0..LOADS_MAX {
-            if let Some((snapshot, checkpoint)) = self.try_load().await? {
+            let loaded = self.try_load().await;
+            if matches!(loaded, Err(Error::Damaged { .. } | Error::Modified { .. })) {
+                self.metrics.count_corruption(ObjectKind::DeltaLog);
+            }
+            if let Some((snapshot, checkpoint)) = loaded? {
                 return Ok((Arc::new(snapshot), checkpoint));
             }
         }
@@ -80,7 +108,8 @@ impl TenantTable {
 
     /// One try at a load; `None` if a file was gone between listing and reading.
     async fn try_load(&self) -> Result<Option<(Snapshot, i64)>> {
-        let hint = self.last_checkpoint().await?;
+        // The head is written after its commit, so a later listing must contain that commit.
+        let (hint, head) = futures::try_join!(self.last_checkpoint(), self.read_head())?;
         let mut files = self.list(hint).await?;
         if hint.is_some() && newest_checkpoint(&files, i64::MAX).is_none() {
             files = self.list(None).await?;
@@ -103,7 +132,12 @@ impl TenantTable {
             let reason = format!("its checkpoint {version} is of a kind that Skald does not use");
             return Err(self.unusable(LogError::Foreign(reason)));
         }
-        let versions = match commits_after(&files, base.version) {
+        let newest = files.iter().map(LogFile::version).fold(head.version, i64::max);
+        let versions = commits_after(&files, base.version).and_then(|versions| {
+            let last = base.version + versions.len() as i64;
+            if last < newest { Err(last + 1) } else { Ok(versions) }
+        });
+        let versions = match versions {
             Ok(versions) => versions,
             // A listing may have missed what was cleaned away meanwhile, but then there is a newer checkpoint.
             Err(_) if self.last_checkpoint().await? != hint => return Ok(None),
@@ -113,10 +147,11 @@ impl TenantTable {
             }
         };
         let Some(commits) = self.fetch_all(versions).await? else { return Ok(None) };
-        let log = (base.version + 1..).zip(commits).map(|(version, commit)| self.decode(version, &commit));
-        let log: Vec<_> = log.map(|replay| replay.map(|r| r.changes)).collect::<Result<_>>()?;
+        let log = (base.version + 1..).zip(commits).map(|(version, commit)| self.changes(version, &commit));
+        let log: Vec<_> = log.collect::<Result<_>>()?;
         let checkpoint = base.version;
         if let Some(error) = damage {
+            self.metrics.count_corruption(ObjectKind::DeltaLog);
             tracing::warn!(%error, "a checkpoint can't be read; an older one and the commits since take its place");
         }
         Ok(Some((base.after(&log), checkpoint)))
@@ -129,7 +164,7 @@ impl TenantTable {
         loop {
             let checkpoint = newest_checkpoint(files, up_to);
             match (self.read_checkpoint(checkpoint).await, checkpoint) {
-                (Err(error @ Error::Damaged { .. }), Some(checkpoint)) => {
+                (Err(error @ (Error::Damaged { .. } | Error::Modified { .. })), Some(checkpoint)) => {
                     damage.get_or_insert(error);
                     up_to = checkpoint.version - 1;
                 }
@@ -159,6 +194,10 @@ impl TenantTable {
             }
             None => self.store.list(Some(&folder)),
         };
+        // Listings are recursive, and subfolders are not part of the log.
+        let depth = folder.parts().count() + 1;
+        let listing =
+            listing.try_filter(|object| std::future::ready(object.location.parts().count() == depth));
         listing.try_collect().await.map_err(|e| self.failed("list the log", e))
     }
 
@@ -191,6 +230,15 @@ impl TenantTable {
         Ok(commits.into_iter().collect())
     }
 
+    /// Decodes a commit that is to be applied on top of the previous version.
+    pub(super) fn changes(&self, version: i64, commit: &[u8]) -> Result<Changes> {
+        let changes = self.decode(version, commit)?.changes;
+        if changes.is_reset() {
+            return Err(self.damaged(format!("checkpoint {version} is missing or corrupt")));
+        }
+        Ok(changes)
+    }
+
     pub(super) fn decode(&self, version: i64, commit: &[u8]) -> Result<Replay> {
         let replay = Replay::of_commit(version, commit).map_err(|e| self.unusable(e))?;
         if version == 0 {
@@ -207,7 +255,7 @@ impl TenantTable {
         Err(self.damaged(format!("version {} has no metadata or no protocol", replay.changes.version)))
     }
 
-    async fn get(&self, path: &Path) -> Result<Option<Bytes>> {
+    pub(super) async fn get(&self, path: &Path) -> Result<Option<Bytes>> {
         read_if_there(&self.store, path).await.map_err(|e| self.failed("read the table", e))
     }
 

@@ -1,19 +1,27 @@
 //! Checkpoints, and removing the log behind them: both keep opening a table quick.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
 
-use super::{TenantTable, milliseconds, now};
+use super::{TenantTable, Tombstones, milliseconds, now};
+use crate::checksum;
 use crate::store::{delete_if_there, put_whole};
+use crate::table::action::{Action, Protocol, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
-use crate::table::error::{Error, Result};
-use crate::table::paths::{
-    LogFile, checkpoint_path, commits_after, last_checkpoint_path, newest_checkpoint, version_of_name,
-};
-use crate::table::snapshot::NO_VERSION;
+use crate::table::commit::txn;
+use crate::table::entry::NewBlock;
+use crate::table::error::{Error, LogError, Result};
+use crate::table::metrics::ObjectKind;
+use crate::table::paths::{LogFile, checkpoint_path, commits_after, last_checkpoint_path, newest_checkpoint};
+use crate::table::snapshot::{NO_VERSION, Snapshot};
+
+/// A commit of this age gets a checkpoint even if few follow it. Old commits hold label values of deleted streams, and can
+/// expire only behind a checkpoint.
+const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// The time for which checkpoints remember a removed file. It is Delta's default for `delta.deletedFileRetentionDuration`, which tables
 /// of Skald don't set; other engines' vacuum goes by it.
@@ -34,20 +42,86 @@ pub struct Maintenance {
 impl TenantTable {
     /// Writes a checkpoint if enough was committed since the last, and then removes the part of the log that has expired.
     pub(in crate::table) async fn maintain(&self) -> Result<Maintenance> {
-        let version = self.refresh().await?.version;
+        let snapshot = self.refresh().await?;
+        let version = snapshot.version;
         let is_due = version - self.checkpoint() >= self.config.checkpoint_interval.max(1) as i64;
         if version == NO_VERSION || !is_due {
             return Ok(Maintenance::default());
         }
-        self.write_checkpoint(version).await?;
-        self.set_checkpoint(version);
+        self.write_checkpoint(&snapshot).await?;
         let log_files_removed = self.remove_expired_log().await?;
         Ok(Maintenance { checkpoint: Some(version), log_files_removed })
     }
 
-    /// Writes the checkpoint of `version`, which is in the log, and names it in `_last_checkpoint`.
-    async fn write_checkpoint(&self, version: i64) -> Result<()> {
-        let Checkpoint { file, actions, adds } = self.sum_up(version).await?;
+    /// See [`Catalog::vacuum_log`](crate::table::Catalog::vacuum_log).
+    pub(in crate::table) async fn vacuum_log(&self) -> Result<Tombstones> {
+        let scan = self.scan_log().await?;
+        let snapshot = self.refresh().await?;
+        if scan.snapshot.version > snapshot.version {
+            self.raise_head(&snapshot, scan.snapshot.version).await;
+            return Err(self.damaged(format!("commit {} is missing", snapshot.version + 1)));
+        }
+        if self.read_head().await?.version < snapshot.version {
+            self.write_head(&snapshot).await;
+        }
+        let idle_since = milliseconds(now().1) - CHECKPOINT_AGE_MAX.as_millis() as i64;
+        let cleaned = async {
+            if let Some(fault) = scan.faults.first() {
+                self.metrics.count_corruption(ObjectKind::DeltaLog);
+                tracing::error!(tenant = %self.tenant, fault, "corrupt Delta log, writing a checkpoint of the cached snapshot");
+                self.checkpoint_snapshot(&snapshot, scan.tombstones.clone()).await?;
+            } else if scan.uncheckpointed_since.is_some_and(|since| since <= idle_since) {
+                self.write_checkpoint(&snapshot).await?;
+            }
+            self.remove_expired_log().await
+        };
+        // Vacuum has to go on when the disk is too full for a checkpoint.
+        if let Err(error) = Box::pin(cleaned).await {
+            tracing::warn!(tenant = %self.tenant, %error, "failed to clean up the Delta log");
+        }
+        Ok(scan.tombstones)
+    }
+
+    /// Writes a checkpoint from the log, which has more statistics, or from `snapshot` if the log is corrupt.
+    async fn write_checkpoint(&self, snapshot: &Arc<Snapshot>) -> Result<()> {
+        match self.sum_up(snapshot.version).await {
+            Err(error @ Error::Damaged { .. }) => {
+                self.metrics.count_corruption(ObjectKind::DeltaLog);
+                tracing::error!(tenant = %self.tenant, %error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
+                self.checkpoint_snapshot(snapshot, Box::pin(self.scan_log()).await?.tombstones).await
+            }
+            checkpoint => self.put_checkpoint(snapshot.version, checkpoint?).await,
+        }
+    }
+
+    /// Writes `snapshot` as the checkpoint of its version, without reading the log.
+    pub(in crate::table) async fn checkpoint_snapshot(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        tombstones: Tombstones,
+    ) -> Result<()> {
+        let (state, now_ms) = (snapshot.clone(), milliseconds(now().1));
+        let encode = move |since| {
+            let protocol = [Action::Protocol(Protocol::of_new_table())];
+            let metadata = state.metadata.as_deref().cloned().map(Action::MetaData);
+            let txns = state.txns.iter().map(|(id, version)| txn(id, *version, now_ms));
+            let removed = tombstones.into_iter().filter(|(path, _)| state.block(path).is_none());
+            let removes = removed.map(|(path, at)| {
+                Action::Remove(Remove { path, deletion_timestamp: Some(at), ..Remove::default() })
+            });
+            let adds =
+                state.blocks.iter().map(|block| NewBlock::from(&**block).add(false, now_ms).map(Action::Add));
+            let others = protocol.into_iter().chain(metadata).chain(txns).chain(removes);
+            checkpoint::from_actions(others.map(Ok).chain(adds), since)
+        };
+        self.put_checkpoint(snapshot.version, self.encode_checkpoint(encode).await?).await
+    }
+
+    /// Uploads a checkpoint and names it in `_last_checkpoint`.
+    async fn put_checkpoint(&self, version: i64, checkpoint: Checkpoint) -> Result<()> {
+        let Checkpoint { file, actions, adds } = checkpoint;
+        let mut file = Vec::from(file);
+        checksum::seal(&mut file, version);
         let last = LastCheckpoint {
             version,
             size: actions,
@@ -60,10 +134,12 @@ impl TenantTable {
             reason: e.to_string(),
         })?;
         let written = async {
-            put_whole(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file).await?;
+            put_whole(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
             self.store.put(&last_checkpoint_path(&self.path), last.into()).await
         };
-        written.await.map(drop).map_err(|e| self.failed("write a checkpoint", e))
+        written.await.map_err(|e| self.failed("write a checkpoint", e))?;
+        self.set_checkpoint(version);
+        Ok(())
     }
 
     /// Makes the checkpoint of `version` from the one before and the commits since.
@@ -84,8 +160,23 @@ impl TenantTable {
             return Err(self.damaged(format!("not all commits from {base} to {version} are there")));
         }
         let commits = self.fetch_all(commits).await?.ok_or_else(gone)?;
+        // A new checksum must not vouch for corrupt input.
+        for part in &parts {
+            checksum::verify(part, base).map_err(|e| self.damaged(format!("checkpoint {base}: {e}")))?;
+        }
+        for (number, commit) in (base + 1..).zip(&commits) {
+            self.changes(number, commit)?;
+        }
+        self.encode_checkpoint(move |since| checkpoint::sum_up(parts, &commits, since)).await
+    }
+
+    /// Runs `encode` on a blocking thread. Its argument is the time of the oldest tombstone to keep, in Unix milliseconds.
+    async fn encode_checkpoint(
+        &self,
+        encode: impl FnOnce(i64) -> std::result::Result<Checkpoint, LogError> + Send + 'static,
+    ) -> Result<Checkpoint> {
         let since = milliseconds(now().1) - TOMBSTONE_RETENTION.as_millis() as i64;
-        let summed_up = skald_runtime::blocking(move || checkpoint::sum_up(parts, &commits, since)).await;
+        let summed_up = skald_runtime::blocking(move || encode(since)).await;
         let summed_up = summed_up.map_err(|e| Error::Encode {
             file: "a checkpoint",
             tenant: self.tenant.clone(),
@@ -122,7 +213,9 @@ fn expired_log(mut objects: Vec<ObjectMeta>, expiry: i64) -> Vec<Path> {
     };
     let files: Vec<LogFile> = objects.iter().filter_map(file).collect();
     let Some(base) = newest_checkpoint(&files, oldest_kept) else { return Vec::new() };
-    let version = |object: &ObjectMeta| version_of_name(object.location.filename()?);
+    let version = |object: &ObjectMeta| {
+        file(object).filter(|f| !matches!(f, LogFile::UnknownCheckpoint { .. })).map(|f| f.version())
+    };
     let is_expired = |object: &ObjectMeta| version(object).is_some_and(|version| version < base.version);
     objects.into_iter().filter(is_expired).map(|object| object.location).collect()
 }
@@ -169,7 +262,6 @@ mod tests {
             &[
                 "00000000000000000001.json",
                 "00000000000000000002.checkpoint.parquet",
-                "00000000000000000002.crc",
                 "00000000000000000002.json",
                 "00000000000000000003.json",
             ],

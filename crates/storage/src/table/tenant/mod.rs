@@ -3,7 +3,7 @@
 mod commit_loop;
 mod load;
 mod maintain;
-mod remains;
+mod recover;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,8 +21,11 @@ use super::metrics::TableMetrics;
 use super::snapshot::{NO_VERSION, Snapshot};
 
 pub use maintain::Maintenance;
+pub(super) use recover::LogScan;
+pub use recover::Tombstones;
 
-/// The table of one tenant. The functions that need its log are in files of their own: `load`, `commit_loop` and `maintain`.
+/// The table of one tenant. The functions that need its log are in files of their own: `load`, `commit_loop`, `maintain` and
+/// `recover`.
 #[derive(Debug)]
 pub(super) struct TenantTable {
     pub(super) tenant: TenantId,
@@ -139,9 +142,14 @@ impl TenantTable {
         }
         let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let asked = now();
-        let (snapshot, checkpoint) = match self.known() {
-            Some(known) => (self.follow(&known).await?, NO_VERSION),
-            None => self.load().await?,
+        let followed = match self.known() {
+            Some(known) => Some(self.catch_up(&known).await),
+            None => None,
+        };
+        let (snapshot, checkpoint) = match followed {
+            // A checkpoint may have superseded the commit that cannot be applied.
+            None | Some(Err(Error::Damaged { .. } | Error::Modified { .. })) => Box::pin(self.load()).await?,
+            Some(followed) => (followed?, NO_VERSION),
         };
         let snapshot = self.publish(snapshot, asked, checkpoint);
         self.succeeded.store(number, Ordering::SeqCst);

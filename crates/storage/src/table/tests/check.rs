@@ -50,8 +50,9 @@ async fn faults(readers: fn() -> Box<dyn FieldReader>) -> Vec<String> {
     catalog.put_block(&tenant(), &new.path, finished.output.into()).await.unwrap();
     let flush = FlushCommit { blocks: vec![new], app_id: "i".into(), app_version: 1 };
     catalog.commit_flush(&tenant(), &flush).await.unwrap();
-    let report = catalog.check(&tenant(), Some(FieldReaders(|| Box::new(Levels::<'-'>)))).await.unwrap();
-    report.findings.into_iter().map(|finding| finding.what).collect()
+    let report =
+        catalog.check(&tenant(), Depth::Rows(FieldReaders(|| Box::new(Levels::<'-'>))), CODEC).await.unwrap();
+    report.unwrap().corrupt.into_iter().map(|corrupt| corrupt.reason).collect()
 }
 
 #[tokio::test]

@@ -49,6 +49,7 @@ fn normal(commit: &str) -> Vec<Value> {
                 "deletionTimestamp",
                 "lastUpdated",
                 "actions",
+                "skaldChecksum",
             ];
             fields.retain(|name, value| !value.is_null() && !varies.contains(&name.as_str()));
             fields.values_mut().for_each(strip);

@@ -35,8 +35,8 @@ async fn a_checkpoint_changes_nothing_but_the_cost() {
     let requests = rig.metrics.requests_total();
     let after = catalog_on(rig.store.clone()).snapshot(&tenant()).await.unwrap();
     assert_eq!(after, before);
-    // The hint, the listing and the checkpoint.
-    assert_eq!(rig.metrics.requests_total() - requests, 3);
+    // The hint, the head, the listing and the checkpoint.
+    assert_eq!(rig.metrics.requests_total() - requests, 4);
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
     let newest = catalog_on(rig.store.clone()).snapshot(&tenant()).await.unwrap();

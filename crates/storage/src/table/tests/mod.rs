@@ -4,8 +4,8 @@ mod check;
 mod faults;
 mod golden;
 mod maintenance;
-mod mend;
 mod reads;
+mod repair;
 mod writes;
 
 use std::sync::Arc;
@@ -23,6 +23,11 @@ use crate::store::instrumented::{InstrumentedStore, StoreMetrics};
 use crate::store::retry::{RetryPolicy, RetryStore};
 
 const DATE: i32 = 20_000;
+
+const CODEC: DeleteListCodec = DeleteListCodec {
+    compile: |_, _| Some(Arc::new(crate::rewrite::KeepAll::default())),
+    renumber: |_, _| "{}".into(),
+};
 
 fn tenant() -> TenantId {
     TenantId::new("fake").unwrap()

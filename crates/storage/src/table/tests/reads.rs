@@ -214,7 +214,7 @@ async fn a_query_of_the_only_user_shares_the_load_of_others() {
     let rig = rig(FaultConfig { slow: 1.0, ..Default::default() });
     catalog_on(rig.store.clone()).commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let requests_of = async |queries: usize| {
-        let (own, tenant) = (catalog_on(rig.store.clone()).for_only_user(), tenant());
+        let (own, tenant) = (catalog_on(rig.store.clone()).for_only_user(CODEC), tenant());
         let before = rig.metrics.requests_total();
         let queries = futures::future::join_all((0..queries).map(|_| own.snapshot_for_query(&tenant)));
         let (first, others) = tokio::join!(own.snapshot(&tenant), queries);
@@ -227,7 +227,7 @@ async fn a_query_of_the_only_user_shares_the_load_of_others() {
 #[tokio::test(start_paused = true)]
 async fn queries_of_the_only_user_cost_no_request() {
     let rig = rig(FaultConfig::default());
-    let (own, tool) = (catalog_on(rig.store.clone()).for_only_user(), catalog_on(rig.store.clone()));
+    let (own, tool) = (catalog_on(rig.store.clone()).for_only_user(CODEC), catalog_on(rig.store.clone()));
     own.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = rig.metrics.requests_total();
     assert_eq!(own.snapshot_for_query(&tenant()).await.unwrap().version, 0);

@@ -47,13 +47,13 @@ async fn a_flush_is_committed_once_however_often_it_comes() {
 }
 
 #[tokio::test]
-async fn a_commit_costs_one_request_when_nobody_else_commits() {
+async fn an_uncontended_commit_writes_only_the_log_file_and_the_head() {
     let rig = rig(FaultConfig::default());
     let catalog = catalog_on(rig.store.clone());
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     let before = rig.metrics.requests_total();
     catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
-    assert_eq!(rig.metrics.requests_total() - before, 1);
+    assert_eq!(rig.metrics.requests_total() - before, 2);
 }
 
 /// Three processes, forty flushes each, all at once: nothing is lost and nothing is twice.
@@ -104,7 +104,7 @@ async fn committers_of_one_process_do_not_race_each_other() {
     for commit in futures::future::join_all(commits).await {
         commit.unwrap().unwrap();
     }
-    assert_eq!(rig.metrics.requests(Operation::Upload), 20);
+    assert_eq!(rig.metrics.requests(Operation::Upload), 2 * 20);
     assert_eq!(catalog.cached(&tenant()).unwrap().version, 19);
 }
 

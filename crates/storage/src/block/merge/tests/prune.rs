@@ -138,7 +138,7 @@ proptest! {
         // The summary and the indexes are as if the block had been written anew.
         let (again, summary) = write(&expected, &options.block);
         let told = &blocks[0].summary;
-        let sizes = |s: &BlockSummary| BlockSummary { file_size: 0, tail_offset: 0, counts_bytes: 0, id_head_bytes: 0, id_slices_bytes: 0, ..s.clone() };
+        let sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, counts_bytes: 0, id_head_bytes: 0, id_slices_bytes: 0, ..s.clone() };
         prop_assert_eq!(sizes(told), sizes(&summary));
         prop_assert_eq!(told.file_size, pruned.len() as u64);
         let (meta, again) = (open(pruned), open(&again));

@@ -1,0 +1,144 @@
+//! Protects retention from a clock that jumps far ahead.
+//!
+//! The guard tracks a trusted time, stored in `_skald/clock.json` so that it survives restarts. While the clock is too far ahead
+//! of it, retention uses the trusted time, which advances only as the process runs. Downtime looks like a jump, so a jump is
+//! accepted once it has persisted for as long as it is large: a weekend is absorbed soon, a wrong year is not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
+use skald_storage::checksum;
+use skald_storage::store::read_if_there;
+use skald_storage::table::Catalog;
+
+use crate::requests::nanos;
+
+const PATH: &str = "_skald/clock.json";
+
+/// Limits the time by which retention is evaluated.
+#[derive(Debug)]
+pub struct ClockGuard {
+    store: Arc<dyn ObjectStore>,
+    /// Nanoseconds; 0 disables the guard.
+    max_jump: i64,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct State {
+    trusted: Timestamp,
+    /// Nanoseconds of running time for which the clock has been too far ahead.
+    ahead_for: i64,
+}
+
+impl ClockGuard {
+    /// Loads the trusted time. If none is stored, as after a restore, it is the time of the last flush.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn load(catalog: &Catalog, max_jump: Duration, now: Timestamp) -> object_store::Result<Self> {
+        let store = catalog.store().clone();
+        let state = match read(&store).await? {
+            Some(state) => state,
+            None if max_jump.is_zero() => State { trusted: now, ahead_for: 0 },
+            None => State { trusted: last_flush(catalog).await.unwrap_or(now), ahead_for: 0 },
+        };
+        Ok(Self { store, max_jump: nanos(max_jump), state: Mutex::new(state) })
+    }
+
+    /// Returns `now`, or the trusted time if `now` is too far ahead of it.
+    pub fn clamp(&self, now: Timestamp) -> Timestamp {
+        let State { trusted, ahead_for } = *self.state.lock();
+        let is_plausible =
+            self.max_jump == 0 || now.saturating_sub(trusted) <= self.max_jump.saturating_add(ahead_for);
+        if is_plausible { now } else { trusted }
+    }
+
+    /// Advances the trusted time after at least `elapsed` of running time. Returns the nanoseconds by which `now` is ahead of it.
+    pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> i64 {
+        // Following a clock far back would make its correction look like a jump.
+        let is_far_behind =
+            self.max_jump > 0 && self.state.lock().trusted.saturating_sub(now) > self.max_jump;
+        let next = if self.clamp(now) == now && !is_far_behind {
+            State { trusted: now, ahead_for: 0 }
+        } else {
+            let (own, elapsed) = (*self.state.lock(), nanos(elapsed));
+            let own = State {
+                trusted: own.trusted.saturating_add(elapsed),
+                ahead_for: own.ahead_for.saturating_add(elapsed),
+            };
+            // Another process may have accepted the time.
+            read(&self.store).await.ok().flatten().map_or(own, |stored| stored.max(own))
+        };
+        *self.state.lock() = next;
+        now.saturating_sub(self.clamp(now))
+    }
+
+    /// Stores the trusted time.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn save(&self) -> object_store::Result<()> {
+        let file = checksum::to_json(&*self.state.lock(), 0).expect("the state is plain data");
+        self.store.put(&Path::from(PATH), file.into()).await.map(drop)
+    }
+}
+
+/// Returns the time at which the newest entry of the readable tables was received.
+async fn last_flush(catalog: &Catalog) -> Option<Timestamp> {
+    let mut newest = 0;
+    for tenant in catalog.tenants().await.ok()? {
+        let Ok(snapshot) = catalog.snapshot(&tenant).await else { continue };
+        newest = snapshot.blocks.iter().map(|block| block.origin.received_max).fold(newest, i64::max);
+    }
+    (newest > 0).then(|| newest.saturating_mul(skald_model::time::SECOND))
+}
+
+async fn read(store: &dyn ObjectStore) -> object_store::Result<Option<State>> {
+    Ok(read_if_there(store, &Path::from(PATH)).await?.and_then(|file| checksum::from_json(&file, 0).ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+    use skald_model::time::DAY;
+
+    use super::*;
+
+    const ONE_DAY: Duration = Duration::from_secs(24 * 3600);
+
+    async fn restarted_at(now: Timestamp) -> ClockGuard {
+        let catalog =
+            Catalog::new(&Default::default(), Arc::new(InMemory::new()), "", &Default::default()).unwrap();
+        ClockGuard::load(&catalog, ONE_DAY, 0).await.unwrap().save().await.unwrap();
+        ClockGuard::load(&catalog, ONE_DAY, now).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_wrong_year_is_ignored_until_it_is_corrected() {
+        let guard = restarted_at(365 * DAY).await;
+        assert_eq!(guard.clamp(365 * DAY), 0);
+        assert_eq!(guard.advance(366 * DAY, ONE_DAY).await, 365 * DAY);
+        assert_eq!(guard.clamp(366 * DAY), DAY);
+        assert_eq!(guard.advance(2 * DAY, ONE_DAY).await, 0);
+    }
+
+    #[tokio::test]
+    async fn correcting_a_clock_that_was_behind_is_no_jump() {
+        let guard = restarted_at(-3000 * DAY).await;
+        assert_eq!(guard.advance(-3000 * DAY, Duration::ZERO).await, 0);
+        assert_eq!(guard.advance(1, Duration::ZERO).await, 0);
+    }
+
+    #[tokio::test]
+    async fn downtime_is_accepted_after_as_much_uptime() {
+        let guard = restarted_at(3 * DAY).await;
+        assert_eq!(guard.advance(4 * DAY, ONE_DAY).await, 3 * DAY);
+        assert_eq!(guard.advance(5 * DAY, ONE_DAY).await, 0);
+    }
+}

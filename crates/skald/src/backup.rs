@@ -1,0 +1,374 @@
+//! `skald backup` and `skald restore` copy tables, delete requests and rules between two stores.
+//!
+//! A backup has the layout of a live store, plus a manifest. The manifest proves that Skald may prune the location, and lets a
+//! restore notice a missing table or a corrupt rule. A server that starts on a backup takes it over and deletes the manifest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use serde::{Deserialize, Serialize};
+use skald_model::TenantId;
+use skald_ruler::store::decode_group;
+use skald_storage::checksum;
+use skald_storage::store::{delete_if_there, read_if_there};
+use skald_storage::table::{Catalog, MirrorMode, NO_VERSION};
+
+use crate::cli::{BackupArgs, RestoreArgs};
+use crate::config::Config;
+use crate::last_start::LastStart;
+use crate::stores::{self, Access, TableVersion, default_rule_store};
+
+const MANIFEST: &str = "_skald/backup.json";
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Manifest {
+    state: State,
+    /// The version of each tenant's table; [`NO_VERSION`] if its first copy has failed.
+    tables: BTreeMap<String, i64>,
+    /// The CRC-32 of each rule group, by path.
+    rules: BTreeMap<String, u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum State {
+    /// The first backup to this location has not finished.
+    #[default]
+    Incomplete,
+    Complete,
+    /// This is the target of a restore that has not finished.
+    Restoring,
+}
+
+impl Manifest {
+    async fn read(catalog: &Catalog) -> Result<Option<Self>> {
+        let file = read_if_there(catalog.store(), &Path::from(MANIFEST)).await?;
+        let manifest = file.map(|file| checksum::from_json(&file, 0)).transpose();
+        manifest.map_err(|e| {
+            anyhow!("{MANIFEST} is corrupt: {e}; delete it to restore or serve the tables that are there")
+        })
+    }
+
+    async fn write(&self, catalog: &Catalog) -> Result<()> {
+        catalog.store().put(&Path::from(MANIFEST), checksum::to_json(self, 0)?.into()).await?;
+        Ok(())
+    }
+}
+
+/// Prepares a store for a server: refuses an unfinished copy, and turns a backup into a live store.
+pub(crate) async fn take_over(catalog: &Catalog, place: &str) -> Result<()> {
+    let Some(manifest) = Manifest::read(catalog).await? else { return Ok(()) };
+    ensure!(
+        manifest.state != State::Restoring,
+        "{place} holds an unfinished restore; run `skald restore` again"
+    );
+    let is_finished =
+        manifest.state == State::Complete && manifest.tables.values().all(|version| *version != NO_VERSION);
+    ensure!(is_finished, "{place} holds an unfinished backup; run `skald backup` again");
+    tracing::warn!(place, "serving from a backup, which is a live store from now on");
+    Ok(delete_if_there(catalog.store(), &Path::from(MANIFEST)).await?)
+}
+
+/// Creates or updates a backup.
+pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
+    let config = crate::load(&args.config)?.config;
+    let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
+    let (source, place) =
+        (stores::open(&config, &config.common.storage, Access::Read).await?, storage.place());
+    flush(&config);
+    let tenants = stores::tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
+    let rules = match rule_store(&config, &source, Access::Read).await? {
+        Some(store) => Some(read_rules(&store, &args.tenants).await?),
+        None => None,
+    };
+    let tenants = select(tenants.collect(), &args.tenants)?;
+    ensure!(
+        !tenants.is_empty() || rules.iter().flatten().next().is_some(),
+        "there is nothing to back up in {}",
+        config.common.storage.place()
+    );
+
+    let target = stores::open(&config, &storage, Access::Write).await?;
+    let mut manifest = match Manifest::read(&target).await? {
+        Some(manifest) if manifest.state != State::Restoring => manifest,
+        _ => {
+            let is_unused = target.store().list(Some(&Path::from("_skald"))).try_next().await?.is_none();
+            ensure!(
+                is_unused && stores::tables(&target).await?.is_empty(),
+                "{place} is or was used by a server and is not a backup; choose another location"
+            );
+            Manifest::default()
+        }
+    };
+    manifest.write(&target).await?;
+    let mut failures = 0;
+    let mode = if args.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
+    for tenant in &tenants {
+        let copy = TableCopy { source: &source, target: &target, mode, min_version: 0 };
+        let version = copy.run(tenant, &mut failures).await;
+        let known = manifest.tables.entry(tenant.clone()).or_insert(NO_VERSION);
+        *known = version.unwrap_or(*known);
+    }
+    if let Some(rules) = rules {
+        failures += back_up_rules(rules, &default_rule_store(&target), &args.tenants, &mut manifest).await?;
+    }
+    manifest.state = State::Complete;
+    manifest.write(&target).await?;
+    ensure!(failures == 0, "the backup in {place} is incomplete because of the {failures} errors above");
+    println!("backup in {place} is complete");
+    Ok(())
+}
+
+/// Copies a backup, or any other store, into the configured store.
+pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
+    let config = crate::load(&args.config)?.config;
+    let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
+    let (source, place) =
+        (stores::open(&config, &storage, Access::Read).await?, config.common.storage.place());
+    let manifest =
+        Manifest::read(&source).await?.unwrap_or(Manifest { state: State::Complete, ..Manifest::default() });
+    ensure!(manifest.state == State::Complete, "the copy in {} is unfinished", storage.place());
+    let found = stores::tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
+    let tenants = select(found.chain(manifest.tables.keys().cloned()).collect(), &args.tenants)?;
+    let mut rules = read_rules(&default_rule_store(&source), &args.tenants).await?;
+    ensure!(!tenants.is_empty() || !rules.is_empty(), "there is no backup in {}", storage.place());
+
+    let target = stores::open(&config, &config.common.storage, Access::Write).await?;
+    begin_restore(&target, &tenants, &place).await?;
+    let (mut failures, mut is_finished) = (0, true);
+    for tenant in &tenants {
+        let min_version = manifest.tables.get(tenant).copied().unwrap_or(0);
+        let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore, min_version };
+        is_finished &= copy.run(tenant, &mut failures).await.is_some();
+    }
+    for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, &args.tenants)) {
+        let path = Path::parse(path)?;
+        if rules.get(&path).is_none_or(|group| crc32fast::hash(group) != *crc) {
+            println!("error: rule group {path} is missing or corrupt");
+            rules.remove(&path);
+            failures += 1;
+        }
+    }
+    if let Some(store) = rule_store(&config, &target, Access::Write).await? {
+        for (path, group) in read_rules(&store, &args.tenants).await? {
+            if decode_group(&group).is_ok() && rules.remove(&path).is_some_and(|old| old != group) {
+                println!("note: keeping rule group {path}, which differs from the backup");
+            }
+        }
+        write_rules(&store, &rules).await?;
+    }
+    ensure!(
+        is_finished,
+        "the restore is unfinished; fix the errors above and run it again, or select the other tenants with --tenant"
+    );
+    delete_if_there(target.store(), &Path::from(MANIFEST)).await?;
+    ensure!(
+        failures == 0,
+        "{failures} objects listed above could not be restored; everything else was. See `skald table check`"
+    );
+    println!("restore to {place} is complete");
+    Ok(())
+}
+
+/// Marks `target` as being restored. Fails if that would replace data other than that of an interrupted restore.
+async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, place: &str) -> Result<()> {
+    let mut marker =
+        Manifest::read(target).await?.unwrap_or(Manifest { state: State::Restoring, ..Manifest::default() });
+    ensure!(marker.state == State::Restoring, "{place} is a backup itself");
+    for name in tenants {
+        let tenant = TenantId::new(name)?;
+        let is_resumed = marker.tables.insert(name.clone(), 0).is_some();
+        ensure!(
+            is_resumed || !target.has_log(&tenant).await? && target.data_files(&tenant).await?.is_empty(),
+            "{place} already has data of tenant {tenant}; move its folder out of the store or restore to another location"
+        );
+    }
+    marker.write(target).await
+}
+
+/// Returns the `selected` tenants, or `all` if none is selected.
+fn select(all: BTreeSet<String>, selected: &[String]) -> Result<BTreeSet<String>> {
+    if let Some(unknown) = selected.iter().find(|tenant| !all.contains(*tenant)) {
+        bail!("there is no table of tenant {unknown}");
+    }
+    Ok(if selected.is_empty() { all } else { selected.iter().cloned().collect() })
+}
+
+struct TableCopy<'a> {
+    source: &'a Catalog,
+    target: &'a Catalog,
+    mode: MirrorMode,
+    /// A source that is older has been rolled back.
+    min_version: i64,
+}
+
+impl TableCopy<'_> {
+    /// Copies a table, prints and counts its failures, and returns the copied version.
+    async fn run(&self, tenant: &str, failures: &mut usize) -> Option<i64> {
+        let copied = Box::pin(self.try_run(tenant, failures)).await;
+        *failures += usize::from(copied.is_err());
+        copied.inspect_err(|error| println!("error: tenant {tenant}: {error}")).ok()
+    }
+
+    async fn try_run(&self, tenant: &str, failures: &mut usize) -> Result<i64> {
+        let tenant = TenantId::new(tenant)?;
+        let table = TableVersion::read(self.source, &tenant).await?.context("the table is missing")?;
+        ensure!(
+            table.version >= self.min_version,
+            "the table is at version {}, expected {}",
+            table.version,
+            self.min_version
+        );
+        let style = ProgressStyle::with_template(
+            "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left",
+        )?;
+        let bar = ProgressBar::new(0)
+            .with_style(style.progress_chars("=> "))
+            .with_message(format!("tenant {tenant}"));
+        let progress = |done: u64, total: u64| {
+            // Without a terminal, one line per tenth.
+            if bar.is_hidden() && done * 10 / total.max(1) > bar.position() * 10 / total.max(1) {
+                println!("tenant {tenant}: {} of {}", HumanBytes(done), HumanBytes(total));
+            }
+            bar.set_length(total);
+            bar.set_position(done);
+        };
+        let report = self.source.mirror(&tenant, self.target, self.mode, progress).await;
+        bar.finish_and_clear();
+        let report = report?;
+        report.failed.iter().for_each(|(path, reason)| println!("error: {tenant}/{path}: {reason}"));
+        *failures += report.failed.len();
+        let blocks = &report.snapshot.blocks;
+        println!(
+            "tenant {tenant}: version {}, {} blocks, {} rows; copied and verified {} blocks ({})",
+            report.snapshot.version,
+            blocks.len(),
+            blocks.iter().map(|block| block.summary.rows).sum::<u64>(),
+            report.copied_blocks,
+            HumanBytes(report.copied_bytes)
+        );
+        Ok(report.snapshot.version)
+    }
+}
+
+/// Asks the server of this data directory to flush, and warns about the entries that the backup will lack.
+fn flush(config: &Config) {
+    let start = LastStart::read(config);
+    if start.is_none() || config.is_clustered() {
+        println!(
+            "note: entries that other processes have not flushed are not included; POST /flush to each ingester first"
+        );
+    }
+    let unflushed = skald_ingester::wal::count_unflushed(&config.ingester.wal.dir).unwrap_or(0);
+    if unflushed == 0 {
+        return;
+    }
+    let running = start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
+    let flushed = running.context("the server is not running").and_then(|start| {
+        let url = format!("http://{}{}/flush", start.address, config.server.http_path_prefix);
+        crate::health::request("POST", &url, &skald_client::TlsFlags::default(), FLUSH_TIMEOUT)
+    });
+    if let Err(error) = flushed {
+        println!(
+            "warning: {unflushed} pushes are only in the write-ahead log ({}) and are not included; POST /flush to the server first. \
+             Flushing failed: {error}",
+            config.ingester.wal.dir.display()
+        );
+    }
+}
+
+/// Returns the store of the rules that were set through the API; `None` if rules come from files.
+async fn rule_store(
+    config: &Config,
+    tables: &Catalog,
+    access: Access,
+) -> Result<Option<Arc<dyn ObjectStore>>> {
+    if let Some(directory) = config.ruler_storage.files() {
+        println!("note: rules are skipped, because they are configuration files in {}", directory.display());
+        return Ok(None);
+    }
+    Ok(Some(match config.ruler_storage.bucket() {
+        Some(storage) if access == Access::Read && storage.directory().is_some_and(|dir| !dir.exists()) => {
+            return Ok(None);
+        }
+        Some(storage) => {
+            stores::open(config, storage, access).await.context("ruler_storage")?.store().clone()
+        }
+        None => default_rule_store(tables),
+    }))
+}
+
+/// Returns true for `rules/<tenant>/<namespace>/<group>` of one of `tenants`, or of any if that is empty.
+fn is_selected_rule(path: &str, tenants: &[String]) -> bool {
+    let [_, owner, _, _] = path.split('/').collect::<Vec<_>>()[..] else { return false };
+    tenants.is_empty() || tenants.iter().any(|tenant| Path::from(tenant.as_str()).as_ref() == owner)
+}
+
+async fn read_rules(store: &dyn ObjectStore, tenants: &[String]) -> Result<BTreeMap<Path, Bytes>> {
+    let objects: Vec<_> = store.list(Some(&Path::from("rules"))).try_collect().await?;
+    let mut groups = BTreeMap::new();
+    for object in objects.into_iter().filter(|object| is_selected_rule(object.location.as_ref(), tenants)) {
+        groups.extend(read_if_there(store, &object.location).await?.map(|group| (object.location, group)));
+    }
+    Ok(groups)
+}
+
+/// Mirrors rule groups, but keeps the previous copy of a corrupt one. Returns the number of corrupt groups.
+async fn back_up_rules(
+    mut groups: BTreeMap<Path, Bytes>,
+    target: &dyn ObjectStore,
+    tenants: &[String],
+    manifest: &mut Manifest,
+) -> Result<usize> {
+    for path in read_rules(target, tenants).await?.keys().filter(|path| !groups.contains_key(*path)) {
+        delete_if_there(target, path).await?;
+    }
+    manifest.rules.retain(|known, _| {
+        !is_selected_rule(known, tenants) || groups.keys().any(|path| path.as_ref() == known)
+    });
+    let corrupt = drop_corrupt_rules(&mut groups);
+    write_rules(target, &groups).await?;
+    manifest.rules.extend(groups.iter().map(|(path, group)| (path.to_string(), crc32fast::hash(group))));
+    Ok(corrupt)
+}
+
+/// Prints and counts the corrupt rule groups of `tenants`, or of all if that is empty.
+pub(crate) async fn check_rules(config: &Config, tables: &Catalog, tenants: &[String]) -> Result<usize> {
+    let Some(store) = rule_store(config, tables, Access::Read).await? else { return Ok(0) };
+    Ok(drop_corrupt_rules(&mut read_rules(&store, tenants).await?))
+}
+
+fn drop_corrupt_rules(groups: &mut BTreeMap<Path, Bytes>) -> usize {
+    let count = groups.len();
+    groups.retain(|path, group| {
+        let report = |error: &String| {
+            println!(
+                "error: rule group {path} is corrupt: {error}; set it again or delete it through the API"
+            )
+        };
+        decode_group(group).inspect_err(report).is_ok()
+    });
+    count - groups.len()
+}
+
+async fn write_rules(store: &dyn ObjectStore, groups: &BTreeMap<Path, Bytes>) -> Result<()> {
+    for (path, group) in groups {
+        if read_if_there(store, path).await?.as_ref() != Some(group) {
+            store.put(path, group.clone().into()).await?;
+            ensure!(
+                read_if_there(store, path).await?.as_ref() == Some(group),
+                "{path} differs from what was written"
+            );
+        }
+    }
+    println!("rules: {} groups", groups.len());
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Detects processes that claim the same identity on one store: two standalone servers, or two ingesters with one name.
+//!
+//! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. Only modification times set by
+//! the store are compared, so the clocks of the processes do not matter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
+use tokio::time::Instant;
+
+use crate::store::delete_if_there;
+
+const SUFFIX: &str = ".alive";
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
+/// A heartbeat this much older than the process's own belongs to a dead process.
+const EXPIRY_SECONDS: i64 = 75;
+
+/// The heartbeat of one process.
+#[derive(Debug)]
+pub struct Presence {
+    store: Arc<dyn ObjectStore>,
+    folder: Path,
+    own: Path,
+    /// Earlier incarnations whose heartbeats are still to be deleted.
+    predecessors: Vec<String>,
+    written: Option<Instant>,
+}
+
+impl Presence {
+    /// Creates the heartbeat of `incarnation`. Its `predecessors` ran on the same volume and are presumed dead. If the volume is
+    /// a clone and the original still runs, the original restores its heartbeat and is then detected.
+    pub fn new(
+        store: Arc<dyn ObjectStore>,
+        identity: &str,
+        incarnation: &str,
+        predecessors: Vec<String>,
+    ) -> Self {
+        let folder = Path::from("_skald/processes").join(identity);
+        Self {
+            store,
+            own: folder.clone().join(format!("{incarnation}{SUFFIX}")),
+            folder,
+            predecessors,
+            written: None,
+        }
+    }
+
+    /// Refreshes the heartbeat if necessary, and returns the incarnations of the other live processes.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn poll(&mut self) -> Result<Vec<String>> {
+        let mut objects = self.list().await?;
+        let is_fresh = self.written.is_some_and(|at| at.elapsed() < HEARTBEAT_PERIOD);
+        if !is_fresh || objects.iter().all(|object| object.location != self.own) {
+            self.store.put(&self.own, "\n".into()).await?;
+            self.written = Some(Instant::now());
+            objects = self.list().await?;
+        }
+        let now =
+            objects.iter().find(|o| o.location == self.own).map_or(0, |own| own.last_modified.timestamp());
+        let mut others = Vec::new();
+        for object in objects.iter().filter(|object| object.location != self.own) {
+            let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
+                continue;
+            };
+            if self.predecessors.iter().any(|p| p == name)
+                || object.last_modified.timestamp() < now - EXPIRY_SECONDS
+            {
+                delete_if_there(&self.store, &object.location).await?;
+            } else {
+                others.push(name.to_owned());
+            }
+        }
+        self.predecessors.clear();
+        Ok(others)
+    }
+
+    /// Deletes the heartbeat.
+    ///
+    /// # Errors
+    /// Fails if the store fails; the heartbeat then expires.
+    pub async fn withdraw(self) -> Result<()> {
+        delete_if_there(&self.store, &self.own).await
+    }
+
+    async fn list(&self) -> Result<Vec<ObjectMeta>> {
+        self.store.list(Some(&self.folder)).try_collect().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_restart_is_no_conflict_but_a_running_clone_is() {
+        let store = Arc::new(InMemory::new());
+        let mut original = Presence::new(store.clone(), "standalone", "a", Vec::new());
+        assert!(original.poll().await.unwrap().is_empty());
+        let mut clone = Presence::new(store, "standalone", "b", vec!["a".into()]);
+        assert!(clone.poll().await.unwrap().is_empty());
+        assert_eq!(original.poll().await.unwrap(), ["b"]);
+        assert_eq!(clone.poll().await.unwrap(), ["a"]);
+        clone.withdraw().await.unwrap();
+        assert!(original.poll().await.unwrap().is_empty());
+    }
+}

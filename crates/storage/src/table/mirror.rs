@@ -1,0 +1,178 @@
+//! Copies one version of a table to another store, for backup and restore.
+//!
+//! The copy has the same table id, version, transactions and delete requests, so a write-ahead log that belongs to the
+//! original continues on it. Blocks are copied first and the log last; an interrupted run leaves the previous copy intact.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use skald_model::TenantId;
+
+use super::catalog::Catalog;
+use super::entry::{BlockEntry, BlockOrigin};
+use super::error::{Error, Result};
+use super::files::DataFile;
+use super::snapshot::{Changes, Snapshot, new_fork_id};
+use super::verify::{Depth, split_corruption};
+
+/// Blocks that are copied concurrently, each with at most 24 MiB of buffers.
+const CONCURRENT_BLOCKS: usize = 4;
+
+/// The most times that a copy moves on to a newer version because vacuum has deleted blocks of the older one.
+const CATCH_UPS_MAX: usize = 16;
+
+/// The purpose of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirrorMode {
+    /// Updates a backup, and trusts the blocks that earlier runs have verified.
+    Backup,
+    /// Updates a backup, and verifies all its blocks.
+    VerifiedBackup,
+    /// Creates a live table, whose history forks from the original's.
+    Restore,
+}
+
+/// The result of [`Catalog::mirror`].
+#[derive(Clone, Debug)]
+pub struct MirrorReport {
+    /// The version that the target has now.
+    pub snapshot: Arc<Snapshot>,
+    /// The number of blocks that this run copied.
+    pub copied_blocks: usize,
+    /// Their size in bytes.
+    pub copied_bytes: u64,
+    /// The blocks that are corrupt or missing in the source and absent from the target, with the reason.
+    pub failed: Vec<(String, String)>,
+}
+
+impl Catalog {
+    /// Returns the id and the newest known version of a tenant's table, even if its log is corrupt. The id is `None` if it is
+    /// lost; the version is [`NO_VERSION`](super::NO_VERSION) if there is no table.
+    ///
+    /// # Errors
+    /// Fails if the store fails or the table is not Skald's.
+    pub async fn identify(&self, tenant: &TenantId) -> Result<(Option<String>, i64)> {
+        let snapshot = self.table(tenant).scan_log().await?.snapshot;
+        Ok((snapshot.table_id().map(str::to_owned), snapshot.version))
+    }
+
+    /// Makes the tenant's table in `target` a copy of the newest version here, and deletes the target's other blocks. The caller
+    /// has established that the target is empty or a copy that no server uses.
+    ///
+    /// Each copied block is read back and verified. `progress` receives the bytes done and the total.
+    ///
+    /// # Errors
+    /// Fails if a store fails, or if the source's log or delete requests are corrupt. [`Error::Diverged`] protects a backup.
+    pub async fn mirror(
+        &self,
+        tenant: &TenantId,
+        target: &Self,
+        mode: MirrorMode,
+        progress: impl Fn(u64, u64),
+    ) -> Result<MirrorReport> {
+        let previous = target.table(tenant).scan_log().await?;
+        let files = target.data_files(tenant).await?;
+        let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
+        let present = previous
+            .snapshot
+            .blocks
+            .iter()
+            .filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
+        let mut verified: BTreeSet<String> = present.map(|block| block.path.clone()).collect();
+        let snapshot = self.snapshot(tenant).await?;
+        if mode != MirrorMode::Restore && !snapshot.supersedes(&previous.snapshot) {
+            return Err(Error::Diverged { tenant: tenant.clone() });
+        }
+        let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
+        for catch_ups in 0.. {
+            self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
+            let newest = self.snapshot(tenant).await?;
+            if catch_ups == CATCH_UPS_MAX
+                || report.failed.iter().all(|(path, _)| newest.block(path).is_some())
+            {
+                break;
+            }
+            (report.snapshot, report.failed) = (newest, Vec::new());
+        }
+        // Blocks of the previous copy may hold the entries of a failed one, so they stay.
+        let failed: Vec<_> =
+            report.failed.iter().filter_map(|(path, _)| report.snapshot.block(path)).collect();
+        let is_kept = |old: &&Arc<BlockEntry>| {
+            report.snapshot.block(&old.path).is_none() && failed.iter().any(|block| block.overlaps(old))
+        };
+        let version = report.snapshot.version;
+        let snapshot = report.snapshot.after(&[Changes {
+            version,
+            adds: previous.snapshot.blocks.iter().filter(is_kept).cloned().collect(),
+            txns: (mode == MirrorMode::Restore).then(|| (new_fork_id(), version + 1)).into_iter().collect(),
+            ..Changes::default()
+        }]);
+        if previous.snapshot != snapshot || !previous.faults.is_empty() {
+            target.table(tenant).install(&Arc::new(snapshot)).await?;
+        }
+        // Reading the log back verifies it before anything is deleted.
+        let installed = target.snapshot(tenant).await?;
+        if report.failed.is_empty() {
+            for DataFile { path, .. } in target.data_files(tenant).await? {
+                if installed.block(&path).is_none() && BlockOrigin::from_path(&path).is_some() {
+                    target.remove_file(tenant, &path).await?;
+                }
+            }
+        }
+        target.vacuum_delete_lists(tenant, installed.deletes(), i64::MAX).await?;
+        Ok(report)
+    }
+
+    /// Copies the delete requests and the blocks of `report.snapshot`, except those in `verified`.
+    async fn copy_version(
+        &self,
+        tenant: &TenantId,
+        target: &Self,
+        report: &mut MirrorReport,
+        verified: &mut BTreeSet<String>,
+        progress: &impl Fn(u64, u64),
+    ) -> Result<()> {
+        let generation = report.snapshot.deletes();
+        if generation > 0 {
+            target
+                .replace_delete_list(tenant, generation, &self.read_delete_list(tenant, generation).await?)
+                .await?;
+        }
+        let wanted: Vec<_> =
+            report.snapshot.blocks.iter().filter(|b| !verified.contains(&b.path)).cloned().collect();
+        let (mut done, total) = (0, wanted.iter().map(|block| block.size()).sum());
+        let copies = stream::iter(wanted).map(|block| async move {
+            split_corruption(Box::pin(self.copy_verified(tenant, &block, target)).await)
+                .map(|outcome| (block, outcome))
+        });
+        let mut copies = copies.buffer_unordered(CONCURRENT_BLOCKS);
+        while let Some((block, outcome)) = copies.try_next().await? {
+            if outcome == Ok(true) {
+                report.copied_blocks += 1;
+                report.copied_bytes += block.size();
+            }
+            match outcome {
+                Ok(_) => drop(verified.insert(block.path.clone())),
+                Err(reason) => report.failed.push((block.path.clone(), reason)),
+            }
+            done += block.size();
+            progress(done, total);
+        }
+        Ok(())
+    }
+
+    /// Ensures that `target` has an intact copy of a block. Returns false if it had one already.
+    async fn copy_verified(&self, tenant: &TenantId, block: &BlockEntry, target: &Self) -> Result<bool> {
+        if split_corruption(target.verify_block(tenant, block, Depth::Checksum).await)?.is_ok() {
+            return Ok(false);
+        }
+        self.copy_block(tenant, block, target, &block.path).await?;
+        if let Err(error) = target.verify_block(tenant, block, Depth::Checksum).await.map(drop) {
+            // The next run would trust a file of the right size.
+            target.remove_file(tenant, &block.path).await?;
+            return Err(error);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,171 @@
+//! Verifies one block against its entry in the Delta log.
+
+use std::ops::ControlFlow;
+
+use skald_model::{Digest, EntryHash, FieldReaders, TenantId};
+
+use super::catalog::Catalog;
+use super::entry::BlockEntry;
+use super::error::{Error, Result};
+use crate::block::{
+    self, BlockMeta, BlockSummary, CountIndex, FieldCheck, Row, ScanBuffers, plan_all, scan_pages,
+};
+
+/// Compressed bytes that are read at a time.
+const PART_BYTES: u64 = 8 << 20;
+
+/// How much of a block is verified. Each level includes the previous ones.
+#[derive(Clone, Copy, Debug)]
+pub enum Depth {
+    /// The file size, and the footer with its indexes.
+    Footer,
+    /// Every byte, by the file's checksum. A block without one is decoded instead.
+    Checksum,
+    /// Every row against the digest, and the field columns against the lines.
+    Rows(FieldReaders),
+}
+
+/// Separates the reason why a block is corrupt from a failure of the store.
+pub(super) fn split_corruption<T>(result: Result<T>) -> Result<std::result::Result<T, String>> {
+    match result {
+        Err(Error::Unreadable { reason, .. }) => Ok(Err(reason)),
+        other => other.map(Ok),
+    }
+}
+
+impl Catalog {
+    /// Reads the footer and the indexes of a block, bypassing caches. The inner error describes a fault of the block.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or the file is missing or truncated.
+    pub async fn open_block(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+    ) -> Result<block::Result<BlockMeta>> {
+        self.read_stored_end(tenant, &block.path, block.size(), block.summary.tail_offset).await
+    }
+
+    /// Verifies a block, bypassing caches, and returns its footer.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`] if the block is missing or corrupt; [`Error::Store`] if the store fails.
+    pub async fn verify_block(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        depth: Depth,
+    ) -> Result<BlockMeta> {
+        let (path, summary) = (&block.path, &block.summary);
+        let corrupt = |reason: String| Error::unreadable(tenant, path, reason);
+        let size =
+            self.file_size(tenant, path).await?.ok_or_else(|| corrupt("the file is missing".into()))?;
+        if size != block.size() {
+            return Err(corrupt(format!("the file has {size} bytes, the table says {}", block.size())));
+        }
+        let meta = self.open_block(tenant, block).await?.map_err(|e| corrupt(e.to_string()))?;
+        let found = BlockSummary::from_footer(&meta).map_err(|e| corrupt(e.to_string()))?;
+        if let Some(property) = first_difference(&found, summary) {
+            return Err(corrupt(format!("the file and the Delta log disagree on {property}")));
+        }
+        self.pushes(tenant, block).await?;
+        let readers = match depth {
+            Depth::Footer => return Ok(meta),
+            Depth::Checksum => None,
+            Depth::Rows(readers) => Some(readers),
+        };
+        match summary.crc32 {
+            Some(expected) if expected != self.checksum(tenant, block).await? => {
+                return Err(corrupt("checksum mismatch".into()));
+            }
+            Some(_) => {}
+            None => Box::pin(self.verify_sections(tenant, block, &meta)).await?,
+        }
+        if readers.is_some() || summary.crc32.is_none() {
+            Box::pin(self.scan_rows(tenant, path, &meta, readers, |_, _| {})).await?;
+        }
+        Ok(meta)
+    }
+
+    async fn checksum(&self, tenant: &TenantId, block: &BlockEntry) -> Result<u32> {
+        let mut crc = crc32fast::Hasher::new();
+        for start in (0..block.size()).step_by(PART_BYTES as usize) {
+            crc.update(
+                &self.read_range(tenant, &block.path, start..block.size().min(start + PART_BYTES)).await?,
+            );
+        }
+        Ok(crc.finalize())
+    }
+
+    /// Verifies the indexes that opening a block does not read.
+    async fn verify_sections(&self, tenant: &TenantId, block: &BlockEntry, meta: &BlockMeta) -> Result<()> {
+        let with_id_filter = |pieces: &_, size| BlockMeta::parse_for_copies(pieces, size, u64::MAX);
+        self.read_footer(tenant, &block.path, block.size(), with_id_filter).await?;
+        if meta.counts_bytes() > 0 {
+            let range = meta.tail_offset() - meta.counts_bytes()..meta.tail_offset();
+            let section = self.read_range(tenant, &block.path, range).await?;
+            CountIndex::read(&section).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
+        }
+        Ok(())
+    }
+
+    /// Reads only the parts of a footer that [`Catalog::scan_rows`] needs, so that corrupt indexes do not matter.
+    pub(super) async fn open_for_scan(&self, tenant: &TenantId, path: &str, size: u64) -> Result<BlockMeta> {
+        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_without_filters).await?.0)
+    }
+
+    /// Visits every row and verifies the digest in the footer. With `readers` it also compares field columns with the lines.
+    pub(super) async fn scan_rows(
+        &self,
+        tenant: &TenantId,
+        path: &str,
+        meta: &BlockMeta,
+        readers: Option<FieldReaders>,
+        mut visit: impl FnMut(&Row<'_>, EntryHash),
+    ) -> Result<()> {
+        let corrupt = |e: block::Error| Error::unreadable(tenant, path, e);
+        let plan = plan_all(meta).map_err(corrupt)?;
+        let (mut buffers, mut digest) = (Box::new(ScanBuffers::new()), Digest::default());
+        let mut fields = readers.map(|readers| Box::new(FieldCheck::new(readers)));
+        for part in plan.parts(meta, PART_BYTES) {
+            let mut ranges = plan.part_ranges(meta, &part);
+            if fields.is_some() {
+                ranges.extend(plan.part_field_ranges(meta, &part).map_err(corrupt)?);
+            }
+            let fetched = self.fetch(tenant, path, &ranges).await?;
+            let mut compared = Ok(());
+            let scanned = scan_pages(meta, &plan, &part, &fetched, &mut buffers, |row| {
+                let hash = EntryHash::of(row.timestamp, row.line, row.metadata);
+                digest.add(hash);
+                visit(&row, hash);
+                if let Some(fields) = &mut fields {
+                    compared = fields.row(meta, &fetched, row.row, row.line);
+                }
+                if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            scanned.and(compared).map_err(corrupt)?;
+        }
+        if digest != meta.streams().totals().digest {
+            return Err(Error::unreadable(tenant, path, "the rows do not match the digest in the footer"));
+        }
+        Ok(())
+    }
+}
+
+/// Names the first property that queries rely on and that differs between a file and the Delta log.
+fn first_difference(file: &BlockSummary, log: &BlockSummary) -> Option<&'static str> {
+    // A long list of values may be omitted on either side.
+    let mut values = file.label_values.values().zip(log.label_values.values());
+    let same_values = values.all(|(a, b)| a.is_none() || b.is_none() || a == b);
+    let offsets = |s: &BlockSummary| (s.tail_offset, s.counts_bytes, s.id_head_bytes, s.id_slices_bytes);
+    let properties = [
+        ("the number of rows", file.rows == log.rows),
+        ("the bytes of lines", file.raw_bytes == log.raw_bytes),
+        ("the number of streams", file.streams == log.streams),
+        ("the time range", (file.min_ts, file.max_ts) == (log.min_ts, log.max_ts)),
+        ("the digest", file.digest == log.digest),
+        ("the labels", file.label_values.keys().eq(log.label_values.keys()) && same_values),
+        ("the offsets of indexes", offsets(file) == offsets(log)),
+    ];
+    properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)
+}
