@@ -29,6 +29,7 @@ mod trace;
 pub use client::NO_LIMIT;
 pub use clock::SimClock;
 pub use cluster::{Cluster, Setup};
+pub use members::Volume;
 pub use network::Weather;
 
 use skald_runtime::Deterministic;

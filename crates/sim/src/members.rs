@@ -9,7 +9,7 @@ use skald_cluster::Topology;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::wal::WalConfig;
 use skald_ingester::writers::{RingWriters, Writers};
-use skald_ingester::{Ingester, Instance};
+use skald_ingester::{Ingester, Instance, Lineage};
 use skald_model::{Error, Result, TenantLimits};
 use skald_removal::DeleteLists;
 use skald_rpc::Ingester as _;
@@ -28,9 +28,22 @@ const NEWS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(
 /// The number of places of a member on the ring.
 const TOKENS: u64 = 8;
 
+/// The volume with which an ingester returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Volume {
+    /// A new one.
+    Empty,
+    /// A snapshot from before its last start.
+    Snapshot,
+}
+
 /// An ingester, dead or alive.
 pub(crate) struct Member {
     pub(crate) dir: TempDir,
+    /// A copy of the volume from before the last start.
+    snapshot: Option<TempDir>,
+    /// The incarnation in its registration.
+    registered: Option<String>,
     pub(crate) clock: SimClock,
     pub(crate) topology: Arc<Topology>,
     pub(crate) running: Option<RunningIngester>,
@@ -143,6 +156,35 @@ impl Cluster {
         self.0.tasks.spawn(forget);
     }
 
+    /// Kills an ingester and replaces its volume. It can restart under its name.
+    pub async fn replace_volume(&self, name: &str, volume: Volume) {
+        self.crash(name).await;
+        note!(self.0.trace, "{name} gets a volume: {volume:?}");
+        self.change(name, |m| {
+            let snapshot = m.snapshot.take().filter(|_| volume == Volume::Snapshot);
+            m.dir = snapshot.unwrap_or_else(|| tempfile::tempdir().expect("a directory for the log"));
+        });
+    }
+
+    /// Adds a stopped member `clone` with a copy of an ingester's volume. Both write under the same instance id.
+    pub fn clone_volume(&self, name: &str, clone: &str) {
+        self.register(clone);
+        let dir = self.change(name, |m| copy_volume(m.dir.path())).expect("a member");
+        self.change(clone, |m| (m.dir, m.is_on_ring) = (dir, true));
+    }
+
+    /// Registers a start. A log that the ingester has lost becomes an absent member before the ingester is queried.
+    async fn register_incarnation(&self, name: &str, lineage: &Lineage) {
+        let earlier = self.change(name, |m| m.registered.replace(lineage.current().to_owned())).flatten();
+        if self.0.setup.replication_factor > 1 && earlier.is_some_and(|earlier| !lineage.continues(&earlier))
+        {
+            let lost = format!("{name}.lost");
+            self.register(&lost);
+            self.lose(&lost).await;
+            tokio::time::sleep(NEWS.1).await;
+        }
+    }
+
     async fn others_have_covered(&self, name: &str, second: i64) -> bool {
         if self.now() / 1_000_000_000 < second {
             return false;
@@ -165,6 +207,7 @@ impl Cluster {
                 return None;
             }
             m.starts += 1;
+            m.snapshot = Some(copy_volume(m.dir.path()));
             m.is_starting = true;
             Some((m.dir.path().to_owned(), m.clock.clone(), m.topology.clone(), m.starts))
         });
@@ -201,6 +244,7 @@ impl Cluster {
             );
             match Box::pin(start).await {
                 Ok(ingester) => {
+                    self.register_incarnation(name, &ingester.instance().lineage).await;
                     let end = CancellationToken::new();
                     self.0.network.open(name, ingester.clone(), end.clone());
                     self.change(name, |m| {
@@ -278,6 +322,8 @@ impl Cluster {
     pub(crate) fn register(&self, name: &str) {
         let member = Member {
             dir: tempfile::tempdir().expect("a directory for the log"),
+            snapshot: None,
+            registered: None,
             clock: self.0.clock.beside(),
             topology: nobody(self.0.setup.replication_factor),
             running: None,
@@ -331,4 +377,12 @@ impl Drop for FlushGuard<'_> {
 pub(crate) fn tokens(name: &str) -> Vec<u32> {
     let place = |n: u64| xxhash_rust::xxh3::xxh3_64(format!("{name}/{n}").as_bytes()) as u32;
     (0..TOKENS).map(place).collect()
+}
+
+fn copy_volume(dir: &Path) -> TempDir {
+    let copy = tempfile::tempdir().expect("a directory for the log");
+    for file in std::fs::read_dir(dir).expect("a volume").flatten().filter(|entry| entry.path().is_file()) {
+        std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("a copy of a file");
+    }
+    copy
 }

@@ -15,7 +15,7 @@ use crate::promises::{
     promise_3_what_is_stored_is_open, promise_4_memory_is_bounded, steady_state_stores_one_copy,
 };
 use crate::trace::note;
-use crate::{NO_LIMIT, dice, simulate};
+use crate::{NO_LIMIT, Volume, dice, simulate};
 
 const SECOND: i64 = 1_000_000_000;
 /// One minute before midnight, so that a run reaches into the next day.
@@ -195,6 +195,18 @@ impl Driver {
                         has_lost = true;
                         has_left = true;
                         cluster.lose(&name).await;
+                    }
+                }
+                111 if !has_lost && !has_left => {
+                    if let Some(name) = some(cluster.running()) {
+                        (has_lost, has_left) = (true, true);
+                        cluster
+                            .replace_volume(
+                                &name,
+                                if dice::chance(0.5) { Volume::Empty } else { Volume::Snapshot },
+                            )
+                            .await;
+                        self.spawn(|cluster| async move { cluster.restart(&name).await });
                     }
                 }
                 DELETION.. => self.spawn(|cluster| async move {

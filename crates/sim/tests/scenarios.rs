@@ -11,7 +11,7 @@ use skald_sim::history::Entry;
 use skald_sim::promises::{
     promise_1_acknowledged_is_never_lost, promise_3_what_is_stored_is_open, steady_state_stores_one_copy,
 };
-use skald_sim::{Cluster, NO_LIMIT, Setup, Weather, simulate};
+use skald_sim::{Cluster, NO_LIMIT, Setup, Volume, Weather, simulate};
 use skald_storage::store::fault::{Fault, FaultConfig, Request};
 
 const SECOND: i64 = 1_000_000_000;
@@ -615,4 +615,76 @@ fn lists_stay_as_long_as_a_replica_may_need_them() {
         all_is_stored(&cluster).await;
         assert_eq!(see_all(&cluster).await, 18);
     });
+}
+
+async fn push_and_flush(cluster: &Cluster, pushes: usize) {
+    sleep(10.0).await;
+    for _ in 0..pushes {
+        cluster.push(0, &cluster.one_for_each()).await.expect("an acknowledgement");
+    }
+    flush_all(cluster).await;
+    see_all(cluster).await;
+}
+
+/// Broken if all incarnations have the same id (`Lineage::begin`).
+#[test]
+fn a_restored_volume_loses_no_later_push() {
+    scenario(40, || async {
+        let cluster =
+            Box::pin(Cluster::start(Setup { members: vec!["a"], replication_factor: 1, ..Setup::default() }))
+                .await;
+        cluster.crash("a").await;
+        cluster.restart("a").await;
+        push_and_flush(&cluster, 3).await;
+        cluster.replace_volume("a", Volume::Snapshot).await;
+        cluster.restart("a").await;
+        push_and_flush(&cluster, 1).await;
+        all_is_stored_once(&cluster).await;
+    });
+}
+
+/// Broken if all incarnations have the same id (`Lineage::begin`).
+#[test]
+fn two_processes_with_clones_of_one_volume_lose_nothing() {
+    scenario(41, || async {
+        let cluster =
+            Box::pin(Cluster::start(Setup { members: vec!["a"], replication_factor: 1, ..Setup::default() }))
+                .await;
+        cluster.push(0, &cluster.one_for_each()).await.expect("an acknowledgement");
+        cluster.crash("a").await;
+        cluster.clone_volume("a", "b");
+        cluster.restart("a").await;
+        cluster.restart("b").await;
+        push_and_flush(&cluster, 3).await;
+        push_and_flush(&cluster, 1).await;
+        all_is_stored(&cluster).await;
+    });
+}
+
+/// Broken if `Lineage::continues` is always true.
+#[test]
+fn a_replica_does_not_vouch_for_a_log_that_it_lost() {
+    for volume in [Volume::Empty, Volume::Snapshot] {
+        scenario(42, || async move {
+            let cluster = Box::pin(Cluster::start(Setup {
+                members: vec!["a", "b"],
+                replication_factor: 2,
+                ..Setup::default()
+            }))
+            .await;
+            cluster.push(0, &cluster.one_for_each()).await.expect("an acknowledgement");
+            cluster.crash("a").await;
+            cluster.replace_volume("b", volume).await;
+            cluster.restart("b").await;
+            sleep(10.0).await;
+            assert_eq!(
+                cluster.count().await.expect_err("no replica has the entries").kind,
+                Kind::Unavailable
+            );
+            cluster.restart("a").await;
+            sleep(180.0).await;
+            cluster.crash("a").await;
+            assert!(see_all(&cluster).await > 0);
+        });
+    }
 }
