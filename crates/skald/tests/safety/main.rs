@@ -1,0 +1,172 @@
+//! Operator events and corruption never destroy, hide or misreport stored data. The tests use the real binary.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+
+mod backup;
+mod corruption;
+mod erasure;
+mod operations;
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::{Value, json};
+use skald_model::time::{DAY, SECOND};
+use support::{DEADLINE, Server, now};
+
+const NO_COMPACTION: &str = "--set=compactor.compaction_interval=10000h";
+const FAST_COMPACTION: [&str; 3] = [
+    "--set=compactor.compaction_interval=100ms",
+    "--set=compactor.vacuum_interval=100ms",
+    "--set=compactor.close_after=1s",
+];
+const FAST_DELETES: &str = "--set=compactor.delete_request_cancel_period=1s";
+const ALL: &str = r#"{app=~".+"}"#;
+
+fn start_compacting(data: &Path, more: &[&str]) -> Server {
+    Server::start(data, &[&FAST_COMPACTION, more].concat())
+}
+
+fn await_condition(what: &str, mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + DEADLINE;
+    while !condition() {
+        assert!(Instant::now() < end, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Runs a command on a data directory. Returns its success and its output.
+fn command(data: &Path, arguments: &[&str]) -> (bool, String) {
+    let output = support::run(&[arguments, &["--data", text(data)]].concat());
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn succeed(data: &Path, arguments: &[&str]) -> String {
+    let (is_success, output) = command(data, arguments);
+    assert!(is_success, "{arguments:?}: {output}");
+    output
+}
+
+fn assert_fails(data: &Path, arguments: &[&str], message: &str) {
+    let (is_success, output) = command(data, arguments);
+    assert!(!is_success && output.contains(message), "{arguments:?}: {output}");
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+fn encoded(query: &str) -> String {
+    url::form_urlencoded::byte_serialize(query.as_bytes()).collect()
+}
+
+/// Returns the files below `dir`, sorted.
+fn walk(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut files: Vec<_> =
+        entries.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect();
+    files.sort();
+    files
+}
+
+fn write(path: &Path, content: &[u8]) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    walk(from)
+        .iter()
+        .for_each(|file| write(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap()));
+}
+
+/// Returns the blocks of the newest version.
+fn live_blocks(data: &Path) -> Vec<PathBuf> {
+    succeed(data, &["table", "files"]).lines().map(PathBuf::from).collect()
+}
+
+/// Ends the delays of vacuum and of log retention for all files of a stopped server.
+fn backdate(data: &Path) {
+    let mut marks = serde_json::Map::new();
+    for file in walk(&data.join("tables")) {
+        fs::File::open(&file)
+            .unwrap()
+            .set_modified(SystemTime::now() - Duration::from_secs(2 * 24 * 3600))
+            .unwrap();
+        marks.extend(
+            file.strip_prefix(data.join("tables/fake")).map(|path| (text(path).to_owned(), json!(0))),
+        );
+    }
+    write(&data.join("tables/_skald/vacuum/fake.json"), json!({"files": marks}).to_string().as_bytes());
+}
+
+impl Server {
+    /// Pushes to `{app="…"}`, at the start of the day `days_ago`, or now if that is 0.
+    fn push_lines(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
+        let start = if days_ago == 0 { now() } else { (now() / DAY - days_ago) * DAY };
+        let values: Vec<_> =
+            lines.iter().zip(start..).map(|(line, time)| json!([time.to_string(), line.as_ref()])).collect();
+        let body = json!({"streams": [{"stream": {"app": app}, "values": values}]}).to_string();
+        assert_eq!(self.post("/loki/api/v1/push", "application/json", &body), (204, String::new()));
+        self
+    }
+
+    fn flush(&self) -> &Self {
+        assert_eq!(self.post("/flush", "text/plain", ""), (204, String::new()));
+        self
+    }
+
+    fn request_delete(&self, query: &str) {
+        let path =
+            format!("/loki/api/v1/delete?query={}&start={}", encoded(query), (now() - 7 * DAY) / SECOND);
+        assert_eq!(self.post(&path, "text/plain", ""), (204, String::new()));
+    }
+
+    fn await_text(&self, path: &str, part: &str) {
+        await_condition(&format!("{part} in {path}"), || self.get(path).1.contains(part));
+    }
+
+    /// Returns the response to a query of the last week, or the message of a server error.
+    fn query(&self, route: &str, query: &str) -> Result<Value, String> {
+        let (status, body) =
+            self.get(&format!("/loki/api/v1/{route}?since=168h&limit=5000&query={}", encoded(query)));
+        assert!(matches!(status, 200 | 500 | 503), "{status} {body}");
+        if status == 200 { Ok(serde_json::from_str(&body).unwrap()) } else { Err(body) }
+    }
+
+    /// Returns all lines, sorted.
+    fn all_lines(&self) -> Result<Vec<String>, String> {
+        let response = self.query("query_range", ALL)?;
+        let values = response["data"]["result"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .flat_map(|s| s["values"].as_array().unwrap());
+        let mut lines: Vec<_> = values.map(|value| value[1].as_str().unwrap().to_owned()).collect();
+        lines.sort();
+        Ok(lines)
+    }
+
+    /// Returns the sum of all series of a metric.
+    fn metric(&self, name: &str) -> f64 {
+        let metrics = self.get("/metrics").1;
+        let series = metrics.lines().filter(|line| line.starts_with(name));
+        series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    }
+
+    /// Waits for a complete round of the compactor.
+    fn await_round(&self) {
+        let rounds = || self.metric("loki_boltdb_shipper_compact_tables_operation_total");
+        let before = rounds();
+        await_condition("a round of the compactor", || rounds() >= before + 2.0);
+    }
+
+    fn set_rules(&self, rules: &Value) {
+        let group = json!({"name": "group", "interval": "1s", "rules": rules}).to_string();
+        assert_eq!(self.post("/loki/api/v1/rules/namespace", "application/yaml", &group).0, 202);
+    }
+}

@@ -1,0 +1,71 @@
+//! Shared stores, duplicate processes and wrong clocks.
+
+use crate::*;
+
+#[test]
+fn two_standalone_processes_detect_each_other_and_share_their_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let store =
+        format!("--set=common.storage.filesystem.chunks_directory={}", dir.path().join("store").display());
+    let [a, b] = ["a", "b"].map(|name| Server::start(&dir.path().join(name), &[&store]));
+    a.push_lines("app", 0, &["a"]);
+    b.push_lines("app", 0, &["b"]);
+    for server in [&a, &b] {
+        await_condition("both lines", || server.all_lines().unwrap() == ["a", "b"]);
+        assert_eq!(server.metric("skald_duplicate_processes"), 1.0);
+    }
+    b.terminate();
+    await_condition("the end of the conflict", || a.metric("skald_duplicate_processes") == 0.0);
+}
+
+#[test]
+fn retention_ignores_a_clock_jump_until_it_is_confirmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let trusted = json!({"trusted": now() - 365 * DAY, "ahead_for": 0});
+    write(&dir.path().join("tables/_skald/clock.json"), trusted.to_string().as_bytes());
+    let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
+    let server = start_compacting(dir.path(), &retention);
+    server.push_lines("a", 3, &["kept"]).flush().await_round();
+    assert_eq!(server.all_lines().unwrap(), ["kept"]);
+    assert!(server.metric("skald_retention_clock_jump_seconds") > 364.0 * 86_400.0);
+    server.terminate();
+    start_compacting(dir.path(), &[&retention[..], &["--set=compactor.max_clock_jump=0s"]].concat())
+        .await_round();
+    assert!(live_blocks(dir.path()).is_empty());
+}
+
+#[test]
+fn tables_stay_out_of_lokis_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (chunks, file) = (dir.path().join("chunks"), dir.path().join("loki.yaml"));
+    write(&chunks.join("fake/5c1d0e7a9b3f2468/chunk"), b"");
+    let schema = json!({"configs": [{"from": "2024-04-01", "object_store": "filesystem"}]});
+    let config = json!({"auth_enabled": false, "schema_config": schema, "common": {"storage": {"filesystem": {"chunks_directory": chunks}}}});
+    write(&file, config.to_string().as_bytes());
+    Server::start(&dir.path().join("skald"), &["--config.file", text(&file)])
+        .push_lines("a", 0, &["line"])
+        .flush();
+    assert_eq!(walk(&chunks).len(), 1);
+}
+
+#[test]
+fn a_bucket_with_object_lock_gets_upload_checksums() {
+    use http::{HeaderMap, Method, StatusCode};
+
+    // Only the probe is served: the second create of an object is refused.
+    let bucket = async |method: Method, headers: HeaderMap, body: String| match method {
+        Method::PUT if !headers.contains_key("x-amz-checksum-sha256") => {
+            (StatusCode::BAD_REQUEST, [("etag", "1")])
+        }
+        Method::PUT if body == "second" => (StatusCode::PRECONDITION_FAILED, [("etag", "1")]),
+        _ => (StatusCode::OK, [("etag", "1")]),
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(bucket)).into_future());
+        let s3 = json!({"s3": {"endpoint": endpoint, "bucketnames": "logs", "access_key_id": "a", "secret_access_key": "b"}});
+        let store = skald_storage::store::open(&serde_json::from_value(s3).unwrap(), &prometheus::Registry::new()).await.unwrap();
+        skald_storage::store::put_whole(&store, &"block".into(), &"content".into()).await.unwrap();
+    });
+}
