@@ -28,6 +28,7 @@ mod deploy;
 mod deployment;
 mod dist;
 mod docs_test;
+mod engines_test;
 mod fuzz;
 mod fuzz_queries;
 mod fuzz_stored;
@@ -81,6 +82,8 @@ enum Command {
     Clients(clients::Args),
     /// Run a DAG in real Airflow, which keeps its logs in Skald and shows them from there.
     AirflowTest(airflow_test::Args),
+    /// Compare Skald with real Spark, Trino and DuckDB on flushed, compacted, partly deleted and restored tables.
+    EnginesTest(engines_test::Args),
     /// Send malformed requests, and check that each is refused with a reason and stores nothing.
     FuzzRequests(fuzz::Args),
     /// Run random queries over odd entries, and check that none panics, takes long, or takes much memory.
@@ -125,6 +128,7 @@ fn main() -> ExitCode {
         Command::TableTest(args) => table_test::run(&args),
         Command::Clients(args) => clients::run(&args),
         Command::AirflowTest(args) => airflow_test::run(&args),
+        Command::EnginesTest(args) => engines_test::run(&args),
         Command::FuzzRequests(args) => fuzz::run(&args),
         Command::FuzzQueries(args) => fuzz_queries::run(&args),
         Command::FuzzStored(args) => fuzz_stored::run(&args),

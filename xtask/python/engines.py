@@ -1,0 +1,190 @@
+"""Compares Skald, Spark, Trino and DuckDB on one table in each of its states, and runs the DuckDB recipes of docs/sql.md.
+
+  engines.py SKALD TRINO_DIR [LOG_DIR]
+
+Needs Java, DuckDB's delta extension, and the packages duckdb, pytz, pyspark and trino.
+"""
+import contextlib
+import json
+import random
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.parse
+import urllib.request
+from pathlib import Path
+
+import duckdb
+import pyspark.sql
+import trino
+
+DAY = 86400
+# Rows of the generated streams. Each lies in a day of its own, so that it becomes a block of that size.
+SIZES = [1, 3000, 65536, 65537, 262000]
+COMPACTING = ["compaction_interval=1s", "close_after=1s", "delete_request_cancel_period=1s"]
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def free_port():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+def wait_for(what, condition):
+    deadline = time.time() + 600
+    while time.time() < deadline:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        time.sleep(0.5)
+    sys.exit(f"timed out waiting for {what}")
+
+
+@contextlib.contextmanager
+def running(command, log):
+    with open(log, "ab") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+class Skald:
+    def __init__(self, binary, home):
+        self.binary, self.home, self.address = binary, home, f"127.0.0.1:{free_port()}"
+        self.table = home / "data/tables/fake"
+        home.mkdir()
+
+    def run(self, *arguments):
+        return subprocess.check_output([self.binary, *arguments, "--data", self.home / "data"], text=True)
+
+    @contextlib.contextmanager
+    def serving(self, compactor=("compaction_interval=10000h",)):
+        command = [self.binary, "serve", "--listen", self.address, "--data", self.home / "data"]
+        with running(command + [f"--set=compactor.{setting}" for setting in compactor], self.home / "log"):
+            wait_for("Skald", lambda: self.request("/ready"))
+            yield
+
+    def request(self, path, body=None, **parameters):
+        headers = {"Content-Type": "application/json", "Accept": "application/json", "X-Skald-Import": "true"}
+        url = f"http://{self.address}{path}?{urllib.parse.urlencode(parameters)}"
+        return HTTP.open(urllib.request.Request(url, body, headers), timeout=300).read()
+
+    def push(self, labels, days_ago, lines):
+        start = (int(time.time()) // DAY - days_ago) * DAY * 10**9
+        for first in range(0, len(lines), 2000):
+            values = [[str(start + n * 1000), line] for n, line in enumerate(lines[first : first + 2000], first)]
+            self.request("/loki/api/v1/push", json.dumps({"streams": [{"stream": labels, "values": values}]}).encode())
+
+    def total(self, function, selector='{app=~".+"}'):
+        response = json.loads(self.request("/loki/api/v1/query", query=f"sum({function}({selector}[20d]))"))
+        return sum(int(float(series["value"][1])) for series in response["data"]["result"])
+
+    def is_compacted(self):
+        status = self.request("/compactor/status").decode()
+        return re.search(r'"merges":\s*0\b', status) and re.search(r'"last_run":\s*"', status)
+
+
+@contextlib.contextmanager
+def trino_cursor(installation, home):
+    port, etc = free_port(), home / "etc"
+    (etc / "catalog").mkdir(parents=True)
+    (home / "plugin").mkdir()
+    (home / "plugin/delta-lake").symlink_to(installation / "plugin/delta-lake")
+    (etc / "jvm.config").write_text("-Xmx3G\n-Djdk.attach.allowAttachSelf=true\n")
+    (etc / "node.properties").write_text("node.environment=test\nnode.internal-address=127.0.0.1\nnode.bind-ip=127.0.0.1\n")
+    (etc / "config.properties").write_text(
+        f"http-server.http.port={port}\ndiscovery.uri=http://127.0.0.1:{port}\nplugin.dir={home}/plugin\n"
+    )
+    (etc / "catalog/delta.properties").write_text(
+        f"connector.name=delta_lake\nhive.metastore=file\nhive.metastore.catalog.dir=file://{home}/metastore\n"
+        "delta.register-table-procedure.enabled=true\n"
+    )
+    with running([installation / "bin/launcher", "run", "--etc-dir", etc, "--data-dir", home / "data"], home / "log"):
+        wait_for("Trino", lambda: not json.load(HTTP.open(f"http://127.0.0.1:{port}/v1/info"))["starting"])
+        cursor = trino.dbapi.connect(host="127.0.0.1", port=port, user="test", catalog="delta", schema="logs").cursor()
+        cursor.execute("CREATE SCHEMA logs").fetchall()
+        yield cursor
+
+
+def push_logs(skald, directory):
+    """Returns the number of lines pushed."""
+    ids, streams = random.Random(1), []
+    for days_ago, rows in enumerate(SIZES, 3):
+        # The keys change halfway, so that row groups lack each other's field columns.
+        keys = lambda n: ("status", "code") if n < 100_000 else ("level", "method")  # noqa: E731
+        lines = [json.dumps({**dict.fromkeys(keys(n), n % 7), "id": f"{ids.getrandbits(64):x}"}) for n in range(rows)]
+        streams.append(({"app": f"rows-{rows}"}, days_ago, lines))
+    streams.append(({"app": "wide"}, 9, [ids.randbytes(1000).hex() for _ in range(20_000)]))
+    logfmt = [' status=500 msg="timeout status=200"', 'msg="was status=503" status=200', "status=500ms"]
+    streams.append(({"app": "checkout"}, 1, ['{"status": 503}', '{"status": 200}', "plain", *logfmt] * 50))
+    for number, file in enumerate(sorted(path for path in directory.rglob("*") if path.is_file()) if directory else []):
+        lines = [line[:60_000] for line in file.read_text(errors="replace").split("\n") if line]
+        streams.append(({"app": "files", "file": str(number)}, 2, lines))
+    for stream in streams:
+        skald.push(*stream)
+    skald.request("/flush", b"")
+    return sum(len(lines) for _, _, lines in streams)
+
+
+def compare(state, skald, spark, cursor):
+    """Checks that all engines find the same rows and bytes of lines, and returns the rows."""
+    results = {"Skald": (skald.total("count_over_time"), skald.total("bytes_over_time"))}
+    logs = spark.read.option("mergeSchema", True).parquet(*skald.run("table", "files").splitlines())
+    fields = "".join(f", count({column})" for column in logs.columns if re.fullmatch("field_(status|code|level|method)", column))
+    query = f"SELECT count(*), sum(%s){fields} FROM %s"
+    logs.createOrReplaceTempView("logs")
+    for split in "128m", "512k":
+        spark.conf.set("spark.sql.files.maxPartitionBytes", split)
+        results[f"Spark ({split} splits)"] = tuple(spark.sql(query % ("octet_length(line)", "logs")).first())
+    cursor.execute(f"CALL system.register_table('logs', '{state}', 'file://{skald.table}')").fetchall()
+    results["Trino"] = tuple(cursor.execute(query % ("length(to_utf8(line))", state)).fetchall()[0])
+    results["DuckDB"] = duckdb.connect().execute(query % ("strlen(line)", f"delta_scan('{skald.table}')")).fetchone()
+    print(state, results, flush=True)
+    assert all(result == results["DuckDB"][: len(result)] for result in results.values()), "the engines disagree"
+
+    document = (Path(__file__).parents[2] / "docs/sql.md").read_text().replace("data/tables/fake", str(skald.table))
+    timeouts, lines, per_minute, per_app = (
+        duckdb.connect().execute(recipe).fetchall() for recipe in re.findall("```sql\n(.*?)```", document, re.S)
+    )
+    assert (len(timeouts), lines, per_minute[0][1], per_app) == (50, [results["Skald"][:1]], 50, [("checkout", 100)])
+    return results["Skald"][0]
+
+
+def main(binary, trino_installation, logs=None):
+    with tempfile.TemporaryDirectory() as root, trino_cursor(trino_installation, Path(root, "trino")) as cursor:
+        builder = pyspark.sql.SparkSession.builder.master("local[2]").config("spark.ui.enabled", False)
+        builder = builder.config("spark.ui.showConsoleProgress", False).config("spark.sql.warehouse.dir", f"{root}/spark")
+        spark = builder.config("spark.driver.host", "127.0.0.1").getOrCreate()
+        skald, restored = Skald(binary, Path(root, "original")), Skald(binary, Path(root, "restored"))
+        with skald.serving():
+            rows = push_logs(skald, logs)
+            assert compare("flushed", skald, spark, cursor) == rows
+        with skald.serving(COMPACTING):
+            skald.run("backup", "--to", f"{root}/backup")
+            wait_for("compaction", skald.is_compacted)
+            assert compare("compacted", skald, spark, cursor) == rows
+            for query in '{app=~"rows-.+"} |= "abcd0"', '{app="rows-3000"} |= "ff"', '{app="files"} |= "error"':
+                rows -= skald.total("count_over_time", query)
+                skald.request("/loki/api/v1/delete", b"", query=query, start=int(time.time()) - 20 * DAY)
+            wait_for("deletes", lambda: skald.request("/loki/api/v1/delete").count(b"processed") == 3)
+            assert compare("deleted", skald, spark, cursor) == rows
+            skald.run("backup", "--to", f"{root}/backup")
+        restored.run("restore", "--from", f"{root}/backup")
+        with restored.serving():
+            assert compare("restored", restored, spark, cursor) == rows
+        shutil.rmtree(skald.table / "_delta_log")
+        skald.run("table", "repair")
+        with skald.serving():
+            assert compare("repaired", skald, spark, cursor) == rows
+
+
+if __name__ == "__main__":
+    if len(sys.argv) not in (3, 4):
+        sys.exit(__doc__)
+    main(*(Path(argument).resolve() for argument in sys.argv[1:]))
