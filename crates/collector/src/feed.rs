@@ -189,6 +189,11 @@ impl Feed {
         self.wait_until
     }
 
+    /// Returns true if [`Feed::take`] has a delivery.
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     /// Takes the next delivery.
     pub(crate) fn take(&mut self) -> Option<Delivery> {
         self.ready.pop_front()

@@ -13,6 +13,7 @@ use std::time::Duration;
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock, SystemClock, blocking};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use crate::clients::Clients;
 use crate::feed::{Delivery, Feed};
@@ -81,7 +82,7 @@ pub(crate) async fn run<S: Source>(
     stop: CancellationToken,
 ) {
     let (deliveries, queue) = mpsc::channel(1);
-    let produce = produce(Box::new(job), deliveries, &surroundings.wake, stop);
+    let produce = produce(Box::new(job), SystemClock, deliveries, &surroundings.wake, stop);
     let deliver = Deliverer { queue, surroundings: &surroundings, held: None }.run(spool);
     let (job, ()) = tokio::join!(produce, deliver);
     if let Some(mut job) = job {
@@ -89,8 +90,13 @@ pub(crate) async fn run<S: Source>(
     }
 }
 
+/// Runs the turns of a source and queues their deliveries.
+///
+/// The wall clock is read once per turn, and waits run on the monotonic clock. With a second reading, a clock that is set back
+/// between the two would suspend the job for the size of the jump.
 async fn produce<S: Source>(
     mut job: Box<Job<S>>,
+    clock: impl Clock,
     deliveries: mpsc::Sender<Delivery>,
     wake: &Notify,
     stop: CancellationToken,
@@ -98,8 +104,8 @@ async fn produce<S: Source>(
     let (mut turn, mut last) = (Turn::More, 0);
     loop {
         let is_last = stop.is_cancelled() || turn == Turn::End;
+        let (now, started) = (clock.now(), Instant::now());
         let worked = blocking(move || {
-            let now = SystemClock.now();
             if now < last {
                 job.source.clock_went_back(now);
                 job.feed.clock_went_back(now);
@@ -110,10 +116,10 @@ async fn produce<S: Source>(
             } else {
                 job.feed.tick(now);
             }
-            (job, turn, now)
+            (job, turn)
         });
         match worked.await {
-            Ok((worked, next, now)) => (job, turn, last) = (worked, next, now),
+            Ok((worked, next)) => (job, turn, last) = (worked, next, now),
             Err(error) => {
                 tracing::error!(%error, "a job has failed and ends");
                 return None;
@@ -129,7 +135,6 @@ async fn produce<S: Source>(
             let Some(delivery) = job.feed.take() else { break };
             place.send(delivery);
         }
-        let now = SystemClock.now();
         let limit = job.feed.wait_until();
         let until = match turn {
             _ if limit > now => limit,
@@ -138,13 +143,13 @@ async fn produce<S: Source>(
             Turn::More | Turn::End => continue,
             Turn::Idle(until) => job.feed.next_tick().map_or(until, |tick| tick.min(until)),
         };
-        let pause =
-            Duration::from_nanos(u64::try_from(until - now).unwrap_or(0)).max(Duration::from_millis(1));
-        let is_full = job.feed.is_full();
+        let wait = Duration::from_nanos(u64::try_from(until - now).unwrap_or(0));
+        let pause = wait.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
+        let has_ready = job.feed.has_ready();
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = deliveries.reserve(), if is_full => {}
+            Ok(_) = deliveries.reserve(), if has_ready => {}
             () = wake.notified(), if limit <= now => {}
             () = tokio::time::sleep(pause) => {}
         }
@@ -251,16 +256,77 @@ async fn note_times(delivery: &Delivery, surroundings: &Surroundings) {
     if !delivery.has_made_up_times {
         return;
     }
-    let end = tokio::time::Instant::now() + NOTE_PATIENCE;
+    let end = Instant::now() + NOTE_PATIENCE;
     loop {
         let positions = surroundings.positions.clone();
         let saved = blocking(move || positions.save_times()).await;
-        if saved.unwrap_or(true) || tokio::time::Instant::now() > end {
+        if saved.unwrap_or(true) || Instant::now() > end {
             return;
         }
         tokio::select! {
             () = surroundings.abandon.cancelled() => return,
             () = tokio::time::sleep(NOTE_PAUSE) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::SECOND;
+    use skald_runtime::ManualClock;
+
+    use super::*;
+    use crate::feed::{BatchRules, ClientLabels};
+    use crate::metrics::Metrics;
+    use crate::pipeline::{Names, Origin, Pipeline};
+
+    impl<F: FnMut(&mut Feed, Timestamp) -> Turn + Send + 'static> Source for F {
+        fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn {
+            self(feed, now)
+        }
+    }
+
+    /// Returns a job that makes one delivery per line.
+    fn job<S>(source: S) -> Box<Job<S>> {
+        let (metrics, names) = (Metrics::new().unwrap(), Names::default());
+        let rules =
+            BatchRules { clients: vec![ClientLabels::default()], bytes_max: 1, ..BatchRules::default() };
+        let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
+        Box::new(Job { source, feed: Feed::new(pipeline, names, Arc::new(rules), None, metrics) })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_set_back_during_a_turn_does_not_delay_the_next_turn() {
+        let clock = ManualClock::new(1000 * SECOND);
+        let set_back = clock.clone();
+        let source = move |_: &mut Feed, now: Timestamp| {
+            set_back.set(SECOND);
+            if now == SECOND { Turn::End } else { Turn::Idle(now + SECOND) }
+        };
+        let ((deliveries, _queue), started) = (mpsc::channel(1), Instant::now());
+        produce(job(source), clock, deliveries, &Notify::new(), CancellationToken::new()).await;
+        assert_eq!(started.elapsed().as_secs(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delivery_that_found_the_queue_full_is_queued_without_another_line() {
+        let mut lines = 0..2;
+        let source = move |feed: &mut Feed, now: Timestamp| {
+            let labels = feed.label_set([("job", "a")]);
+            for start in lines.by_ref() {
+                feed.lines(b"line", &labels, now).take(0, 4, now, Origin { file: 0, start }, start + 1);
+            }
+            Turn::Idle(Timestamp::MAX)
+        };
+        let ((deliveries, mut queue), wake, stop) =
+            (mpsc::channel(1), Notify::new(), CancellationToken::new());
+        let receive = async {
+            for _ in 0..2 {
+                tokio::time::sleep(OUTAGE).await;
+                assert!(queue.try_recv().is_ok());
+            }
+            stop.cancel();
+        };
+        tokio::join!(produce(job(source), ManualClock::new(0), deliveries, &wake, stop.clone()), receive);
     }
 }

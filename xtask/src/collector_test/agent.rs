@@ -121,10 +121,10 @@ impl Agent {
     }
 }
 
-/// Returns the library of faketime, where Debian has it.
+/// Returns the thread-safe library of faketime, where Debian has it. The other one sometimes returns the real time to a thread.
 fn faketime() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").ok()?.flatten();
-    folders.map(|folder| folder.path().join("faketime/libfaketime.so.1")).find(|library| library.exists())
+    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|library| library.exists())
 }
 
 impl Drop for BlockedPositions {
