@@ -30,7 +30,7 @@ pub(crate) enum Progress {
     OutOfTime,
     /// The table belongs to another compactor now.
     NotOurs,
-    /// The folder holds no table of Skald's.
+    /// The folder holds no table of Skald's, or an operator's copy of one.
     NoTable,
 }
 
@@ -79,6 +79,10 @@ impl Compactor {
             Ok(_) | Err(table::Error::Foreign { .. }) => return Ok(Progress::NoTable),
             Err(error) => return Err(error.into()),
         };
+        if catalog.is_copy(tenant).await? {
+            tracing::debug!(%tenant, "skipping a copy of another tenant's table");
+            return Ok(Progress::NoTable);
+        }
         let mut removals = RemovalPlan::default();
         let compacted = Box::pin(self.compact(tenant, snapshot, &mut removals, deadline)).await;
         if matches!(compacted, Ok(Progress::NotOurs)) {
@@ -205,12 +209,17 @@ impl Compactor {
         for block in &usable {
             groups.entry((removals.group)(block)).or_default().push(block.clone());
         }
-        let jobs: Vec<Job> = groups.values().flat_map(|blocks| plan(blocks, now, &plan_settings)).collect();
-        let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
+        let mut jobs: Vec<Job> =
+            groups.values().flat_map(|blocks| plan(blocks, now, &plan_settings)).collect();
         // A merge also removes entries that have to go. A block that is rewritten alone keeps its list of pushes, so it need
         // not wait until nobody needs the list.
         let due = removals.rewrite.iter().filter(|path| !unchanged.contains(*path));
         let due: BTreeSet<&str> = due.map(String::as_str).collect();
+        if self.has_disk_pressure() {
+            // One block at a time needs the least free space.
+            jobs.retain(|job| job.inputs().all(|block| !due.contains(&*block.path)));
+        }
+        let merged: BTreeSet<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
         let unmerged = usable.iter().filter(|b| !merged.contains(b.path.as_str()));
         let (shrinking, others): (Vec<_>, Vec<_>) = unmerged.partition(|b| due.contains(&*b.path));
         let mut tasks: Vec<Task> = shrinking.into_iter().map(|b| self.rewrite_alone(b, "removal")).collect();

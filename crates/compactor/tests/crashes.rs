@@ -643,6 +643,10 @@ fn a_block_with_columns_out_of_schema_order_is_rewritten() {
         let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/id-filter-in-tail.parquet"));
         let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
         let path = block_path(day_of(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
+        // The file was written for another tenant, so only an existing table adopts it.
+        let create =
+            skald_storage::table::FlushCommit { blocks: vec![], app_id: "test".into(), app_version: 1 };
+        catalog.commit_flush(tenant, &create).await.unwrap();
         catalog.put_block(tenant, &path, file).await.unwrap();
         repair(&catalog, tenant).await;
         let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();

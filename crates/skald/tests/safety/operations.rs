@@ -35,6 +35,23 @@ fn retention_ignores_a_clock_jump_until_it_is_confirmed() {
 }
 
 #[test]
+fn copies_of_a_table_or_its_blocks_beside_it_are_left_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let tables = dir.path().join("tables");
+    Server::start(dir.path(), &[NO_COMPACTION]).push_lines("a", 3, &["expired"]).flush();
+    let day = live_blocks(dir.path())[0].parent().unwrap().to_owned();
+    copy_dir(&day, &tables.join("legal-hold").join(day.file_name().unwrap()));
+    copy_dir(&tables.join("fake"), &tables.join("fake.bak"));
+    let copies = || ["legal-hold", "fake.bak"].map(|name| support::files(&tables.join(name)));
+    let before = copies();
+    let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
+    start_compacting(dir.path(), &retention).await_round();
+    assert!(succeed(dir.path(), &["table", "files", "--tenant", "fake"]).is_empty());
+    succeed(dir.path(), &["table", "repair"]);
+    assert_eq!(copies(), before);
+}
+
+#[test]
 fn tables_stay_out_of_lokis_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (chunks, file) = (dir.path().join("chunks"), dir.path().join("loki.yaml"));

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 
 use super::buffers::ReadBuffers;
 use super::error::StorageFull;
-use super::space;
+use super::space::{Reserve, UseReserve};
 
 const STORE: &str = "LocalStore";
 const STAGING: &str = ".staging";
@@ -46,6 +46,7 @@ pub(crate) struct LocalStore {
     root: Arc<PathBuf>,
     sequence: Arc<AtomicU64>,
     buffers: Arc<ReadBuffers>,
+    reserve: Arc<Reserve>,
 }
 
 impl LocalStore {
@@ -61,7 +62,8 @@ impl LocalStore {
     pub(crate) fn open_existing(root: &FsPath) -> io::Result<Self> {
         let root = fs::canonicalize(root)?;
         let inner = LocalFileSystem::new_with_prefix(&root).map_err(io::Error::other)?;
-        Ok(Self { inner, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() })
+        let reserve = Arc::new(Reserve::new(&root));
+        Ok(Self { inner, reserve, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() })
     }
 
     /// Removes the staging folder if nothing is in it.
@@ -72,7 +74,7 @@ impl LocalStore {
 
     /// Refills the space reserve, and deletes the staging files of killed processes. Failures are retried the next time.
     fn housekeep(&self) {
-        let _ = space::fill_reserve(&self.root);
+        let _ = self.reserve.fill();
         let Ok(entries) = fs::read_dir(self.root.join(STAGING)) else { return };
         for entry in entries.flatten() {
             let modified = entry.metadata().and_then(|m| m.modified());
@@ -85,7 +87,7 @@ impl LocalStore {
         }
     }
 
-    fn stage(&self) -> Result<StagedFile> {
+    fn stage(&self, extensions: &Extensions) -> Result<StagedFile> {
         let folder = self.root.join(STAGING);
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         if (sequence + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
@@ -100,7 +102,8 @@ impl LocalStore {
             _ => Err(e),
         });
         let file = file.map_err(|e| failed("create", &path, &e))?;
-        Ok(StagedFile { file: Some(file), path })
+        let reserve = extensions.get::<UseReserve>().map(|_| self.reserve.clone());
+        Ok(StagedFile { file: Some(file), path, reserve })
     }
 
     fn destination(&self, location: &Path) -> Result<PathBuf> {
@@ -118,6 +121,8 @@ fn is_staging_name(name: &str) -> bool {
 struct StagedFile {
     file: Option<File>,
     path: PathBuf,
+    /// Set if the file may borrow from the reserve.
+    reserve: Option<Arc<Reserve>>,
 }
 
 impl StagedFile {
@@ -125,6 +130,9 @@ impl StagedFile {
         let Some(file) = self.file.as_mut() else {
             return Err(failed("write", &self.path, &io::Error::other("upload already ended")));
         };
+        if let Some(reserve) = &self.reserve {
+            reserve.lend(payload.content_length() as u64);
+        }
         payload
             .iter()
             .try_for_each(|chunk| file.write_all(chunk))
@@ -164,6 +172,7 @@ impl Drop for StagedFile {
         self.file = None;
         // After a rename it is gone already.
         let _ = fs::remove_file(&self.path);
+        let _ = self.reserve.as_ref().map(|reserve| reserve.reclaim());
     }
 }
 
@@ -230,9 +239,9 @@ impl ObjectStore for LocalStore {
         blocking(move || {
             if opts.mode == PutMode::Create {
                 // Commits are conditional puts. Without a reserve the write below reports the full disk.
-                let _ = space::make_room(&store.root, payload.content_length() as u64);
+                let _ = store.reserve.release(payload.content_length() as u64);
             }
-            let mut staged = store.stage()?;
+            let mut staged = store.stage(&opts.extensions)?;
             staged.write(&payload)?;
             staged.publish(&to, &opts.mode)
         })
@@ -242,10 +251,10 @@ impl ObjectStore for LocalStore {
     async fn put_multipart_opts(
         &self,
         location: &Path,
-        _: PutMultipartOptions,
+        opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         let (store, to) = (self.clone(), self.destination(location)?);
-        let staged = blocking(move || store.stage()).await?;
+        let staged = blocking(move || store.stage(&opts.extensions)).await?;
         Ok(Box::new(LocalUpload {
             parts: Arc::new(Mutex::new(UploadFile { staged: Some(staged), written: 0 })),
             next: 0,
@@ -277,7 +286,17 @@ impl ObjectStore for LocalStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.inner.delete_stream(locations)
+        let reserve = self.reserve.clone();
+        let reclaim = move |deleted| {
+            let reserve = reserve.clone();
+            async move {
+                if reserve.has_lent() {
+                    let _ = blocking(move || Ok(reserve.reclaim())).await;
+                }
+                deleted
+            }
+        };
+        self.inner.delete_stream(locations).then(reclaim).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

@@ -23,7 +23,9 @@ pub(crate) use error::is_full;
 pub use error::{Error, Result};
 pub use hedge::HedgingConfig;
 pub use open::{open, open_when_usable};
+pub(crate) use space::use_reserve;
 pub use space::{disk_space, is_nearly_full};
+pub(crate) use whole::put_whole_with;
 pub use whole::{delete_if_there, put_whole, read_if_there};
 
 #[cfg(test)]

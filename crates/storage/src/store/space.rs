@@ -1,16 +1,21 @@
 //! Free space of a local store, and a reserve that lets retention proceed on a full disk.
 //!
-//! Space is freed only after a commit, and a restart needs a few small files too. So a nearly full disk gets a reserve file,
-//! which shrinks when one of these writes would fail.
+//! Space is freed only after a commit, a block with expired entries must be rewritten first, and a restart needs a few small files
+//! too. So a disk that is low on space gets a reserve file, which shrinks when one of these writes would fail.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use object_store::Extensions;
+use parking_lot::Mutex;
+use rustix::fs::FallocateFlags;
 
 const RESERVE: &str = ".skald-reserve";
-const RESERVE_BYTES: u64 = 4 << 20;
+/// Twice the default size of a block. On a small disk the reserve is an eighth of it, which also bounds the write-ahead log and so a flush.
+const RESERVE_BYTES: u64 = 256 << 20;
 /// The reserve is created below this much free space.
-const RESERVE_BELOW_BYTES: u64 = 4 << 30;
+const RESERVE_BELOW_BYTES: u64 = 2 << 30;
 /// Released in addition to what a write needs, for directory entries and the write-ahead log's first file.
 const SLACK_BYTES: u64 = 64 << 10;
 const PRESSURE_BYTES: u64 = 1 << 30;
@@ -20,29 +25,91 @@ pub fn is_nearly_full(directory: &Path) -> bool {
     disk_space(directory).is_ok_and(|(free, total)| free < (total / 10).min(PRESSURE_BYTES))
 }
 
-/// Creates or refills the reserve in `root` if the disk is low on space, but not nearly full.
-pub(super) fn fill_reserve(root: &Path) -> io::Result<()> {
-    let (free, total) = disk_space(root)?;
-    if free >= RESERVE_BELOW_BYTES || free < (total / 10).min(4 * RESERVE_BYTES) {
-        return Ok(());
-    }
-    let mut file = OpenOptions::new().create(true).append(true).open(root.join(RESERVE))?;
-    let missing = RESERVE_BYTES.min(total / 20).saturating_sub(file.metadata()?.len());
-    // Random bytes take space on a compressing file system too.
-    let mut bytes = vec![0; missing as usize];
-    fastrand::Rng::with_seed(free).fill(&mut bytes);
-    file.write_all(&bytes)
+/// Marks an upload that may borrow from the reserve.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UseReserve;
+
+/// Returns the extensions of an upload that may borrow from the reserve. Stores without one ignore them.
+pub(crate) fn use_reserve() -> Extensions {
+    let mut extensions = Extensions::new();
+    extensions.insert(UseReserve);
+    extensions
 }
 
-/// Shrinks the reserve in `root` unless `bytes` are free.
-pub(super) fn make_room(root: &Path, bytes: u64) -> io::Result<()> {
-    let missing = (bytes + SLACK_BYTES).saturating_sub(disk_space(root)?.0);
-    if missing == 0 {
+/// The reserve file of a directory. Its operations are best effort: without them a write reports the full disk.
+#[derive(Debug)]
+pub(super) struct Reserve {
+    root: PathBuf,
+    /// Bytes that rewrites have borrowed. They are reclaimed before pushes can take the space.
+    lent: Mutex<u64>,
+}
+
+impl Reserve {
+    pub(super) fn new(root: &Path) -> Self {
+        Self { root: root.to_owned(), lent: Mutex::new(0) }
+    }
+
+    /// Grows the reserve by at most half of the free space, if the disk is low on space but not nearly full.
+    pub(super) fn fill(&self) -> io::Result<()> {
+        let _lent = self.lent.lock();
+        let (free, total) = disk_space(&self.root)?;
+        if free >= RESERVE_BELOW_BYTES || free < (total / 10).min(16 << 20) {
+            return Ok(());
+        }
+        let file = self.open()?;
+        grow(&file, RESERVE_BYTES.min(total / 8).saturating_sub(file.metadata()?.len()).min(free / 2))
+    }
+
+    /// Shrinks the reserve unless `bytes` are free. Returns the bytes released.
+    pub(super) fn release(&self, bytes: u64) -> io::Result<u64> {
+        let missing = (bytes + SLACK_BYTES).saturating_sub(disk_space(&self.root)?.0);
+        if missing == 0 {
+            return Ok(0);
+        }
+        let file = OpenOptions::new().write(true).open(self.root.join(RESERVE))?;
+        let size = file.metadata()?.len();
+        file.set_len(size.saturating_sub(missing))?;
+        file.sync_all().map(|()| missing.min(size))
+    }
+
+    /// Like [`Self::release`], until [`Self::reclaim`].
+    pub(super) fn lend(&self, bytes: u64) {
+        *self.lent.lock() += self.release(bytes).unwrap_or(0);
+    }
+
+    pub(super) fn has_lent(&self) -> bool {
+        *self.lent.lock() > 0
+    }
+
+    /// Takes back what was lent, as far as it is free.
+    pub(super) fn reclaim(&self) -> io::Result<()> {
+        let mut lent = self.lent.lock();
+        if *lent > 0 {
+            let bytes = disk_space(&self.root)?.0.saturating_sub(SLACK_BYTES).min(*lent);
+            grow(&self.open()?, bytes)?;
+            *lent -= bytes;
+        }
+        Ok(())
+    }
+
+    fn open(&self) -> io::Result<File> {
+        OpenOptions::new().create(true).append(true).open(self.root.join(RESERVE))
+    }
+}
+
+fn grow(mut file: &File, bytes: u64) -> io::Result<()> {
+    if bytes == 0
+        || rustix::fs::fallocate(file, FallocateFlags::empty(), file.metadata()?.len(), bytes).is_ok()
+    {
         return Ok(());
     }
-    let file = OpenOptions::new().write(true).open(root.join(RESERVE))?;
-    file.set_len(file.metadata()?.len().saturating_sub(missing))?;
-    file.sync_all()
+    // Random bytes take space on a compressing file system too.
+    let mut chunk = vec![0; 1 << 20];
+    for offset in (0..bytes).step_by(chunk.len()) {
+        fastrand::Rng::with_seed(offset).fill(&mut chunk);
+        file.write_all(&chunk[..chunk.len().min((bytes - offset) as usize)])?;
+    }
+    Ok(())
 }
 
 /// Returns the available and the total bytes of a disk.

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, Result};
+use object_store::{
+    Error, Extensions, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions, Result,
+};
 
 /// Objects longer than this are uploaded in parts.
 const SINGLE_PUT_BYTES_MAX: usize = 32 << 20;
@@ -16,10 +18,25 @@ const PARTS_MAX: usize = 4;
 /// # Errors
 /// If the store fails. Then the object is as it was.
 pub async fn put_whole(store: &dyn ObjectStore, path: &Path, bytes: &Bytes) -> Result<()> {
+    put_whole_with(store, path, bytes, &Extensions::new()).await
+}
+
+/// Like [`put_whole`], with `extensions` for the store.
+pub(crate) async fn put_whole_with(
+    store: &dyn ObjectStore,
+    path: &Path,
+    bytes: &Bytes,
+    extensions: &Extensions,
+) -> Result<()> {
+    let extensions = extensions.clone();
     if bytes.len() <= SINGLE_PUT_BYTES_MAX {
-        return store.put(path, bytes.clone().into()).await.map(drop);
+        return store
+            .put_opts(path, bytes.clone().into(), PutOptions { extensions, ..Default::default() })
+            .await
+            .map(drop);
     }
-    let mut upload = store.put_multipart(path).await?;
+    let mut upload =
+        store.put_multipart_opts(path, PutMultipartOptions { extensions, ..Default::default() }).await?;
     let parts: Vec<_> = (0..bytes.len())
         .step_by(PART_BYTES)
         .map(|at| upload.put_part(bytes.slice(at..bytes.len().min(at + PART_BYTES)).into()))

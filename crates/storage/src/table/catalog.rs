@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use object_store::ObjectStore;
 use object_store::path::Path;
+use object_store::{Extensions, ObjectStore};
 use prometheus::Registry;
 use skald_model::TenantId;
 use skald_runtime::Repeats;
@@ -26,7 +26,7 @@ use super::tenant::{Maintenance, TenantTable, Tombstones};
 use crate::block::{self, BlockMeta, PushList};
 use crate::reader::BlockReader;
 use crate::store::retry::{Retries, RetryPolicy};
-use crate::store::{is_full, put_whole};
+use crate::store::{is_full, put_whole_with};
 
 /// The time for which the only user of the tables believes that nobody else has committed.
 const ONLY_USER_TRUST: Duration = Duration::from_secs(30);
@@ -169,17 +169,23 @@ impl Catalog {
         if self.table(tenant).known_or_load().await?.block(path).is_some() {
             return Ok(());
         }
-        self.upload_block(tenant, path, bytes).await
+        self.upload_block(tenant, path, bytes, &Extensions::new()).await
     }
 
     /// Uploads the file of a block with retries, replacing any file at `path`.
-    pub(super) async fn upload_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
+    pub(super) async fn upload_block(
+        &self,
+        tenant: &TenantId,
+        path: &str,
+        bytes: Bytes,
+        extensions: &Extensions,
+    ) -> Result<()> {
         let table = self.table(tenant);
         let location = self.location(tenant, path);
         let policy = RetryPolicy { elapsed_max: self.config.commit_timeout, ..Default::default() };
         let mut retries = Retries::new(policy);
         loop {
-            match put_whole(&self.store, &location, &bytes).await {
+            match put_whole_with(&self.store, &location, &bytes, extensions).await {
                 Ok(()) => {
                     self.reader.keep(&location, &bytes);
                     return Ok(());
@@ -304,6 +310,11 @@ impl Catalog {
     /// version, and those that were flushed since. `None` if the log does not reach back so far. Reads the log anew.
     pub async fn without_rewrites_since(&self, tenant: &TenantId, version: i64) -> Result<Option<Snapshot>> {
         self.table(tenant).without_rewrites_since(version).await
+    }
+
+    /// Returns true if the tenant's folder is a copy of another tenant's table, to which this tenant has never committed.
+    pub async fn is_copy(&self, tenant: &TenantId) -> Result<bool> {
+        self.table(tenant).is_copy().await
     }
 
     /// Returns true if the tenant's table has a log, readable or not.

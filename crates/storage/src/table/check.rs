@@ -130,9 +130,11 @@ impl Catalog {
         files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
         let table = self.table(tenant);
         let mut log = table.scan_log().await?;
-        let is_unidentified = log.snapshot.table_id().is_none() && files.is_empty();
-        // The folder may be the prefix of another installation, which has a `_skald` folder too.
-        if is_unidentified && self.file_size(tenant, HEAD_FILE).await?.is_none() {
+        // The folder may be the prefix of another installation, which has a `_skald` folder too, or hold copies of blocks.
+        if log.snapshot.table_id().is_none()
+            && self.file_size(tenant, HEAD_FILE).await?.is_none()
+            && !Box::pin(self.has_own_block(tenant, &files)).await?
+        {
             return Ok(None);
         }
         if log.snapshot.version == NO_VERSION {
@@ -170,6 +172,19 @@ impl Catalog {
         }
         report.mark_replaced();
         Ok(Some(report))
+    }
+
+    /// Returns true unless all `files` were written for other tenants, as their stream ids prove.
+    async fn has_own_block(&self, tenant: &TenantId, files: &[DataFile]) -> Result<bool> {
+        for file in files {
+            let streams = async { self.open_streams(tenant, &self.describe_file(tenant, file).await?).await };
+            let Ok((_, streams)) = split_corruption(streams.await)? else { return Ok(true) };
+            if streams.first().is_none_or(|stream| stream.id == StreamId::of(tenant, stream.labels.as_ref()))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn check_blocks(

@@ -66,12 +66,14 @@ pub(super) struct DeletesCommit {
     pub(super) generation: i64,
 }
 
-/// Records that a repair accepts the loss of data, and removes the blocks that it gives up.
+/// Records a loss of data, and removes the blocks that a repair gives up.
 #[derive(Clone, Debug)]
 pub(super) struct LossCommit {
     pub(super) paths: Vec<String>,
     /// From [`new_fork_id`](super::snapshot::new_fork_id).
     pub(super) fork_id: String,
+    /// The number of earlier versions whose entries the table still accounts for.
+    pub(super) intact_versions: i64,
 }
 
 /// A commit that the table has.
@@ -237,7 +239,8 @@ impl Commit for LossCommit {
     }
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        let mut actions = vec![Operation::Delete.info(now_ms), txn(&self.fork_id, 0, now_ms)];
+        let mut actions =
+            vec![Operation::Delete.info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
         // A removal at time 0 leaves no tombstone, so vacuum spares the file if it turns up again.
         let remove =
             |path| Remove { path, deletion_timestamp: Some(0), data_change: true, ..Remove::default() };

@@ -44,7 +44,7 @@ pub enum Error {
 
     /// Updating a backup would delete data that its source lacks.
     #[error(
-        "the backup of tenant {tenant} may hold data that the table lacks, because the table was replaced, restored, or repaired with a loss; keep this backup and choose another location"
+        "the backup of tenant {tenant} may hold data that the table lacks, because the table was replaced, restored or rolled back, or has lost commits or blocks; keep this backup and choose another location"
     )]
     Diverged {
         /// The tenant.

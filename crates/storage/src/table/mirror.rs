@@ -81,7 +81,7 @@ impl Catalog {
             .filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
         let mut verified: BTreeSet<String> = present.map(|block| block.path.clone()).collect();
         let snapshot = self.snapshot(tenant).await?;
-        if mode != MirrorMode::Restore && !snapshot.supersedes(&previous.snapshot) {
+        if mode != MirrorMode::Restore && !self.descends(tenant, &snapshot, &previous.snapshot).await? {
             return Err(Error::Diverged { tenant: tenant.clone() });
         }
         let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
@@ -122,6 +122,20 @@ impl Catalog {
         }
         target.vacuum_delete_lists(tenant, installed.deletes(), i64::MAX).await?;
         Ok(report)
+    }
+
+    /// Returns true if `snapshot` was reached from `earlier` without a loss. A rollback that no process noticed leaves no fork, but
+    /// the log then tells another story for the version of `earlier`, as long as it reaches back.
+    async fn descends(&self, tenant: &TenantId, snapshot: &Snapshot, earlier: &Snapshot) -> Result<bool> {
+        if !snapshot.supersedes(earlier) {
+            return Ok(false);
+        }
+        match self.table(tenant).at_version(earlier.version).await {
+            Ok(ancestor) => Ok(ancestor.is_none_or(|ancestor| ancestor.supersedes(earlier))),
+            // The fault lies behind the checkpoint that `snapshot` was loaded from.
+            Err(Error::Damaged { .. } | Error::Modified { .. }) => Ok(true),
+            Err(error) => Err(error),
+        }
     }
 
     /// Copies the delete requests and the blocks of `report.snapshot`, except those in `verified`.

@@ -13,7 +13,7 @@ use super::entry::NewBlock;
 use super::error::{Error, Result};
 use super::metrics::ObjectKind;
 use super::paths::date_of_path;
-use super::snapshot::{Changes, DELETES, new_fork_id};
+use super::snapshot::{Changes, DELETES, NO_VERSION, new_fork_id};
 use super::verify::Depth;
 use crate::block::FieldOptions;
 use crate::rewrite::{KeepAll, Removal, RewriteOptions, rewrite};
@@ -65,7 +65,9 @@ impl Catalog {
                 .filter(|path| lost.iter().any(|corrupt| date_of_path(path) == Some(corrupt.block.date)));
             let removed = removed.filter(|path| report.recoverable.iter().all(|block| block.path != **path));
             let paths = lost.iter().map(|corrupt| &corrupt.block.path).chain(removed).cloned().collect();
-            self.table(tenant).commit(&LossCommit { paths, fork_id: new_fork_id() }).await?;
+            self.table(tenant)
+                .commit(&LossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 })
+                .await?;
         }
         for corrupt in saved {
             let mut adds = Vec::new();
@@ -93,7 +95,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Makes the log readable and adds the recoverable blocks. This step loses nothing.
+    /// Makes the log readable and adds the recoverable blocks. This step removes no entry.
     async fn repair_log(&self, tenant: &TenantId, report: &CheckReport) -> Result<()> {
         let (table, log) = (self.table(tenant), &report.log);
         if log.is_broken {
@@ -105,7 +107,8 @@ impl Catalog {
                     .map(|corrupt| corrupt.block.path.clone())
                     .chain(report.superseded.clone())
                     .collect(),
-                txns: vec![(DELETES.to_owned(), report.deletes as i64)],
+                // A lost commit may have added blocks that are lost too.
+                txns: vec![(DELETES.to_owned(), report.deletes as i64), (new_fork_id(), log.intact_versions)],
                 metadata: None,
             };
             return table.reset(log.snapshot.after(&[changes]), log.tombstones.clone()).await;
@@ -135,7 +138,8 @@ impl Catalog {
                 self.repair_log(tenant, &report).await?;
                 tracing::error!(
                     %tenant, faults = report.log.faults.join("; "), recovered_blocks = report.recoverable.len(),
-                    "repaired a corrupt Delta log; see `skald table check`"
+                    "repaired a corrupt Delta log from the blocks that exist. If blocks were lost with their commits, `skald table check` \
+                     cannot tell: restore them from a backup"
                 );
             }
             Ok::<_, Error>(())
@@ -147,7 +151,7 @@ impl Catalog {
     }
 
     /// Reports a table that is older than a `version` which the caller has seen. A standalone process recovers the blocks of the
-    /// lost commits, if they are still there.
+    /// lost commits, if they are still there. Otherwise the loss is recorded, which protects backups.
     ///
     /// # Errors
     /// Fails if the table cannot be read.
@@ -161,6 +165,13 @@ impl Catalog {
             {
                 self.table(tenant).raise_head(&snapshot, version).await;
                 self.snapshot(tenant).await?;
+            } else if snapshot.version != NO_VERSION {
+                let loss = LossCommit {
+                    paths: Vec::new(),
+                    fork_id: new_fork_id(),
+                    intact_versions: snapshot.version + 1,
+                };
+                self.table(tenant).commit(&loss).await?;
             }
         }
         Ok(())

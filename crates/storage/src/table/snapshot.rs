@@ -25,7 +25,8 @@ pub(super) const RESETS: &str = "skald.reset";
 pub const ARCHIVE_APP: &str = "skald.archive";
 
 /// The prefix of application ids that mark a break in a table's history. The version counts the earlier table versions whose
-/// entries are accounted for: all up to the restored one after a restore, and none after a repair that lost data.
+/// entries are accounted for: all up to the restored one after a restore, those before the first lost commit after a loss of commits,
+/// and none after a repair that gave up a block.
 const FORK_PREFIX: &str = "skald.fork.";
 
 /// Returns a new application id with [`FORK_PREFIX`].

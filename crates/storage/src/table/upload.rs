@@ -2,13 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStoreExt as _};
+use object_store::{MultipartUpload, PutMultipartOptions};
 use skald_model::TenantId;
 
 use super::catalog::Catalog;
 use super::entry::NewBlock;
 use super::error::Result;
-use crate::store::delete_if_there;
+use crate::store::{delete_if_there, use_reserve};
 
 /// A block on its way to the store. It has no name there before [`BlockUpload::finish`].
 #[derive(Debug)]
@@ -24,7 +24,8 @@ pub struct BlockUpload<'a> {
 
 impl Catalog {
     /// Begins to upload a block to `path`, made by [`block_path`](super::block_path), a name that nobody else uses. Parts
-    /// have `part_bytes`; a block of at most two parts goes off in one request.
+    /// have `part_bytes`; a block of at most two parts goes off in one request. On a full local disk the block borrows from the
+    /// space reserve, because rewrites free space only afterwards.
     pub fn begin_block(&self, tenant: &TenantId, path: &str, part_bytes: usize) -> BlockUpload<'_> {
         BlockUpload {
             catalog: self,
@@ -75,7 +76,7 @@ impl BlockUpload<'_> {
     pub async fn finish(mut self) -> Result<String> {
         let rest = self.buffer.split().freeze();
         let Some(upload) = &mut self.parts else {
-            self.catalog.upload_block(&self.tenant, &self.path, rest).await?;
+            self.catalog.upload_block(&self.tenant, &self.path, rest, &use_reserve()).await?;
             return Ok(self.path);
         };
         let completed = async {
@@ -96,7 +97,8 @@ impl BlockUpload<'_> {
                 return Ok(());
             }
             let location: Path = self.catalog.location(&self.tenant, &self.path);
-            self.parts = Some(self.catalog.store.put_multipart(&location).await?);
+            let options = PutMultipartOptions { extensions: use_reserve(), ..Default::default() };
+            self.parts = Some(self.catalog.store.put_multipart_opts(&location, options).await?);
         }
         let Some(upload) = &mut self.parts else { return Ok(()) };
         while self.buffer.len() > self.part_bytes || (!may_end && self.buffer.len() == self.part_bytes) {

@@ -70,6 +70,16 @@ impl TenantTable {
     /// The table as it was at `version`, with all later commits except rewrites: the rewrites are undone, and entries that were
     /// flushed since are there. `None` if the log does not reach back so far.
     pub(in crate::table) async fn without_rewrites_since(&self, version: i64) -> Result<Option<Snapshot>> {
+        self.replay_from(version, |later| !later.is_rewrite()).await
+    }
+
+    /// The table as it was at `version`. `None` if the log does not reach back so far.
+    pub(in crate::table) async fn at_version(&self, version: i64) -> Result<Option<Snapshot>> {
+        self.replay_from(version, |_| false).await
+    }
+
+    /// The table at `version`, with those later commits that `keeps` selects.
+    async fn replay_from(&self, version: i64, keeps: fn(&Changes) -> bool) -> Result<Option<Snapshot>> {
         let files = self.list(None).await?;
         let Some(base) = self.read_checkpoint(newest_checkpoint(&files, version)).await? else {
             return Ok(None);
@@ -85,7 +95,7 @@ impl TenantTable {
             if changes.is_reset() {
                 return Ok(None);
             }
-            if number <= version || !changes.is_rewrite() {
+            if number <= version || keeps(&changes) {
                 log.push(changes);
             }
         }

@@ -37,6 +37,8 @@ pub(in crate::table) struct LogScan {
     pub(in crate::table) faults: Vec<String>,
     /// True if a commit could not be applied, so that the table cannot be loaded.
     pub(in crate::table) is_broken: bool,
+    /// The number of versions before the first commit that could not be applied.
+    pub(in crate::table) intact_versions: i64,
     /// True if another program has changed the table.
     pub(in crate::table) is_modified: bool,
     /// The time of the first commit after the checkpoint, in Unix milliseconds.
@@ -48,6 +50,9 @@ pub(super) struct Head {
     pub(super) version: i64,
     /// The table keeps its id even if the whole log is lost.
     id: Option<String>,
+    /// The tenant of the last commit. In a copy of a table's folder it differs from the folder's name.
+    #[serde(default)]
+    tenant: Option<String>,
 }
 
 impl LogScan {
@@ -78,13 +83,21 @@ impl TenantTable {
     pub(super) async fn read_head(&self) -> Result<Head> {
         let file = self.get(&head_path(&self.path)).await?;
         let head = file.and_then(|file| checksum::from_json::<Head>(&file, 0).ok());
-        Ok(head.unwrap_or(Head { version: NO_VERSION, id: None }))
+        Ok(head.unwrap_or(Head { version: NO_VERSION, id: None, tenant: None }))
+    }
+
+    /// Returns true if the folder is a copy of another tenant's table, and this tenant has never committed to it.
+    pub(in crate::table) async fn is_copy(&self) -> Result<bool> {
+        Ok(self.read_head().await?.tenant.is_some_and(|tenant| tenant != self.tenant.as_str()))
     }
 
     /// Records a committed version. This is best effort: after a failure or a race the head is still a lower bound.
     pub(super) async fn write_head(&self, snapshot: &Snapshot) {
         let (version, id) = (snapshot.version, snapshot.table_id().map(str::to_owned));
-        let Ok(file) = checksum::to_json(&Head { version, id }, 0) else { return };
+        let Ok(file) = checksum::to_json(&Head { version, id, tenant: Some(self.tenant.to_string()) }, 0)
+        else {
+            return;
+        };
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
         if !matches!(written, Ok(Ok(_))) {
@@ -118,6 +131,7 @@ impl TenantTable {
             tombstones: Tombstones::new(),
             faults: Vec::new(),
             is_broken: false,
+            intact_versions: 0,
             is_modified: false,
             uncheckpointed_since: objects
                 .iter()
@@ -154,6 +168,9 @@ impl TenantTable {
         let (mut log, faults_before) = (Vec::new(), scan.faults.len());
         let mut version = scan.snapshot.version + 1;
         while let Some(&next_listed) = listed.range(version..).next() {
+            if scan.faults.len() == faults_before {
+                scan.intact_versions = version;
+            }
             // A listing can miss a concurrent commit, so the start of a gap is requested too.
             let Some(commit) = self.fetch(version).await? else {
                 let last = version.max(next_listed - 1);

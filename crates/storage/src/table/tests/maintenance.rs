@@ -1,4 +1,4 @@
-//! Checkpoints and the log behind them. That other engines read them is checked by `cargo xtask table-test`.
+//! Checkpoints and the log behind them. That other engines read them is checked by `cargo system-test table`.
 
 use std::time::SystemTime;
 
