@@ -273,7 +273,7 @@ async fn note_times(delivery: &Delivery, surroundings: &Surroundings) {
 #[cfg(test)]
 mod tests {
     use skald_model::time::SECOND;
-    use skald_runtime::ManualClock;
+    use skald_runtime::clock::ManualClock;
 
     use super::*;
     use crate::feed::{BatchRules, ClientLabels};

@@ -37,6 +37,9 @@ pub(crate) struct DeliverySpool {
 struct SpooledDelivery {
     #[prost(message, repeated, tag = "1")]
     pushes: Vec<SpooledPush>,
+    /// The names of all clients at the time, including those without a push.
+    #[prost(string, repeated, tag = "2")]
+    clients: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -168,15 +171,17 @@ impl DeliverySpool {
                 body: push.batch.body.clone(),
             })
         });
-        SpooledDelivery { pushes: pushes.collect() }.encode_to_vec()
+        SpooledDelivery { pushes: pushes.collect(), clients: self.clients.clone() }.encode_to_vec()
     }
 
     fn delivery(&self, spooled: SpooledDelivery) -> Delivery {
         let mut pushes: Vec<Vec<Push>> = self.clients.iter().map(|_| vec![]).collect();
         for push in spooled.pushes {
-            let place =
-                Some(push.place as usize).filter(|place| self.clients.get(*place) == Some(&push.client));
+            let same_place = Some(push.place as usize).filter(|place| *place < self.clients.len());
+            let place = same_place.filter(|place| self.clients[*place] == push.client);
             let place = place.or_else(|| self.clients.iter().position(|client| *client == push.client));
+            // A new URL in the place of the old one is the same client at another address.
+            let place = place.or(same_place.filter(|place| !spooled.clients.contains(&self.clients[*place])));
             let Some(place) = place else {
                 let (client, entries) = (push.client, push.entries);
                 tracing::warn!(
@@ -242,6 +247,15 @@ mod tests {
         assert_eq!(take(&mut spool).await, Some((0, "two".into())));
         assert_eq!(take(&mut spool).await, Some((1, "three".into())));
         assert!(spool.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_client_with_a_new_url_keeps_its_deliveries_but_another_client_does_not_get_them() {
+        for (clients, expected) in [(["a", "moved"], Some((1, "one".into()))), (["new", "a"], None)] {
+            let dir = tempfile::tempdir().unwrap();
+            assert!(open(dir.path(), 1000, &["a", "b"]).put(&delivery("one")).await);
+            assert_eq!(take(&mut open(dir.path(), 1000, &clients)).await, expected);
+        }
     }
 
     #[tokio::test]
