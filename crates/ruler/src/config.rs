@@ -188,7 +188,7 @@ pub struct AlertmanagerClient {
 pub struct KubernetesConfig {
     /// Takes rules from the objects `PrometheusRule`, `AlertingRule` and `RecordingRule` of the cluster.
     pub enabled: bool,
-    /// A selector for the labels of the objects. Most objects of the first kind have rules for Prometheus, not for logs.
+    /// A selector for the labels of the objects. If it is empty, all objects count.
     pub rule_selector: String,
     /// The tenant of objects that do not name one; without it, the tenant of servers without tenants.
     pub tenant: String,
@@ -200,7 +200,7 @@ impl Default for KubernetesConfig {
     fn default() -> Self {
         Self {
             enabled: false,
-            rule_selector: "rules=logql".into(),
+            rule_selector: String::new(),
             tenant: String::new(),
             kubeconfig: PathBuf::new(),
         }

@@ -2,6 +2,7 @@
 //!
 //! Each object is a namespace of rules. What is wrong with one concerns no other.
 
+mod language;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,8 @@ struct ObjectKind {
     name: &'static str,
     /// True if the status of its objects has conditions.
     has_conditions: bool,
+    /// True if its objects may have rules for Prometheus.
+    may_have_promql: bool,
 }
 
 static KINDS: [ObjectKind; 3] = [
@@ -37,23 +40,29 @@ static KINDS: [ObjectKind; 3] = [
         list: "prometheusrules",
         name: "PrometheusRule",
         has_conditions: false,
+        may_have_promql: true,
     },
     ObjectKind {
         version: "loki.grafana.com/v1",
         list: "alertingrules",
         name: "AlertingRule",
         has_conditions: true,
+        may_have_promql: false,
     },
     ObjectKind {
         version: "loki.grafana.com/v1",
         list: "recordingrules",
         name: "RecordingRule",
         has_conditions: true,
+        may_have_promql: false,
     },
 ];
 
 /// The annotation that names the tenant of an object.
 const TENANT: &str = "skald/tenant";
+
+/// The label and the value that declare all rules of an object to be LogQL.
+const LOGQL_LABEL: (&str, &str) = ("rules", "logql");
 
 /// The time between looks whether the cluster knows a kind of objects.
 const KIND_LOOKED_FOR: Duration = Duration::from_secs(300);
@@ -85,6 +94,18 @@ struct RuleObject {
     metadata: Metadata,
     spec: Value,
     status: Value,
+}
+
+impl RuleObject {
+    /// Removes the groups that are for Prometheus. Returns false if the object has no other.
+    fn retain_log_groups(&mut self) -> bool {
+        if self.metadata.labels.get(LOGQL_LABEL.0).is_some_and(|value| value == LOGQL_LABEL.1) {
+            return true;
+        }
+        let Some(Value::Array(groups)) = self.spec.get_mut("groups") else { return false };
+        groups.retain(language::has_log_query);
+        !groups.is_empty()
+    }
 }
 
 impl Object for RuleObject {
@@ -157,8 +178,11 @@ impl KubernetesRules {
     }
 
     /// Takes in an object. Returns the tenants whose rules have changed.
-    async fn apply(&self, kind: &'static ObjectKind, object: RuleObject) -> BTreeSet<TenantId> {
+    async fn apply(&self, kind: &'static ObjectKind, mut object: RuleObject) -> BTreeSet<TenantId> {
         let name = object_name(kind, &object);
+        if kind.may_have_promql && !object.retain_log_groups() {
+            return self.objects.lock().remove(&name).into_iter().map(|known| known.tenant).collect();
+        }
         let next = self.read(&object);
         let before = self.objects.lock().insert(name, next.clone());
         if before.as_ref() == Some(&next) {
@@ -260,6 +284,23 @@ mod tests {
             Duration::from_secs(60),
         );
         Client::new(server.url().parse().unwrap(), http.unwrap(), None)
+    }
+
+    #[tokio::test]
+    async fn a_prometheus_rule_without_the_label_contributes_its_logql_groups() {
+        let server = TestServer::start().await;
+        let tenant = TenantId::new("fake").unwrap();
+        let kubernetes = KubernetesRules::new(client(&server).await, Arc::new(SystemClock), "", tenant);
+        let groups_after = async |exprs: &[&str]| {
+            let group = |expr| json!({ "name": expr, "rules": [{ "alert": "A", "expr": expr }] });
+            let groups: Vec<_> = exprs.iter().map(group).collect();
+            let object =
+                json!({ "metadata": { "namespace": "n", "name": "a" }, "spec": { "groups": groups } });
+            kubernetes.apply(&KINDS[0], serde_json::from_value(object).unwrap()).await;
+            kubernetes.objects.lock().values().next().map(|object| object.rules.as_ref().unwrap().len())
+        };
+        assert_eq!(groups_after(&["up == 0", r#"rate({a="b"} |= "c" [5m]) > 1"#]).await, Some(1));
+        assert_eq!(groups_after(&["up == 0", "vector(1)"]).await, None);
     }
 
     #[tokio::test]
