@@ -21,9 +21,9 @@ use skald_storage::store::{delete_if_there, read_if_there};
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION};
 
 use crate::cli::{BackupArgs, RestoreArgs};
-use crate::config::Config;
+use crate::config::{Config, Storage};
 use crate::last_start::LastStart;
-use crate::stores::{self, Access, TableVersion, default_rule_store};
+use crate::stores::{self, Access, default_rule_store};
 
 const MANIFEST: &str = "_skald/backup.json";
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,7 +68,8 @@ pub(crate) async fn take_over(catalog: &Catalog, place: &str) -> Result<()> {
     let Some(manifest) = Manifest::read(catalog).await? else { return Ok(()) };
     ensure!(
         manifest.state != State::Restoring,
-        "{place} holds an unfinished restore; run `skald restore` again"
+        "{place} holds an unfinished restore; run `skald restore` again. To abandon it, delete {MANIFEST} and the folders of these tenants: {}",
+        manifest.tables.keys().cloned().collect::<Vec<_>>().join(", ")
     );
     let is_finished =
         manifest.state == State::Complete && manifest.tables.values().all(|version| *version != NO_VERSION);
@@ -111,14 +112,21 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     manifest.write(&target).await?;
     let mut failures = 0;
     let mode = if args.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
+    // If a table is lost or refused, the rules in the source may be lost too.
+    let mut frozen: Vec<_> =
+        manifest.tables.keys().filter(|tenant| !tenants.contains(*tenant)).cloned().collect();
     for tenant in &tenants {
-        let copy = TableCopy { source: &source, target: &target, mode, min_version: 0 };
+        let copy = TableCopy { source: &source, target: &target, mode };
         let version = copy.run(tenant, &mut failures).await;
         let known = manifest.tables.entry(tenant.clone()).or_insert(NO_VERSION);
         *known = version.unwrap_or(*known);
+        frozen.extend(version.is_none().then(|| tenant.clone()));
     }
     if let Some(rules) = rules {
-        failures += back_up_rules(rules, &default_rule_store(&target), &args.tenants, &mut manifest).await?;
+        let is_updated = |path: &str| {
+            is_selected_rule(path, &args.tenants) && (frozen.is_empty() || !is_selected_rule(path, &frozen))
+        };
+        failures += back_up_rules(rules, &default_rule_store(&target), is_updated, &mut manifest).await?;
     }
     manifest.state = State::Complete;
     manifest.write(&target).await?;
@@ -131,25 +139,48 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
 pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
     let config = crate::load(&args.config)?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
-    let (source, place) =
-        (stores::open(&config, &storage, Access::Read).await?, config.common.storage.place());
+    ensure!(
+        Box::pin(copy_store(&config, &storage, &args.tenants)).await?,
+        "there is no backup in {}",
+        storage.place()
+    );
+    Ok(())
+}
+
+/// Returns true while a restore into `catalog` is unfinished.
+pub(crate) async fn is_restoring(catalog: &Catalog) -> Result<bool> {
+    Ok(Manifest::read(catalog).await?.is_some_and(|manifest| manifest.state == State::Restoring))
+}
+
+/// Copies the `selected` tenants, or all, from `storage` into the configured store, and prints its progress. Returns false if
+/// `storage` is empty. An interrupted copy resumes.
+pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[String]) -> Result<bool> {
+    let (source, place) = (stores::open(config, storage, Access::Read).await?, config.common.storage.place());
     let manifest =
         Manifest::read(&source).await?.unwrap_or(Manifest { state: State::Complete, ..Manifest::default() });
     ensure!(manifest.state == State::Complete, "the copy in {} is unfinished", storage.place());
     let found = stores::tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
-    let tenants = select(found.chain(manifest.tables.keys().cloned()).collect(), &args.tenants)?;
-    let mut rules = read_rules(&default_rule_store(&source), &args.tenants).await?;
-    ensure!(!tenants.is_empty() || !rules.is_empty(), "there is no backup in {}", storage.place());
+    let tenants = select(found.chain(manifest.tables.keys().cloned()).collect(), selected)?;
+    let mut rules = read_rules(&default_rule_store(&source), selected).await?;
+    if tenants.is_empty() && rules.is_empty() {
+        return Ok(false);
+    }
 
-    let target = stores::open(&config, &config.common.storage, Access::Write).await?;
+    // Once the target is marked, no server starts on it until the restore is complete.
+    for tenant in &tenants {
+        let min_version = manifest.tables.get(tenant).copied().unwrap_or(0);
+        check_restorable(&source, &TenantId::new(tenant)?, min_version).await.with_context(|| {
+            format!("the table of tenant {tenant} in {} cannot be restored, and nothing was changed; run `skald table repair` on a copy of it, or select other tenants with --tenant", storage.place())
+        })?;
+    }
+    let target = stores::open(config, &config.common.storage, Access::Write).await?;
     begin_restore(&target, &tenants, &place).await?;
     let (mut failures, mut is_finished) = (0, true);
     for tenant in &tenants {
-        let min_version = manifest.tables.get(tenant).copied().unwrap_or(0);
-        let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore, min_version };
+        let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore };
         is_finished &= copy.run(tenant, &mut failures).await.is_some();
     }
-    for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, &args.tenants)) {
+    for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, selected)) {
         let path = Path::parse(path)?;
         if rules.get(&path).is_none_or(|group| crc32fast::hash(group) != *crc) {
             println!("error: rule group {path} is missing or corrupt");
@@ -157,8 +188,8 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
             failures += 1;
         }
     }
-    if let Some(store) = rule_store(&config, &target, Access::Write).await? {
-        for (path, group) in read_rules(&store, &args.tenants).await? {
+    if let Some(store) = rule_store(config, &target, Access::Write).await? {
+        for (path, group) in read_rules(&store, selected).await? {
             if decode_group(&group).is_ok() && rules.remove(&path).is_some_and(|old| old != group) {
                 println!("note: keeping rule group {path}, which differs from the backup");
             }
@@ -175,6 +206,21 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
         "{failures} objects listed above could not be restored; everything else was. See `skald table check`"
     );
     println!("restore to {place} is complete");
+    Ok(true)
+}
+
+/// Fails if a table's log or delete requests are unreadable, or if it was rolled back to before `min_version`.
+async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64) -> Result<()> {
+    let snapshot = source.snapshot(tenant).await?;
+    ensure!(snapshot.version != NO_VERSION, "the table is missing");
+    ensure!(
+        snapshot.version >= min_version,
+        "the table is at version {}, expected {min_version}",
+        snapshot.version
+    );
+    if snapshot.deletes() > 0 {
+        source.read_delete_list(tenant, snapshot.deletes()).await?;
+    }
     Ok(())
 }
 
@@ -206,8 +252,6 @@ struct TableCopy<'a> {
     source: &'a Catalog,
     target: &'a Catalog,
     mode: MirrorMode,
-    /// A source that is older has been rolled back.
-    min_version: i64,
 }
 
 impl TableCopy<'_> {
@@ -220,13 +264,6 @@ impl TableCopy<'_> {
 
     async fn try_run(&self, tenant: &str, failures: &mut usize) -> Result<i64> {
         let tenant = TenantId::new(tenant)?;
-        let table = TableVersion::read(self.source, &tenant).await?.context("the table is missing")?;
-        ensure!(
-            table.version >= self.min_version,
-            "the table is at version {}, expected {}",
-            table.version,
-            self.min_version
-        );
         let style = ProgressStyle::with_template(
             "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left",
         )?;
@@ -321,23 +358,35 @@ async fn read_rules(store: &dyn ObjectStore, tenants: &[String]) -> Result<BTree
     Ok(groups)
 }
 
-/// Mirrors rule groups, but keeps the previous copy of a corrupt one. Returns the number of corrupt groups.
+/// Mirrors the rule groups whose path `is_updated` selects, but keeps the previous copy of a corrupt one. Returns the number of corrupt groups.
 async fn back_up_rules(
     mut groups: BTreeMap<Path, Bytes>,
     target: &dyn ObjectStore,
-    tenants: &[String],
+    is_updated: impl Fn(&str) -> bool,
     manifest: &mut Manifest,
 ) -> Result<usize> {
-    for path in read_rules(target, tenants).await?.keys().filter(|path| !groups.contains_key(*path)) {
+    groups.retain(|path, _| is_updated(path.as_ref()));
+    for path in read_rules(target, &[])
+        .await?
+        .keys()
+        .filter(|path| is_updated(path.as_ref()) && !groups.contains_key(*path))
+    {
         delete_if_there(target, path).await?;
     }
-    manifest.rules.retain(|known, _| {
-        !is_selected_rule(known, tenants) || groups.keys().any(|path| path.as_ref() == known)
-    });
+    manifest.rules.retain(|known, _| !is_updated(known) || groups.keys().any(|path| path.as_ref() == known));
     let corrupt = drop_corrupt_rules(&mut groups);
     write_rules(target, &groups).await?;
     manifest.rules.extend(groups.iter().map(|(path, group)| (path.to_string(), crc32fast::hash(group))));
     Ok(corrupt)
+}
+
+/// Returns the path of a rule group beside the tables of `previous` that `current` lacks.
+pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> Result<Option<Path>> {
+    let current = read_rules(&default_rule_store(current), &[]).await?;
+    Ok(read_rules(&default_rule_store(previous), &[])
+        .await?
+        .into_keys()
+        .find(|path| !current.contains_key(path)))
 }
 
 /// Prints and counts the corrupt rule groups of `tenants`, or of all if that is empty.

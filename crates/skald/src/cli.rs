@@ -324,6 +324,7 @@ impl ServeArgs {
             files: files.map(PathBuf::from).collect(),
             expand_env: *expand_env,
             environment: crate::config::environment(),
+            cgroup_limit: crate::config::cgroup_limit(),
             flags,
         })
     }

@@ -61,7 +61,16 @@ impl LastStart {
     }
 }
 
-/// Fails if the previous storage location has a table, or a version of one, that `catalog` lacks.
+/// Returns the directory in which the last start kept its tables, if the storage has changed since and the directory is not abandoned.
+pub(crate) fn previous_directory(config: &Config) -> Option<Storage> {
+    let location = LastStart::read(config)?.tables;
+    let has_moved = location != Location::from_config(config) && !config.common.abandon_previous_storage;
+    let Location::Directory(directory) = location else { return None };
+    let directory = config.common.path_prefix.join(directory);
+    (has_moved && directory.exists()).then(|| Storage::from_directory(directory))
+}
+
+/// Fails if the previous storage location has a table, or a version of one, that `catalog` lacks, or if the store was emptied.
 pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<()> {
     let common = &config.common;
     let flushed = || {
@@ -70,11 +79,13 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
     };
     match LastStart::read(config).map(|start| start.tables) {
         _ if common.abandon_previous_storage => Ok(()),
-        Some(location) if location == Location::from_config(config) => Ok(()),
+        Some(location) if location == Location::from_config(config) => require_any(config, catalog).await,
         // The credentials of that bucket are gone, but the log knows what it has flushed there.
         Some(Location::Bucket(bucket)) => require(config, catalog, &bucket, flushed()).await,
         Some(Location::Directory(directory)) => {
-            require_all(config, catalog, &Storage::from_directory(common.path_prefix.join(directory))).await
+            let previous = Storage::from_directory(common.path_prefix.join(directory));
+            require_all(config, catalog, &previous).await?;
+            require_rules(config, catalog, &previous).await
         }
         // Without a record, the likely locations are searched.
         None => {
@@ -100,6 +111,29 @@ pub(crate) async fn report_lost_commits(config: &Config, catalog: &Catalog) {
         .await;
 }
 
+/// Fails if the store has no table at all although this ingester has flushed to it.
+async fn require_any(config: &Config, catalog: &Catalog) -> Result<()> {
+    if !flushed_versions(&config.ingester.wal.dir).is_empty() && catalog.tenants().await?.is_empty() {
+        bail!(
+            "{} is empty, but this ingester has flushed entries there. Mount it, or run `skald restore`. To start without that \
+             data, set common.abandon_previous_storage=true",
+            config.common.storage.place()
+        );
+    }
+    Ok(())
+}
+
+async fn require_rules(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
+    let has_own_store = config.ruler_storage.files().is_some() || config.ruler_storage.bucket().is_some();
+    if let Ok(tables) = stores::open(config, previous, Access::Read).await
+        && !has_own_store
+        && let Some(path) = crate::backup::find_missing_rule(&tables, catalog).await?
+    {
+        return Err(storage_changed(config, &previous.place(), &format!("the rule group {path}")));
+    }
+    Ok(())
+}
+
 async fn require_all(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
     if stores::identity(previous) == stores::identity(&config.common.storage) {
         return Ok(());
@@ -120,14 +154,17 @@ async fn require(
     for table in tables {
         if !TableVersion::read(catalog, &table.tenant).await?.is_some_and(|current| current.continues(&table))
         {
-            let current = config.common.storage.place();
-            bail!(
-                "the storage location has changed to {current}, but {previous} holds data of tenant {} that is not there. Point \
-                 common.storage at it again, or copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to \
-                 NEW` with the old ones. To start without that data, set common.abandon_previous_storage=true",
-                table.tenant
-            );
+            return Err(storage_changed(config, previous, &format!("data of tenant {}", table.tenant)));
         }
     }
     Ok(())
+}
+
+fn storage_changed(config: &Config, previous: &str, missing: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "the storage location has changed to {}, but {previous} holds {missing} that is not there. Point common.storage at it again, or \
+         copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to NEW` with the old ones. To start \
+         without that data, set common.abandon_previous_storage=true",
+        config.common.storage.place()
+    )
 }

@@ -4,6 +4,7 @@
 //! across processes.
 
 mod alone;
+mod bootstrap;
 mod cluster;
 mod foundation;
 mod lifecycle;
@@ -45,7 +46,7 @@ use lifecycle::Departure;
 use process::{Phase, Process};
 use roles::Roles;
 use target::{Role, Targets};
-pub(crate) use target::{is_all, names as target_names};
+pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
 /// The longest time for sending the last traces.
 const TRACES_DEADLINE: Duration = Duration::from_secs(5);
@@ -146,7 +147,7 @@ pub(crate) async fn run_for<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(Sock
 
 /// Logs once how this process is built and configured.
 fn announce(loaded: &LoadedConfig) {
-    let LoadedConfig { config, unused, file } = loaded;
+    let LoadedConfig { config, unused, file, memory_limit } = loaded;
     tracing::info!(
         version = build_info::VERSION,
         revision = build_info::INFO.revision,
@@ -168,6 +169,14 @@ fn announce(loaded: &LoadedConfig) {
     }
     for (key, missing) in losses.features {
         tracing::warn!(key, missing, "this setting of Loki asks for something that it does not get");
+    }
+    let budgets_bytes = config.peak_memory_bytes();
+    if let Some(limit_bytes) = memory_limit.filter(|limit| *limit < budgets_bytes) {
+        tracing::warn!(
+            limit_bytes,
+            budgets_bytes,
+            "the memory budgets exceed the memory limit; the process may be killed under load"
+        );
     }
     let limits = &config.limits_config.0;
     let expires =

@@ -43,6 +43,11 @@ impl Layer {
         !matches!(self.origin, Origin::File(_)) && self.tree.pointer(pointer).is_some()
     }
 
+    /// Returns true if this layer sets a key with dots.
+    pub(super) fn sets(&self, key: &str) -> bool {
+        !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
+    }
+
     /// Reads a file. Returns the layer and the keys of Loki that have no effect.
     pub(super) fn file(
         path: &Path,

@@ -10,6 +10,7 @@ mod keys;
 mod layer;
 mod limits;
 mod loki_file;
+mod memory;
 mod overrides;
 mod rule_storage;
 mod s3_url;
@@ -32,12 +33,15 @@ use skald_runtime::tls::TlsError;
 pub(crate) use flags::is_known as is_flag;
 use layer::Layer;
 pub(crate) use limits::LimitsSection;
+pub(crate) use memory::cgroup_limit;
 pub(crate) use overrides::{LimitsView, Overrides};
 pub(crate) use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
     QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server, Storage, StorageSection,
 };
 pub(crate) use unused::{Losses, Unused};
+
+use crate::node::target_roles;
 
 /// The sections about TLS, as errors name them.
 pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
@@ -129,6 +133,8 @@ pub(crate) struct Sources {
     pub(crate) environment: Vec<(String, String)>,
     /// The keys that the command line sets. They win over all others.
     pub(crate) flags: Vec<Flag>,
+    /// The memory limit of the process's cgroup, in bytes.
+    pub(crate) cgroup_limit: Option<u64>,
 }
 
 /// A flag that sets a key.
@@ -151,6 +157,8 @@ pub(crate) struct LoadedConfig {
     pub(crate) unused: Vec<Unused>,
     /// The file that was read.
     pub(crate) file: Option<PathBuf>,
+    /// The configured or detected memory limit, in bytes.
+    pub(crate) memory_limit: Option<u64>,
 }
 
 /// The reason why there is no configuration. It names the file or the variable, and the key.
@@ -188,17 +196,34 @@ impl Config {
             && !is_overridden("/common/storage/filesystem/chunks_directory");
         let mut unused = Vec::new();
         let mut figment = Figment::from(Serialized::defaults(Config::default()));
-        for (layer, without_effect) in layers {
+        for (layer, without_effect) in &layers {
             figment = figment.merge(layer);
-            unused.extend(without_effect);
+            unused.extend_from_slice(without_effect);
         }
-        let mut config: Config = figment.extract().map_err(|e| Error(layer::explain(e)))?;
+        let extract = |figment: &Figment| figment.extract::<Config>().map_err(|e| Error(layer::explain(e)));
+        let mut config = extract(&figment)?;
+        let limit = match config.common.memory_limit {
+            0 => sources.cgroup_limit.map(memory::Limit::Detected),
+            bytes => Some(memory::Limit::Configured(bytes)),
+        };
+        if let Some(limit) = limit {
+            let is_set = |key: &str| layers.iter().any(|(layer, _)| layer.sets(key));
+            let budgets = memory::derive(limit, &target_roles(&config.target), &as_tree(&config), is_set);
+            config = extract(&budgets.into_iter().fold(figment, |figment, budget| figment.merge(budget)))?;
+        }
+        let memory_limit =
+            limit.map(|(memory::Limit::Configured(bytes) | memory::Limit::Detected(bytes))| bytes);
         if shares_loki_store {
             loki_file::separate_tables(&mut config.common, uses_data_flag);
         }
         config.fill_in();
         config.validate()?;
-        Ok(LoadedConfig { config, unused, file })
+        Ok(LoadedConfig { config, unused, file, memory_limit })
+    }
+
+    /// Returns the bytes of memory that this process uses if all its budgets are full.
+    pub(crate) fn peak_memory_bytes(&self) -> u64 {
+        memory::peak_bytes(&target_roles(&self.target), &as_tree(self))
     }
 
     /// Returns the configuration as YAML, with secrets masked.

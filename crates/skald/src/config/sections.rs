@@ -138,6 +138,12 @@ pub(crate) struct Common {
     pub(crate) storage: Storage,
     /// Starts even if `storage` has changed and the previous location holds data that the new one lacks.
     pub(crate) abandon_previous_storage: bool,
+    /// The `memberlist.node_name` of the member that initializes an empty store with the tables of its previous directory. The
+    /// other members wait for it.
+    pub(crate) bootstrap_member: String,
+    /// Bytes of memory from which the default budgets are derived; 0 means the limit of the cgroup, which only lowers them.
+    #[serde(with = "skald_runtime::units::bytes")]
+    pub(crate) memory_limit: u64,
     /// The store of Loki's own data, if the file is Loki's and the tables were given a location apart from it.
     #[serde(skip)]
     pub(crate) loki_storage: Option<Storage>,
@@ -151,6 +157,8 @@ impl Default for Common {
             instance_addr: String::new(),
             storage: Storage::default(),
             abandon_previous_storage: false,
+            bootstrap_member: String::new(),
+            memory_limit: 0,
             loki_storage: None,
         }
     }

@@ -154,7 +154,7 @@ storage_config: {use_thanos_objstore: true}",
 
 #[test]
 fn without_a_file_everything_lies_below_data() {
-    let LoadedConfig { config, unused, file } = Config::load(&Sources::default()).unwrap();
+    let LoadedConfig { config, unused, file, .. } = Config::load(&Sources::default()).unwrap();
     assert_eq!(config.common.storage.place(), "data/tables");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("data/wal"));
     assert!(!config.auth_enabled && unused.is_empty() && file.is_none());

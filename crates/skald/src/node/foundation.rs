@@ -19,11 +19,11 @@ use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog};
 
-use super::alone;
 use super::cluster::Cluster;
 use super::process::Process;
 use super::roles::ingester;
 use super::target::Targets;
+use super::{alone, bootstrap};
 use crate::config::Config;
 use crate::stores::{self, Access};
 use crate::{backup, disk, last_start};
@@ -74,6 +74,7 @@ impl Foundation {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
         let catalog = open_tables(config, process, targets.has(Role::Querier), &caches, &registry).await?;
+        Box::pin(bootstrap::run(config, &catalog, process)).await?;
         Box::pin(last_start::check_storage(config, &catalog)).await?;
         backup::take_over(&catalog, &config.common.storage.place()).await?;
         if targets.has(Role::Ingester) {

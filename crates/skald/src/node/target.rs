@@ -52,6 +52,11 @@ pub(crate) fn is_all(target: &str) -> bool {
     Targets::parse(target).is_ok_and(|t| t.is_all())
 }
 
+/// Returns the roles of a target; none if it is invalid, which the start reports.
+pub(crate) fn roles(target: &str) -> Vec<Role> {
+    Targets::parse(target).map(|targets| targets.roles()).unwrap_or_default()
+}
+
 /// The roles of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Targets(BTreeSet<Role>);

@@ -93,3 +93,74 @@ fn a_table_restored_from_an_older_backup_does_not_overwrite_a_newer_one() {
     assert_fails(&restored, &["backup", "--to", text(&newer)], "keep this backup");
     succeed(&restored, &["backup", "--to", text(&older)]);
 }
+
+#[test]
+fn a_backup_is_not_updated_from_a_source_that_has_lost_entries() {
+    type Loss = fn(data: &Path, earlier: &Path);
+    fn replace(folder: &Path, earlier: &Path) {
+        fs::remove_dir_all(folder).unwrap();
+        copy_dir(earlier, folder);
+    }
+    let losses: [Loss; 4] = [
+        |data, earlier| replace(&data.join("tables"), &earlier.join("tables")),
+        replace,
+        |data, _| fs::remove_dir_all(data).unwrap(),
+        |data, _| {
+            fs::remove_file(&live_blocks(data)[1]).unwrap();
+            fs::remove_file(data.join(format!("tables/fake/_delta_log/{:020}.json", 1))).unwrap();
+        },
+    ];
+    for lose in losses {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, earlier, backup, restored] =
+            ["data", "earlier", "backup", "restored"].map(|name| dir.path().join(name));
+        let back_up = ["backup", "--to", text(&backup)];
+        Server::start(&data, &[NO_COMPACTION]).push_lines("a", 3, &["1"]).flush();
+        copy_dir(&data, &earlier);
+        let server = Server::start(&data, &[NO_COMPACTION]);
+        server.push_lines("a", 2, &["2"]).flush().push_lines("a", 1, &["3"]).flush();
+        server.set_rules(&json!([{"alert": "Kept", "expr": "vector(1)"}]));
+        server.terminate();
+        succeed(&data, &back_up);
+
+        lose(&data, &earlier);
+        let server = Server::start(&data, &[NO_COMPACTION]);
+        for _ in 0..4 {
+            server.push_lines("a", 0, &["later"]).flush();
+        }
+        assert_fails(&data, &back_up, "keep this backup");
+        succeed(&restored, &["restore", "--from", text(&backup)]);
+        let server = Server::start(&restored, &[]);
+        assert_eq!(server.all_lines().unwrap(), ["1", "2", "3"]);
+        server.await_text("/loki/api/v1/rules", "Kept");
+    }
+}
+
+#[test]
+fn a_backup_that_cannot_be_restored_leaves_the_store_usable() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup, other] = ["data", "backup", "other"].map(|name| dir.path().join(name));
+    Server::start(&data, &[]).push_lines("a", 0, &["line"]).flush();
+    succeed(&data, &["backup", "--to", text(&backup)]);
+    walk(&backup.join("fake/_delta_log")).iter().for_each(|file| write(file, b"corrupt"));
+    assert_fails(&other, &["restore", "--from", text(&backup)], "nothing was changed");
+    Server::start(&other, &[]);
+}
+
+#[test]
+fn a_store_that_lacks_all_tables_or_a_rule_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, new) = (dir.path().join("data"), dir.path().join("new"));
+    let serve = ["serve", "--listen", "127.0.0.1:0"];
+    let server = Server::start(&data, &[NO_COMPACTION]);
+    server.push_lines("a", 0, &["line"]).flush();
+    succeed(&data, &["backup", "--to", text(&new)]);
+    server.set_rules(&json!([{"alert": "Late", "expr": "vector(1)"}]));
+    server.terminate();
+    let moved = format!("--set=common.storage.filesystem.chunks_directory={}", new.display());
+    assert_fails(&data, &[&serve[..], &[&moved]].concat(), "the rule group");
+
+    fs::remove_dir_all(data.join("tables")).unwrap();
+    assert_fails(&data, &serve, "is empty");
+    Server::start(&data, &["--set=common.abandon_previous_storage=true"]);
+}
