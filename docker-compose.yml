@@ -2,13 +2,16 @@
 #
 #   docker compose up -d                     API on http://127.0.0.1:3100, Grafana on http://127.0.0.1:3000
 #   docker compose --profile demo up -d      and a generator that makes up logs
-#   docker compose down -v                   away with everything
+#   docker compose --profile sql up -d       and Trino, with the logs as the table delta.skald.logs
+#   docker compose --profile '*' down -v     removes everything, also the data
 #
 # See docs/docker.md. There are no passwords, so only this machine can reach the ports.
 name: skald
 
 x-skald: &skald
+  # The service `api` builds this image. No registry has it.
   image: skald
+  pull_policy: never
   restart: unless-stopped
   volumes:
     - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
@@ -26,16 +29,18 @@ x-store-keys: &store-keys
   AWS_SECRET_ACCESS_KEY: only-for-this-machine
 
 services:
-  # Distributor and query frontend in one process, so that there is one port for pushes and queries.
+  # Distributor, query frontend and ruler in one process, so that one port serves pushes, queries, rules and the web UI.
   api:
     <<: *skald
+    pull_policy: build
     build:
       context: .
       dockerfile: deploy/docker/Dockerfile
     hostname: api
     environment:
       <<: *store-keys
-      SKALD_TARGET: distributor,query-frontend
+      SKALD_TARGET: distributor,query-frontend,ruler
+      SKALD_RULER__ALERTMANAGER_URL: ${ALERTMANAGER_URL:-}
     ports:
       - "127.0.0.1:${SKALD_PORT:-3100}:3100"
 
@@ -96,9 +101,24 @@ services:
       <<: *store-keys
       SKALD_TARGET: compactor
 
+  # Loads the alerts of deploy/rules and exits. Rules in other namespaces stay.
+  rules:
+    image: skald
+    pull_policy: never
+    command: [rules, sync, --keep-others, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/training.yaml]
+    restart: on-failure
+    environment:
+      SKALD_ADDR: http://api:3100
+    volumes:
+      - ./deploy/rules:/rules:ro
+    depends_on:
+      api:
+        condition: service_healthy
+
   # Sends the logs of all containers on this machine, its own ones included: {job="containers"}.
   collector:
-    image: skald:latest
+    image: skald
+    pull_policy: never
     restart: unless-stopped
     entrypoint: ["/usr/bin/skald-collector"]
     command: ["-config.file=/etc/skald/promtail.yaml"]
@@ -114,8 +134,8 @@ services:
       timeout: 6s
       retries: 30
     depends_on:
-      api:
-        condition: service_healthy
+      rules:
+        condition: service_completed_successfully
 
   # The object store. The bucket is made at the start.
   seaweedfs:
@@ -158,16 +178,39 @@ services:
     ports:
       - "127.0.0.1:${GRAFANA_PORT:-3000}:3000"
 
-  # The metrics of all processes, for Grafana's dashboards.
+  # The metrics of all processes, for Grafana's dashboards and for the alerts on Skald's health.
   prometheus:
     image: prom/prometheus:v3.5.0
     restart: unless-stopped
     volumes:
       - ./deploy/docker/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/prometheus/skald.yaml:/etc/prometheus/alerts.yaml:ro
+
+  # Distributed SQL on the same bucket: docker compose exec trino trino --catalog delta --schema skald
+  trino:
+    profiles: [sql]
+    image: trinodb/trino:434
+    restart: unless-stopped
+    init: true
+    command: ["/bin/sh", "/etc/skald/start.sh"]
+    environment: *store-keys
+    volumes:
+      - ./deploy/docker/trino/delta.properties:/etc/trino/catalog/delta.properties:ro
+      - ./deploy/docker/trino/start.sh:/etc/skald/start.sh:ro
+    ports:
+      - "127.0.0.1:${TRINO_PORT:-8080}:8080"
+    healthcheck:
+      test: ["CMD", "test", "-e", "/tmp/registered"]
+      interval: 2s
+      start_period: 5m
+    depends_on:
+      api:
+        condition: service_healthy
 
   generator:
     profiles: [demo]
     image: skald-generator
+    pull_policy: build
     build:
       context: .
       dockerfile: deploy/docker/Dockerfile

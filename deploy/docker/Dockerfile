@@ -3,8 +3,10 @@
 #
 #   docker build -f deploy/docker/Dockerfile -t skald .
 #
-# The profile `dist` takes long to build; `--build-arg PROFILE=release` is faster. This needs BuildKit, the default
-# since Docker 23. Dockerfile.binary makes the same images from an existing binary, so change both files together.
+# This needs BuildKit, the default since Docker 23. docs/docker.md lists the build arguments.
+
+# `build` compiles the binaries; `prebuilt` takes them from target/image.
+ARG BINARIES=build
 ARG BUILDER=rust:1.95-slim-bookworm
 # This image has glibc, libgcc and certificates. It must be of the same Debian release as the builder, because of
 # glibc.
@@ -15,25 +17,32 @@ ARG BUSYBOX=busybox:1.37-musl
 
 FROM ${BUSYBOX} AS tools
 # Under these names busybox is only these programs.
-RUN mkdir /tools && cp /bin/busybox /tools/wget && ln -s wget /tools/df
+RUN mkdir /tools /empty && cp /bin/busybox /tools/wget && ln -s wget /tools/df
 
 FROM ${BUILDER} AS build
-ARG PROFILE=dist
+ARG PROFILE=release
 # `skald version` prints these.
 ARG SKALD_REVISION=unknown
 ARG SKALD_BRANCH=unknown
 ARG SKALD_BUILD_DATE=unknown
 WORKDIR /source
-COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/source/target \
+COPY Cargo.toml Cargo.lock ./
+COPY crates crates
+COPY xtask xtask
+COPY page/dist page/dist
+RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry \
+    --mount=type=cache,sharing=locked,target=/source/target \
     cargo build --locked --package skald --package skald-collector --profile "$PROFILE" && \
-    cp "target/$PROFILE/skald" "target/$PROFILE/skald-collector" /usr/bin && \
-    mkdir /data
+    cp "target/$PROFILE/skald" "target/$PROFILE/skald-collector" /usr/bin
+
+FROM scratch AS prebuilt
+COPY target/image/skald target/image/skald-collector /usr/bin/
+
+FROM ${BINARIES} AS binaries
 
 # An image that makes up logs and pushes them, for the demo in docker-compose.yml.
 FROM ${GENERATOR_BASE} AS generator
-COPY --from=build /usr/bin/skald /usr/bin/skald
+COPY --from=binaries /usr/bin/skald /usr/bin/skald
 COPY deploy/docker/generate.sh /usr/bin/generate
 USER 10001:10001
 ENTRYPOINT ["/bin/sh", "/usr/bin/generate"]
@@ -46,11 +55,11 @@ LABEL org.opencontainers.image.title="Skald" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.revision="${SKALD_REVISION}"
 COPY --from=tools /tools /usr/bin
-COPY --from=build /usr/bin/skald /usr/bin/skald-collector /usr/bin/
+COPY --from=binaries /usr/bin/skald /usr/bin/skald-collector /usr/bin/
 COPY deploy/docker/skald.yaml /etc/skald/skald.yaml
 # New volumes take their owner from these directories. Files for Loki's image name the second.
-COPY --from=build --chown=10001:10001 /data /var/lib/skald
-COPY --from=build --chown=10001:10001 /data /loki
+COPY --from=tools --chown=10001:10001 /empty /var/lib/skald
+COPY --from=tools --chown=10001:10001 /empty /loki
 USER 10001:10001
 WORKDIR /var/lib/skald
 VOLUME /var/lib/skald

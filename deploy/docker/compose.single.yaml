@@ -6,6 +6,7 @@ name: skald-single
 services:
   skald:
     image: skald
+    pull_policy: build
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile

@@ -2,6 +2,8 @@
 global:
   scrape_interval: 15s
 
+rule_files: [alerts.yaml]
+
 scrape_configs:
   - job_name: skald
     static_configs:
@@ -13,3 +15,6 @@ scrape_configs:
           - querier-1:3100
           - querier-2:3100
           - compactor:3100
+  - job_name: collector
+    static_configs:
+      - targets: [collector:9080]

@@ -15,6 +15,9 @@ scrape_configs:
         target_label: container
       - source_labels: [__meta_docker_container_label_com_docker_compose_project]
         target_label: project
+      # The alerts and dashboards select by `namespace`, as on Kubernetes.
+      - source_labels: [project]
+        target_label: namespace
       - source_labels: [__meta_docker_container_label_com_docker_compose_service]
         target_label: app
       - source_labels: [__meta_docker_container_log_stream]

@@ -33,13 +33,16 @@ tests:
     alertname: SkaldRequestErrors
     exp_alerts:
     - exp_labels: {severity: critical, job: skald, route: loki_api_v1_push}
-      exp_annotations: {summary: "skald loki_api_v1_push: 20 % of the requests fail"}
+      exp_annotations:
+        summary: "skald loki_api_v1_push: 20 % of the requests fail"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
   - eval_time: 30m
     alertname: SkaldRequestLatency
     exp_alerts:
     - exp_labels: {severity: warning, job: skald, route: loki_api_v1_query}
       exp_annotations:
         summary: "skald loki_api_v1_query: one request in a hundred takes 4.6 s or more"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
   - {eval_time: 15m, alertname: SkaldPanics}
   - eval_time: 25m
     alertname: SkaldPanics
@@ -47,6 +50,7 @@ tests:
     - exp_labels: {severity: critical, job: skald}
       exp_annotations:
         summary: "skald: a part of Skald has ended by an error of its own; look for panic in its log"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
   - {eval_time: 2h, alertname: SkaldCompactorDoesNotRun}
   - eval_time: 5h
     alertname: SkaldCompactorDoesNotRun
@@ -54,32 +58,42 @@ tests:
     - exp_labels: {severity: critical}
       exp_annotations:
         summary: Tables have not been compacted for 3 hours; queries get slower, and nothing expires
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
   - eval_time: 30m
     alertname: SkaldEntriesRefused
     exp_alerts:
     - exp_labels: {severity: warning, tenant: t, reason: rate_limited}
-      exp_annotations: {summary: "entries of tenant t are refused: rate_limited"}
+      exp_annotations:
+        summary: "entries of tenant t are refused: rate_limited"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
   - eval_time: 30m
     alertname: SkaldMemoryRefusals
     exp_alerts:
     - exp_labels: {severity: warning, job: skald}
       exp_annotations:
         summary: "skald: pushes are refused, because the ingester has no memory left (ingester.memory_budget)"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
   - eval_time: 30m
     alertname: SkaldRulesFail
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
-      exp_annotations: {summary: "rules of g fail; /prometheus/api/v1/rules says why"}
+      exp_annotations:
+        summary: "rules of g fail; /prometheus/api/v1/rules says why"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
   - eval_time: 25m
     alertname: SkaldRulesMissed
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
-      exp_annotations: {summary: "g was not evaluated for so long that alerts may be missing"}
+      exp_annotations:
+        summary: "g was not evaluated for so long that alerts may be missing"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
   - eval_time: 30m
     alertname: SkaldAlertsDoNotArrive
     exp_alerts:
     - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
-      exp_annotations: {summary: "http://a does not take alerts"}
+      exp_annotations:
+        summary: "http://a does not take alerts"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
 - interval: 1m
   input_series:
   - series: 'skald_storage_corruptions_total{job="skald"}'
@@ -95,19 +109,99 @@ tests:
     alertname: SkaldCorruptObjects
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
-      exp_annotations: {summary: "skald: stored objects are missing or corrupt; run skald table check"}
+      exp_annotations:
+        summary: "skald: stored objects are missing or corrupt; run skald table check"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcorruptobjects
   - eval_time: 15m
     alertname: SkaldQuarantinedBlocks
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
-      exp_annotations: {summary: "skald: unreferenced blocks hold entries that their table lacks; run skald table check"}
+      exp_annotations:
+        summary: "skald: unreferenced blocks hold entries that their table lacks; run skald table check"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
   - eval_time: 15m
     alertname: SkaldClockJumped
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
-      exp_annotations: {summary: "skald: the clock has jumped ahead, and retention is paused"}
+      exp_annotations:
+        summary: "skald: the clock has jumped ahead, and retention is paused"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
   - eval_time: 15m
     alertname: SkaldDuplicateProcesses
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
-      exp_annotations: {summary: "skald: two processes use one store or one ingester name; stop one of them"}
+      exp_annotations:
+        summary: "skald: two processes use one store or one ingester name; stop one of them"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
+- interval: 1m
+  input_series:
+  - series: 'up{job="skald", instance="a"}'
+    values: "1x5 0x30"
+  - series: 'loki_build_info{job="skald", instance="a", product="skald"}'
+    values: "1x5 stale"
+  - series: 'up{job="gone", instance="b"}'
+    values: "1x5 stale"
+  - series: 'loki_build_info{job="gone", instance="b", product="skald"}'
+    values: "1x5 stale"
+  # A pod that was replaced, and a target that is not Skald's.
+  - series: 'loki_build_info{job="skald", instance="old", product="skald"}'
+    values: "1x5 stale"
+  - series: 'up{job="other", instance="c"}'
+    values: "0x35"
+  - series: 'up{job="collector", instance="d"}'
+    values: "1x5 0x30"
+  - series: 'promtail_build_info{job="collector", instance="d", product="skald-collector"}'
+    values: "1x5 stale"
+  - series: 'loki_storage_bytes_used{instance="a"}'
+    values: "50x5 90x30"
+  - series: 'loki_storage_bytes_total{instance="a"}'
+    values: "100x35"
+  - series: 'skald_ingester_flushes_total{instance="a", outcome="error"}'
+    values: "0x5 1+1x30"
+  - series: 'promtail_dropped_entries_total{instance="d", reason="rate_limited"}'
+    values: "0x15 7x20"
+  alert_rule_test:
+  - {eval_time: 5m, alertname: SkaldProcessDown}
+  - eval_time: 20m
+    alertname: SkaldProcessDown
+    exp_alerts:
+    - exp_labels: {severity: critical, job: skald, instance: a}
+      exp_annotations:
+        summary: "skald a: Skald is down"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+    - exp_labels: {severity: critical, job: gone}
+      exp_annotations:
+        summary: "gone : Skald is down"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldprocessdown
+  - {eval_time: 5m, alertname: SkaldDiskFilling}
+  - eval_time: 20m
+    alertname: SkaldDiskFilling
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: a}
+      exp_annotations:
+        summary: "a: the disk is 90 % full"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
+  - {eval_time: 5m, alertname: SkaldFlushesFail}
+  - eval_time: 20m
+    alertname: SkaldFlushesFail
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: a}
+      exp_annotations:
+        summary: "a: flushes fail; pushes are refused once the ingester's memory is full"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
+  - {eval_time: 5m, alertname: SkaldCollectorDown}
+  - eval_time: 20m
+    alertname: SkaldCollectorDown
+    exp_alerts:
+    - exp_labels: {severity: warning, job: collector, instance: d}
+      exp_annotations:
+        summary: "d: the collector is down"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
+  - {eval_time: 5m, alertname: SkaldCollectorDropsEntries}
+  - eval_time: 20m
+    alertname: SkaldCollectorDropsEntries
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: d, reason: rate_limited}
+      exp_annotations:
+        summary: "d: the collector has dropped entries: rate_limited"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordropsentries

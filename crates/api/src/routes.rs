@@ -202,6 +202,48 @@ impl Route {
 mod tests {
     use super::*;
 
+    /// Returns the upstream of the gateway's longest matching prefix; `None` if that location refuses requests.
+    fn upstream(path: &str) -> Option<&'static str> {
+        let locations = include_str!("../../../deploy/helm/files/nginx.conf").split("location ").skip(1);
+        let matching = locations
+            .filter_map(|location| location.split_once(' '))
+            .filter(|(prefix, _)| path.starts_with(prefix));
+        let (_, body) = matching.max_by_key(|(prefix, _)| prefix.len()).unwrap();
+        Some(body.split_once("://")?.1.split_once(';')?.0)
+    }
+
+    fn paths<S>(routes: &[Served<S>]) -> Vec<&'static str> {
+        routes.iter().map(|(route, _)| route.path).collect()
+    }
+
+    #[test]
+    fn the_gateway_sends_each_route_to_a_component_that_serves_it() {
+        let tables = [
+            (paths(&of_process()), Some("query-frontend")),
+            (paths(&of_distributor()), Some("distributor")),
+            (paths(&of_query_frontend()), Some("query-frontend")),
+            (paths(&of_tails()), Some("query-frontend")),
+            (paths(&of_delete_requests()), Some("query-frontend")),
+            (paths(&of_flushes()), Some("query-frontend")),
+            (paths(&of_ingester()), None),
+            (paths(&of_compactor()), Some("compactor")),
+            (paths(&of_ruler()), Some("ruler")),
+            (paths(&of_cluster()), Some("query-frontend")),
+            (paths(&of_page()), Some("query-frontend")),
+        ];
+        assert_eq!(
+            include_str!("routes.rs").matches("() -> Vec<Served<").count(),
+            tables.len() + 1,
+            "a table is not checked"
+        );
+        for (paths, expected) in tables {
+            for path in paths {
+                let concerns_one_process = ["/metrics", "/log_level"].contains(&path);
+                assert_eq!(upstream(path), expected.filter(|_| !concerns_one_process), "{path}");
+            }
+        }
+    }
+
     #[test]
     fn metrics_call_routes_as_loki_does() {
         for (path, name) in [

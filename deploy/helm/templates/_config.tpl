@@ -1,70 +1,149 @@
-{{/*
-The configuration of Skald: the defaults of files/loki.yaml, then the values, then structuredConfig.
-*/}}
+{{/* The configuration of Skald: what the layout needs, then the sections in the values, then structuredConfig. */}}
 {{- define "skald.config" -}}
-{{- $values := .Values.loki -}}
-{{- $config := .Files.Get "files/loki.yaml" | fromYaml -}}
-{{- $replicas := int .Values.singleBinary.replicas -}}
-{{- $_ := set $config "auth_enabled" $values.auth_enabled -}}
-{{- $_ := set $config.common "replication_factor" ($values.commonConfig.replication_factor | default (min 3 $replicas)) -}}
-{{- if or .Values.objectStore.enabled (ne $values.storage.type "filesystem") -}}
-{{- $_ := set $config.common "storage" (include "skald.bucket" . | fromYaml) -}}
-{{- $_ := set $config.compactor "delete_request_store" (ternary "s3" $values.storage.type .Values.objectStore.enabled) -}}
-{{- else if gt $replicas 1 -}}
-{{- fail "several pods need a bucket: set loki.storage, or objectStore.enabled" -}}
+{{- $loki := deepCopy .Values.loki -}}
+{{- $config := include "skald.layoutConfig" . | fromYaml -}}
+{{- range $key, $section := dict "commonConfig" "common" "rulerConfig" "ruler" "schemaConfig" "schema_config" -}}
+{{- with get $loki $key }}{{ $config = mustMergeOverwrite $config (dict $section .) }}{{ end -}}
 {{- end -}}
-{{- if gt $replicas 1 -}}
-{{- $_ := set $config.server "grpc_listen_address" "0.0.0.0" -}}
-{{- $members := dict "cluster_label" .Release.Namespace "join_members" (list (printf "%s-headless" (include "skald.name" .))) -}}
-{{- $_ := set $config "memberlist" $members -}}
-{{- end -}}
-{{- $sections := dict "limits_config" $values.limits_config "compactor" $values.compactor -}}
-{{- with $values.rulerConfig -}}{{- $_ := set $sections "ruler" . -}}{{- end -}}
-{{- mustMergeOverwrite $config $sections (deepCopy $values.structuredConfig) | toYaml -}}
+{{- $sections := pick $loki "limits_config" "compactor" "server" "distributor" "ingester" "pattern_ingester" "querier" "frontend"
+  "query_range" "storage_config" "tracing" "analytics" -}}
+{{- mustMergeOverwrite $config $sections $loki.structuredConfig | toYaml -}}
 {{- end -}}
 
-{{/* The bucket, as `common.storage` has it. */}}
+{{- define "skald.layoutConfig" -}}
+{{- $name := include "skald.name" . -}}
+{{- $bucket := include "skald.hasBucket" . -}}
+{{- $tls := .Values.tls.existingSecret -}}
+auth_enabled: {{ .Values.loki.auth_enabled }}
+no_auth_tenant: {{ quote .Values.tenant }}
+{{- if include "skald.hasAuthFile" . }}
+auth: {file: /etc/skald/auth/users.yaml}
+{{- end }}
+server:
+  http_listen_address: 0.0.0.0
+  http_listen_port: 3100
+  grpc_listen_address: 0.0.0.0
+  grpc_listen_port: 9095
+  {{- if $tls }}
+  http_tls_config: {cert_file: /etc/skald/tls/tls.crt, key_file: /etc/skald/tls/tls.key}
+  grpc_tls_config:
+    cert_file: /etc/skald/tls/tls.crt
+    key_file: /etc/skald/tls/tls.key
+    client_auth_type: RequireAndVerifyClientCert
+    client_ca_file: /etc/skald/tls/ca.crt
+ingester_client:
+  grpc_client_config:
+    tls_enabled: true
+    tls_cert_path: /etc/skald/tls/tls.crt
+    tls_key_path: /etc/skald/tls/tls.key
+    tls_ca_path: /etc/skald/tls/ca.crt
+    tls_server_name: {{ include "skald.host" . }}
+  {{- end }}
+common:
+  path_prefix: /loki
+  replication_factor: {{ min 3 (get .Values (include "skald.statefulKey" .)).replicas }}
+  {{- if $bucket }}
+  bootstrap_member: {{ $name }}-0
+  storage:
+    {{- include "skald.bucket" (list . .Values.loki.storage.bucketNames.chunks) | nindent 4 }}
+memberlist:
+  cluster_label: {{ include "skald.host" . }}
+  join_members: [{{ $name }}-headless]
+  gossip_key_file: /etc/skald/gossip/key
+  {{- else }}
+  storage:
+    filesystem: {chunks_directory: /loki/chunks}
+  {{- end }}
+ingester:
+  wal: {flush_on_shutdown: true}
+runtime_config: {file: /etc/loki/overrides.yaml}
+ruler:
+  kubernetes: {enabled: true}
+{{- with .Values.loki.storage.bucketNames.ruler }}
+ruler_storage:
+  {{- include "skald.bucket" (list $ .) | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* Arguments: the root, the name of a bucket. Renders the keys of `common.storage`. */}}
 {{- define "skald.bucket" -}}
-{{- $storage := .Values.loki.storage -}}
-{{- if .Values.objectStore.enabled -}}
+{{- $root := first . -}}
+{{- $storage := $root.Values.loki.storage -}}
+{{- if $root.Values.objectStore.enabled -}}
 s3:
-  endpoint: http://{{ include "skald.name" . }}-object-store:8333
+  endpoint: http://{{ include "skald.name" $root }}-object-store:8333
   bucketnames: skald
   region: us-east-1
   s3forcepathstyle: true
-{{- else if eq $storage.type "s3" -}}
-s3:
-  bucketnames: {{ required "loki.storage.bucketNames.chunks is missing" $storage.bucketNames.chunks }}
-  {{- with $storage.s3.endpoint }}
-  endpoint: {{ . }}
-  {{- end }}
-  {{- with $storage.s3.region }}
-  region: {{ . }}
-  {{- end }}
-  s3forcepathstyle: {{ $storage.s3.s3ForcePathStyle }}
-{{- else if eq $storage.type "gcs" -}}
-gcs:
-  bucket_name: {{ required "loki.storage.bucketNames.chunks is missing" $storage.bucketNames.chunks }}
-{{- else if eq $storage.type "azure" -}}
-azure:
-  container_name: {{ required "loki.storage.bucketNames.chunks is missing" $storage.bucketNames.chunks }}
-  account_name: {{ required "loki.storage.azure.accountName is missing" $storage.azure.accountName }}
 {{- else -}}
-{{- fail (printf "loki.storage.type is %q; it can be filesystem, s3, gcs or azure" $storage.type) -}}
+{{- $bucket := required "loki.storage.bucketNames.chunks is missing" (last .) -}}
+{{- if eq $storage.type "s3" -}}
+{{- $s3 := dict "bucketnames" $bucket -}}
+{{- range $key, $value := omit $storage.s3 "accessKeyId" "secretAccessKey" }}{{ $_ := set $s3 (lower $key) $value }}{{ end -}}
+{{- dict "s3" $s3 | toYaml -}}
+{{- else if eq $storage.type "gcs" -}}
+gcs: {bucket_name: {{ quote $bucket }}}
+{{- else -}}
+azure:
+  container_name: {{ quote $bucket }}
+  account_name: {{ required "loki.storage.azure.accountName is missing" $storage.azure.accountName | quote }}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* The configuration of the collector: files/promtail.yaml with the snippets of the values. */}}
-{{- define "skald.promtail.config" -}}
+{{/* The credentials of the bucket, as YAML of environment variables. */}}
+{{- define "skald.bucketCredentials" -}}
+{{- $storage := .Values.loki.storage -}}
+{{- $keys := .Values.objectStore.enabled | ternary .Values.objectStore $storage.s3 -}}
+{{- with $keys.accessKeyId -}}
+AWS_ACCESS_KEY_ID: {{ quote . }}
+AWS_SECRET_ACCESS_KEY: {{ quote $keys.secretAccessKey }}
+{{- end -}}
+{{- with $storage.azure.accountKey -}}
+SKALD_COMMON__STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
+{{- if $storage.bucketNames.ruler }}
+SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The configuration of the collector: files/promtail.yaml with clients and the snippets of the values. */}}
+{{- define "skald.collectorConfig" -}}
 {{- $values := .Values.promtail.config -}}
 {{- $config := .Files.Get "files/promtail.yaml" | fromYaml -}}
-{{- $clients := $values.clients | default (list (dict "url" (printf "%s/loki/api/v1/push" (include "skald.url" .)))) -}}
-{{- $_ := set $config "clients" $clients -}}
+{{- $client := dict "url" (printf "%s/loki/api/v1/push" (include "skald.url" .)) "tenant_id" .Values.tenant -}}
+{{- /* With the default of 5 minutes, lines would arrive long after an upgrade or an outage has ended. */ -}}
+{{- $_ := set $client "backoff_config" (dict "max_period" "15s") -}}
+{{- with include "skald.clientAuth" . | fromYaml -}}
+{{- $_ := set $client "basic_auth" (dict "username" .username "password_file" "/etc/skald/client/password") -}}
+{{- end -}}
+{{- if .Values.tls.existingSecret }}{{ $_ := set $client "tls_config" (dict "ca_file" "/etc/skald/tls/ca.crt") }}{{ end -}}
+{{- $_ := set $config "clients" ($values.clients | default (list $client)) -}}
 {{- $pods := first $config.scrape_configs -}}
 {{- $_ := set $pods "pipeline_stages" (concat $pods.pipeline_stages $values.snippets.pipelineStages) -}}
 {{- $_ := set $pods "relabel_configs" (concat $pods.relabel_configs $values.snippets.extraRelabelConfigs) -}}
 {{- $extra := $values.snippets.extraScrapeConfigs -}}
-{{- if kindIs "string" $extra -}}{{- $extra = fromYamlArray $extra -}}{{- end -}}
+{{- if kindIs "string" $extra }}{{ $extra = fromYamlArray $extra }}{{ end -}}
 {{- $_ := set $config "scrape_configs" (concat $config.scrape_configs $extra) -}}
 {{- toYaml $config -}}
+{{- end -}}
+
+{{/* Grafana's data source, as an element of a YAML list. Grafana expands `$NAME` in it. */}}
+{{- define "skald.datasource" -}}
+{{- $source := dict "name" "Loki" "uid" (include "skald.name" .) "type" "loki" "access" "proxy" "url" (include "skald.url" .) -}}
+{{- $json := dict "maxLines" 1000 "httpHeaderName1" "X-Scope-OrgID" -}}
+{{- $secure := dict "httpHeaderValue1" .Values.tenant -}}
+{{- with include "skald.clientAuth" . | fromYaml -}}
+{{- $password := .password -}}
+{{- with .existingSecret }}{{ $password = lookup "v1" "Secret" $.Release.Namespace . | dig "data" "password" "" | b64dec }}{{ end -}}
+{{- $_ := merge $source (dict "basicAuth" true "basicAuthUser" .username) -}}
+{{- $_ := set $secure "basicAuthPassword" (replace "$" "$$" $password | default "$SKALD_PASSWORD") -}}
+{{- end -}}
+{{- with .Values.tls.existingSecret -}}
+{{- with lookup "v1" "Secret" $.Release.Namespace . | dig "data" "ca.crt" "" -}}
+{{- $_ := set $json "tlsAuthWithCACert" true -}}
+{{- $_ := set $secure "tlsCACert" (b64dec .) -}}
+{{- end -}}
+{{- end -}}
+{{- merge $source (dict "jsonData" $json "secureJsonData" $secure) | list | toYaml -}}
 {{- end -}}

@@ -1,12 +1,9 @@
 {{- if .Values.ingress.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata:
-  name: {{ include "skald.name" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
-  {{- with .Values.ingress.annotations }}
+{{ include "skald.metadata" (list . (include "skald.name" .)) }}
+  {{- $defaults := empty .Values.tls.existingSecret | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+  {{- with mergeOverwrite $defaults .Values.ingress.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}

@@ -1,85 +1,69 @@
 {{- $name := include "skald.name" . }}
-{{- with .Values.monitoring.dashboards }}
-{{- if .enabled }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-dashboards
-  namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "skald.labels" $ | nindent 4 }}
-    {{- toYaml .labels | nindent 4 }}
-data:
-  {{- range $path, $text := $.Files.Glob "files/dashboards/*.json" }}
-  {{ base $path }}: |
-    {{- toString $text | nindent 4 }}
-  {{- end }}
+{{- $values := .Values.monitoring }}
+{{- if $values.dashboards.enabled }}
 ---
-{{- end }}
-{{- end }}
-{{- with .Values.monitoring.datasource }}
-{{- if .enabled }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}-datasource
-  namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "skald.labels" $ | nindent 4 }}
-    {{- toYaml .labels | nindent 4 }}
+{{ include "skald.metadata" (list . (print $name "-dashboards") $values.dashboards.labels) }}
 data:
+  {{- (.Files.Glob "files/dashboards/*.json").AsConfig | nindent 2 }}
+{{- end }}
+{{- if $values.datasource.enabled }}
+{{- $isSecret := include "skald.clientAuth" . | empty | not }}
+---
+apiVersion: v1
+kind: {{ ternary "Secret" "ConfigMap" $isSecret }}
+{{ include "skald.metadata" (list . (print $name "-datasource") $values.datasource.labels) }}
+{{ ternary "stringData" "data" $isSecret }}:
   {{ $name }}.yaml: |
     apiVersion: 1
     datasources:
-      - name: Loki
-        uid: {{ $name }}
-        type: loki
-        access: proxy
-        url: {{ include "skald.url" $ }}
-        jsonData:
-          maxLines: 1000
+      {{- include "skald.datasource" . | nindent 6 }}
+{{- end }}
+{{- if $values.rules.enabled }}
+{{- range $suffix, $spec := .Files.Get "files/log-alerts.yaml" | fromYaml }}
 ---
-{{- end }}
-{{- end }}
-{{- with .Values.monitoring.rules }}
-{{- if kindIs "bool" .enabled | ternary .enabled ($.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule") }}
-# Skald evaluates these rules, not Prometheus, because the expressions are LogQL.
+# Skald evaluates these rules, because they are LogQL.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ $name }}-alerts
-  namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "skald.labels" $ | nindent 4 }}
-    rules: logql
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $values.rules.labels) }}
 spec:
-  {{- ($.Files.Get "files/alerts.yaml" | fromYaml).spec | toYaml | nindent 2 }}
+  {{- toYaml $spec | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- if $values.alerts.enabled }}
 ---
+# Prometheus evaluates these rules.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+{{ include "skald.metadata" (list . (print $name "-health") $values.alerts.labels) }}
+spec:
+  {{- .Files.Get "files/health-alerts.yaml" | fromYaml | toYaml | nindent 2 }}
 {{- end }}
-{{- end }}
-{{- with .Values.monitoring.serviceMonitor }}
-{{- if .enabled }}
+{{- if $values.serviceMonitor.enabled }}
+{{- $members := dict "skald/member" $name }}
+{{- $monitors := dict $name $members }}
+{{- $collector := include "skald.collectorName" . }}
+{{- if .Values.promtail.enabled }}{{ $_ := set $monitors $collector (dict "app" $collector) }}{{ end }}
+{{- range $monitor, $labels := $monitors }}
+---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ $name }}
-  namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "skald.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "skald.metadata" (list $ $monitor $values.serviceMonitor.labels) }}
 spec:
+  jobLabel: app
   selector:
-    matchExpressions:
-      - key: app
-        operator: In
-        values: [{{ $name }}, {{ include "skald.promtail" $ }}]
+    matchLabels:
+      {{- toYaml $labels | nindent 6 }}
   podMetricsEndpoints:
     - port: http
-      interval: {{ .interval }}
+      interval: {{ $values.serviceMonitor.interval }}
+      {{- if and $.Values.tls.existingSecret (eq $monitor $name) }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ include "skald.host" $ }}
+        ca:
+          secret: {name: {{ $.Values.tls.existingSecret }}, key: ca.crt}
+      {{- end }}
 {{- end }}
 {{- end }}

@@ -1,12 +1,9 @@
 {{- if .Values.objectStore.enabled }}
+{{- $values := .Values.objectStore }}
 {{- $name := printf "%s-object-store" (include "skald.name" .) }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $name) }}
 spec:
   serviceName: {{ $name }}
   replicas: 1
@@ -17,18 +14,17 @@ spec:
     metadata:
       labels:
         app: {{ $name }}
+        app.kubernetes.io/component: object-store
+        {{- include "skald.labels" . | nindent 8 }}
+      annotations:
+        checksum/secrets: {{ include "skald.bucketCredentials" . | sha256sum }}
     spec:
       automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "skald.podSecurityContext" 10001 | nindent 6 }}
+      {{- include "skald.scheduling" (list . $values $name) | nindent 6 }}
       containers:
         - name: seaweedfs
-          image: chrislusf/seaweedfs:4.48
+          {{- include "skald.image" (list . $values.image) | nindent 10 }}
           command: ["weed", "mini"]
           args:
             - -dir=/data
@@ -50,23 +46,15 @@ spec:
             httpGet:
               path: /healthz
               port: s3
-            periodSeconds: 5
+            periodSeconds: 2
           livenessProbe:
             tcpSocket:
               port: s3
             initialDelaySeconds: 30
             periodSeconds: 10
           resources:
-            requests:
-              cpu: 100m
-              memory: 256Mi
-            limits:
-              memory: 2Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: ["ALL"]
+            {{- toYaml $values.resources | nindent 12 }}
+          {{- include "skald.containerSecurityContext" . | nindent 10 }}
           volumeMounts:
             - name: data
               mountPath: /data
@@ -76,36 +64,11 @@ spec:
       volumes:
         - name: temporary
           emptyDir: {}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: ["ReadWriteOnce"]
-        {{- with .Values.objectStore.persistence.storageClass }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.objectStore.persistence.size }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ include "skald.name" . }}-bucket
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
-stringData:
-  AWS_ACCESS_KEY_ID: {{ .Values.objectStore.accessKeyId | quote }}
-  AWS_SECRET_ACCESS_KEY: {{ .Values.objectStore.secretAccessKey | quote }}
+  {{- include "skald.volumeClaim" $values.persistence | nindent 2 }}
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $name) }}
 spec:
   selector:
     app: {{ $name }}
@@ -116,11 +79,7 @@ spec:
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "skald.labels" . | nindent 4 }}
+{{ include "skald.metadata" (list . $name) }}
 spec:
   podSelector:
     matchLabels:
@@ -130,7 +89,7 @@ spec:
     - from:
         - podSelector:
             matchLabels:
-              app: {{ include "skald.name" . }}
+              skald/member: {{ include "skald.name" . }}
       ports:
         - port: s3
 {{- end }}

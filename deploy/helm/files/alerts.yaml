@@ -1,1 +1,0 @@
-../../kubernetes/stack/base/alerts.yaml

@@ -1,1 +1,0 @@
-../../kubernetes/stack/minikube/loki.yaml

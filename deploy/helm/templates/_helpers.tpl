@@ -1,0 +1,116 @@
+{{/* Names, labels and the facts that follow from the values. Predicates render "true" or nothing. */}}
+
+{{- define "skald.name" -}}
+{{- .Values.fullnameOverride | default .Values.nameOverride | default .Release.Name | trunc 45 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "skald.collectorName" -}}
+{{- $name := include "skald.name" . -}}
+{{- eq $name "loki" | ternary "promtail" (printf "%s-promtail" $name) -}}
+{{- end -}}
+
+{{- define "skald.serviceAccountName" -}}
+{{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "skald.name" .) "default") -}}
+{{- end -}}
+
+{{/* Arguments: the root, an image. */}}
+{{- define "skald.image" -}}
+{{- $root := first . -}}
+{{- with last . -}}
+image: {{ printf "%s:%s" (list .registry .repository | compact | join "/") (.tag | default $root.Chart.AppVersion | toString) }}
+imagePullPolicy: {{ .pullPolicy }}
+{{- end -}}
+{{- end -}}
+
+{{- define "skald.scheme" -}}
+{{- empty .Values.tls.existingSecret | ternary "http" "https" -}}
+{{- end -}}
+
+{{- define "skald.host" -}}
+{{ include "skald.name" . }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{- define "skald.url" -}}
+{{ include "skald.scheme" . }}://{{ include "skald.host" . }}:3100
+{{- end -}}
+
+{{- define "skald.labels" -}}
+app.kubernetes.io/name: skald
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end -}}
+
+{{/* Arguments: the root, the object's name, and optionally more labels. */}}
+{{- define "skald.metadata" -}}
+{{- $root := first . -}}
+metadata:
+  name: {{ index . 1 }}
+  namespace: {{ $root.Release.Namespace }}
+  labels:
+    {{- $labels := include "skald.labels" $root | fromYaml }}
+    {{- range slice . 2 }}{{ $labels = merge $labels . }}{{ end }}
+    {{- toYaml $labels | nindent 4 }}
+{{- end -}}
+
+{{- define "skald.isDistributed" -}}
+{{- if ne .Values.deploymentMode "SingleBinary" }}true{{ end -}}
+{{- end -}}
+
+{{- define "skald.hasGateway" -}}
+{{- if or (include "skald.isDistributed" .) .Values.gateway.enabled .Values.gateway.basicAuth.enabled }}true{{ end -}}
+{{- end -}}
+
+{{/* With a bucket even one pod is a cluster, so that pods added later see its unflushed entries. */}}
+{{- define "skald.hasBucket" -}}
+{{- if or .Values.objectStore.enabled (ne .Values.loki.storage.type "filesystem") }}true{{ end -}}
+{{- end -}}
+
+{{- define "skald.hasAuthFile" -}}
+{{- with .Values.auth }}{{ if or .users .tokens .existingSecret }}true{{ end }}{{ end -}}
+{{- end -}}
+
+{{/* The key in the values of the component that runs the ingesters. */}}
+{{- define "skald.statefulKey" -}}
+{{- empty (include "skald.isDistributed" .) | ternary "singleBinary" "ingester" -}}
+{{- end -}}
+
+{{/* Where the tables are. An upgrade that changes this has to move them. */}}
+{{- define "skald.storageLocation" -}}
+{{- $storage := .Values.loki.storage -}}
+{{- if .Values.objectStore.enabled }}objectStore
+{{- else }}{{ $storage.type }}{{ with $storage.bucketNames.chunks }}:{{ . }}{{ end }}
+{{- end }}
+{{- with dig "common" "storage" "prefix" (empty .Values.loki.schemaConfig | ternary "" "skald") .Values.loki.structuredConfig }}/{{ . }}{{ end -}}
+{{- end -}}
+
+{{/* The account of the collector and of Grafana, as YAML with the keys of clientAuth. */}}
+{{- define "skald.clientAuth" -}}
+{{- if .Values.clientAuth.username -}}
+{{- toYaml .Values.clientAuth -}}
+{{- else if .Values.gateway.basicAuth.username -}}
+{{- pick .Values.gateway.basicAuth "username" "password" | toYaml -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The workloads of the server, as a YAML list. The StatefulSet has the same name in both modes: a change of mode is then a rolling
+update, in which each ingester keeps its volume and its place on the ring.
+*/}}
+{{- define "skald.components" -}}
+{{- $name := include "skald.name" . -}}
+{{- if include "skald.isDistributed" . }}
+- {key: ingester, target: ingester, name: {{ $name }}, stateful: true}
+- {key: distributor, target: distributor, name: {{ $name }}-distributor, service: true}
+- {key: querier, target: querier, name: {{ $name }}-querier}
+- {key: queryFrontend, target: query-frontend, name: {{ $name }}-query-frontend, service: true}
+- {key: compactor, target: compactor, name: {{ $name }}-compactor, service: true}
+- {key: ruler, target: ruler, name: {{ $name }}-ruler, service: true}
+{{- else }}
+- {key: singleBinary, target: all, name: {{ $name }}, stateful: true, service: {{ include "skald.hasGateway" . | empty | not }}}
+{{- end }}
+{{- end -}}
+
+{{/* Arguments: the root, a target. Renders the name of the Service by which the gateway reaches that target. */}}
+{{- define "skald.upstream" -}}
+{{- $root := first . -}}
+{{ include "skald.name" $root }}-{{ empty (include "skald.isDistributed" $root) | ternary "all" (last .) }}
+{{- end -}}

@@ -1,0 +1,53 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- $name := include "skald.name" . }}
+{{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}
+# gRPC and gossip are for members. The HTTP port of a member is for the gateway, Prometheus and Grafana.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "skald.metadata" (list . (print $name "-members")) }}
+spec:
+  podSelector:
+    matchLabels:
+      skald/member: {{ $name }}
+  policyTypes: ["Ingress"]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              skald/member: {{ $name }}
+      ports:
+        - port: 9095
+        - port: 7946
+          protocol: UDP
+    - from:
+        - podSelector:
+            matchLabels:
+              skald/entrypoint: {{ $name }}
+        {{- list $monitoring | toYaml | nindent 8 }}
+      ports:
+        - port: http
+{{- $open := dict "clients" (dict "skald/entrypoint" $name) }}
+{{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's password. */}}
+{{- if and (include "skald.isDistributed" .) (not .Values.gateway.basicAuth.enabled) }}
+{{- $_ := set $open "query-frontend" (dict "app" (print $name "-query-frontend")) }}
+{{- end }}
+{{- range $suffix, $labels := $open }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix)) }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- toYaml $labels | nindent 6 }}
+  policyTypes: ["Ingress"]
+  ingress:
+    - ports:
+        - port: http
+      {{- with $.Values.networkPolicy.clients }}
+      from:
+        {{- $collector := dict "podSelector" (dict "matchLabels" (dict "app" (include "skald.collectorName" $))) }}
+        {{- concat . (list $collector $monitoring) | toYaml | nindent 8 }}
+      {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,53 @@
+{{- $name := include "skald.name" . }}
+# The address of all clients. Its selector is the same in every layout, so old pods serve until new ones are ready.
+apiVersion: v1
+kind: Service
+{{ include "skald.metadata" (list . $name (dict "app" $name)) }}
+  {{- with .Values.service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  selector:
+    skald/entrypoint: {{ $name }}
+  ports:
+    - name: http
+      port: 3100
+      targetPort: http
+      {{- with .Values.service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+---
+# Members join the cluster through the ingesters, also before these are ready.
+apiVersion: v1
+kind: Service
+{{ include "skald.metadata" (list . (print $name "-headless")) }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app: {{ $name }}
+  ports:
+    - name: http
+      port: 3100
+      targetPort: http
+    - name: gossip
+      port: 7946
+      targetPort: gossip
+      protocol: UDP
+{{- range include "skald.components" . | fromYamlArray }}
+{{- if .service }}
+---
+apiVersion: v1
+kind: Service
+{{ include "skald.metadata" (list $ (include "skald.upstream" (list $ .target))) }}
+spec:
+  selector:
+    app: {{ .name }}
+  ports:
+    - name: http
+      port: 3100
+      targetPort: http
+{{- end }}
+{{- end }}

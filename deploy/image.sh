@@ -1,0 +1,46 @@
+#!/bin/sh
+# Builds Skald's image, makes it available to the cluster that kubectl uses, and prints its name.
+#
+#   deploy/image.sh                    loads it into minikube, kind, k3d or Docker Desktop
+#   deploy/image.sh REGISTRY           pushes it, for example to registry.example.com/platform
+#
+# Further arguments go to `docker build`. The printed tag is unique to the image, so that pods roll when it changes. A local
+# cluster also gets the tag that the chart and the manifests name.
+set -eu
+cd "$(dirname "$0")/.."
+
+registry=''
+case ${1:--} in -*) ;; *) registry=${1%/} && shift ;; esac
+default=skald:$(sed -n 's/^appVersion: //p' deploy/helm/Chart.yaml)
+
+if [ -n "$registry" ]; then
+    publish() { docker push "$1"; }
+else
+    context=$(kubectl config current-context)
+    profile=$(kubectl get nodes -o 'jsonpath={.items[0].metadata.labels.minikube\.k8s\.io/name}')
+    case $context in
+        kind-*) publish() { kind load docker-image --name "${context#kind-}" "$1"; } ;;
+        k3d-*) publish() { k3d image import --cluster "${context#k3d-}" "$1"; } ;;
+        docker-desktop) publish() { :; } ;;
+        *)
+            [ -n "$profile" ] || {
+                echo "error: the cluster \"$context\" is not local. Name a registry that it pulls from:" \
+                    "deploy/apply.sh --registry REGISTRY FILE, or deploy/image.sh REGISTRY" >&2
+                exit 1
+            }
+            publish() { minikube image load --profile "$profile" "$1"; }
+            ;;
+    esac
+fi
+
+# The nodes may have another architecture than this machine.
+architecture=$(kubectl get nodes --request-timeout=10s -o 'jsonpath={.items[0].status.nodeInfo.architecture}' 2>/dev/null || true)
+DOCKER_BUILDKIT=1 docker build --file deploy/docker/Dockerfile --tag "$default" \
+    ${architecture:+--platform "linux/$architecture"} "$@" . >&2
+# The layers, unlike the image's id, do not depend on the time of the build.
+content=$(docker image inspect --format '{{.RootFS.Layers}} {{json .Config}}' "$default" | cksum | cut -d ' ' -f 1)
+image=${registry:+$registry/}$default-$content
+docker tag "$default" "$image"
+publish "$image" >&2
+[ -n "$registry" ] || publish "$default" >&2
+echo "$image"

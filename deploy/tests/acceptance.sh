@@ -1,0 +1,172 @@
+#!/usr/bin/env bash
+# Checks the Skald in the namespace `logging` of the cluster that kubectl uses, whatever its layout. It starts pods that log like
+# Airflow, MLflow and training jobs, and runs the queries and commands that a platform team needs. Use a test cluster: the script
+# also replaces rules and restarts Skald.
+#
+# It needs kubectl, curl and jq. SHELL_IMAGE names an image with a shell, for the pods that log.
+set -uo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
+. deploy/tests/lib.sh
+
+image=${SHELL_IMAGE:-busybox:1.37-musl}
+run=test-$(date +%s)
+began=$(date +%s)000000000
+
+finish() {
+    kubectl delete --ignore-not-found --wait=false -f "$work/applications.json" >/dev/null 2>&1
+    clean_up
+}
+trap finish EXIT
+
+finds() { get /loki/api/v1/query_range --data-urlencode "query=$1" -d "start=$began" | jq -e '.data.result | length > 0'; }
+query() { check "$1" within 60 finds "$1"; }
+has_label() { get /loki/api/v1/labels | jq -e --arg name "$1" '.data | index($name)'; }
+has_rule() { get /prometheus/api/v1/rules | jq -e --arg name "$1" 'any(.data.groups[].rules[]; .name == $name)'; }
+has_text() { get "$1" "${@:3}" | grep -aE "$2"; }
+post() { curl -fsS "$url$1" -H "Content-Type: $2" --data-binary "$3"; }
+server() { kubectl exec -n logging loki-0 -- "$@"; }
+collector() { kubectl exec -n logging daemonset/promtail -- "$@"; }
+
+# Prints a Pod, or a Job with KIND=Job, that writes some lines every two seconds.
+application() {
+    local namespace=$1 name=$2 labels=$3 script=$4 kind=${KIND:-Pod}
+    local pod
+    pod=$(jq -nc --arg image "$image" --arg script "while true; do $script; sleep 2; done" '{
+        terminationGracePeriodSeconds: 0, restartPolicy: "Never", containers: [{
+            name: "main", image: $image, imagePullPolicy: "IfNotPresent", command: ["sh", "-c", $script],
+            resources: {requests: {cpu: "5m", memory: "8Mi"}}}]}')
+    jq -nc --arg namespace "$namespace" --arg name "$name" --argjson labels "$labels" --argjson pod "$pod" \
+        --arg kind "$kind" '
+        {metadata: {namespace: $namespace, name: $name, labels: $labels}} +
+        if $kind == "Job" then {apiVersion: "batch/v1", kind: $kind, spec: {template: {metadata: {labels: $labels}, spec: $pod}}}
+        else {apiVersion: "v1", kind: $kind, spec: $pod} end'
+}
+
+applications() {
+    local now='$(date -u +%Y-%m-%dT%H:%M:%S)'
+    application airflow scheduler-$run '{"app": "airflow"}' "
+        echo \"[$now] INFO - Adopted 3 tasks\"
+        echo \"[$now] INFO - heartbeat\"
+        echo \"[$now] ERROR - Task failed with exception\"
+        echo \"[$now] ERROR - DAG ml_training failed\"
+        echo 'level=info msg=\"task done\" duration=12.5s'
+        tick=\$((tick + 1)); echo \"\$tick\""
+    application airflow ml-training-train-model-$run \
+        '{"app": "airflow", "dag_id": "ml_training", "task_id": "train_model"}' "
+        echo \"[$now] INFO - Training completed experiment_id=exp_123 accuracy=0.95\""
+    application ml-platform mlflow-$run '{"app": "mlflow"}' "
+        echo 'Starting experiment: 8c5f0d'
+        echo 'run done experiment_id=12'
+        echo 'experiment failed: out of space'
+        echo '{\"message\": \"no artifact store\", \"level\": \"error\"}'"
+    KIND=Job application ml-platform training-$run '{"app": "training"}' "
+        echo '{\"message\": \"Training started\", \"experiment_id\": \"exp_123\", \"model_type\": \"random_forest\", \"level\": \"info\"}'
+        echo '{\"timestamp\":\"$now\",\"level\":\"INFO\",\"message\":\"Training started\",\"extra\":{\"dataset_size\": 10000}}'"
+}
+
+section "deployment"
+check "all workloads are ready" await_rollouts || { kubectl get pods -n logging; exit 1; }
+check "kubectl wait … -l app=loki" kubectl wait --for=condition=ready pod -l app=loki -n logging --timeout=300s
+connect_to_service
+check "the API is ready" within 30 get /ready
+for namespace in airflow ml-platform; do
+    kubectl get namespace "$namespace" >/dev/null 2>&1 || kubectl create namespace "$namespace" >/dev/null
+done
+applications | jq -s '{apiVersion: "v1", kind: "List", items: .}' >"$work/applications.json"
+check "applications start" within 30 kubectl apply -f "$work/applications.json"
+
+section "verification"
+check "kubectl logs -l app=loki" kubectl logs -n logging -l app=loki --tail=50
+check "kubectl exec loki-0 -- wget -O- …/ready" server wget -O- http://localhost:3100/ready
+adds_targets() { kubectl logs -n logging daemonset/promtail --tail=-1 | grep 'Adding target'; }
+check "kubectl logs daemonset/promtail shows its targets" within 60 adds_targets
+
+section "queries"
+query '{namespace="airflow"}'
+query '{namespace="airflow"} |= "ERROR"'
+query '{namespace="ml-platform", app="mlflow"}'
+query '{namespace=~".*"} |= "ERROR"'
+query '{namespace="airflow"} |= "Task failed"'
+query '{namespace="ml-platform", app="mlflow"} |~ "experiment_id=\\d+"'
+query 'sum(count_over_time({namespace="airflow"} |= "ERROR" [1m]))'
+query 'topk(10, sum by (pod) (count_over_time({namespace=~".*"}[5m])))'
+query '{namespace="ml-platform", job=~"training-.*"}'
+query '{namespace="airflow"} [5m]'
+query '{namespace="airflow", pod=~"scheduler-.*"} |= "INFO" != "heartbeat"'
+query '{app="mlflow"} | json | level="error"'
+query '{app="airflow"} | logfmt | duration > 10s'
+query 'sum(rate({namespace="airflow"} |= "ERROR" [5m]))'
+query '{namespace="airflow", job=~".*ml_training.*"} |= "experiment_id"'
+query '{namespace="ml-platform", app="mlflow"} |= "Starting experiment"'
+query '{namespace="ml-platform", job=~"training-.*"} | json'
+
+section "labels"
+for label in namespace pod container app job; do
+    check "label $label" has_label "$label"
+done
+
+section "one address for everything"
+check "the web UI" has_text / '<script' --compressed -H 'Accept: text/html'
+for path in /page/app.js /api/v1/active-queries /loki/api/v1/delete /loki/api/v1/status/buildinfo /compactor/status /ring; do
+    check "$path" get "$path"
+done
+check "a push of plain lines" post "/insert/lines?labels=%7Brun%3D%22$run%22%7D" text/plain 1
+check "an export" has_numbers "{run=\"$run\"}" 1
+check "a push in OTLP" post /otlp/v1/logs application/json \
+    '{"resourceLogs": [{"scopeLogs": [{"logRecords": [{"body": {"stringValue": "'"otlp $run"'"}}]}]}]}'
+query "{service_name=\"unknown_service\"} |= \"otlp $run\""
+# The proxy of the Kubernetes API drops the query string of a WebSocket, so a pod asks.
+tails() {
+    kubectl exec -n airflow "scheduler-$run" -- sh -c '(printf "%s\r\n" "GET /loki/api/v1/tail?query=%7Bapp%3D%22mlflow%22%7D HTTP/1.1" \
+        "Host: loki" "Connection: Upgrade" "Upgrade: websocket" "Sec-WebSocket-Version: 13" \
+        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==" ""; sleep 10) | nc loki.logging 3100 | grep -qa experiment'
+}
+check "a live tail" tails
+
+section "alerts"
+check "the alerts on Skald's health are installed" kubectl get prometheusrule -n logging loki-health
+jq -n --arg run "$run" '{
+    apiVersion: "monitoring.coreos.com/v1", kind: "PrometheusRule", metadata: {name: $run, namespace: "logging"},
+    spec: {groups: [{name: "test", interval: "2s", rules: [{alert: $run, expr: "count_over_time({run=\"\($run)\"}[1h]) > 0"}]}]}
+}' | kubectl apply -f - >/dev/null
+check "a PrometheusRule without labels fires" within 60 is_firing "$run"
+kubectl delete prometheusrule -n logging "$run" >/dev/null
+check "a rule is stored by the API" post /loki/api/v1/rules/test application/yaml \
+    "{name: test, interval: 2s, rules: [{alert: api-$run, expr: 'count_over_time({run=\"$run\"}[1h]) > 0'}]}"
+check "it fires" within 90 is_firing "api-$run"
+for alert in HighErrorRate MLflowExperimentFailed AirflowDAGFailure TrainingJobOOM; do
+    check "rule $alert" has_rule "$alert"
+done
+for alert in MLflowExperimentFailed AirflowDAGFailure; do
+    check "alert $alert fires" within 180 is_firing "$alert"
+done
+
+section "metrics"
+has_metric() { server wget -qO- http://localhost:3100/metrics | grep -E "^$1(\{| )"; }
+for metric in loki_ingester_bytes_received_total loki_request_duration_seconds_bucket loki_ingester_streams \
+    loki_storage_bytes_used loki_storage_bytes_total; do
+    check "$metric" has_metric "$metric"
+done
+
+section "troubleshooting"
+check "promtail reaches loki" collector wget -O- http://loki:3100/ready
+check "kubectl exec loki-0 -- df -h /loki" server df -h /loki
+check "kubectl get configmap promtail-config" kubectl get configmap -n logging promtail-config -o yaml
+knows_pod() { collector wget -O- http://localhost:9080/targets | grep "scheduler-$run"; }
+check "promtail's page of targets has the pod" knows_pod
+
+section "a restart"
+# Helm would report an edit as a conflict at its next upgrade.
+if [[ -z $(kubectl get secret -n logging -l owner=helm -o name) ]]; then
+    check "kubectl edit configmap loki-config" env KUBE_EDITOR="perl -pi -e 's/(retention_period: )\d+h/\${1}72h/'" \
+        kubectl edit configmap -n logging loki-config
+    edited=yes
+fi
+check "kubectl rollout restart" kubectl rollout restart statefulset,deployment -n logging -l skald/member=loki
+check "all workloads are ready again" await_rollouts
+[[ -z ${edited:-} ]] || check "the new retention applies" within 30 has_text /config/tenant/v1/limits '^retention_period: (72h|3d)'
+last=$(kubectl logs -n airflow "scheduler-$run" | grep -E '^[0-9]+$' | tail -n 1)
+check "every line is there once, also from during the restart" within 60 \
+    has_numbers "{pod=\"scheduler-$run\"} |~ \"^[0-9]+$\"" "$last"
+
+summary

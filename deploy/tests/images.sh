@@ -1,0 +1,118 @@
+#!/usr/bin/env bash
+# Builds stand-ins for the third-party images that Skald's files name, from Debian's packages and programs on this machine.
+# sandbox.sh runs it: the stand-ins have the names of the real images, so they must not get into another Docker daemon.
+#
+# TRINO_PREFIX may name a conda environment with trino-server. Grafana's stand-in does nothing.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+[[ $(docker info --format '{{.Name}}') == sandbox ]] || { echo "run deploy/tests/sandbox.sh up instead" && exit 1; }
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+lacks() { ! docker image inspect "$1" >/dev/null 2>&1; }
+
+# Builds an image from the Dockerfile on standard input, with the files that were put into $work/context.
+build() {
+    echo "building a stand-in for $1"
+    docker build --quiet --tag "$1" --file - "$work/context" >/dev/null
+    rm -rf "$work/context" && mkdir "$work/context"
+}
+mkdir "$work/context"
+
+if lacks debian:bookworm-slim; then
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' | sed -n '/security/!{p;q}')
+    debootstrap --variant=minbase --include=ca-certificates,wget,curl,jq,busybox-static,nginx-light,gcc,libc6-dev,python3 \
+        bookworm "$work/debian" "$mirror" >"$work/debootstrap.log"
+    tar -C "$work/debian" -c --exclude=./dev --exclude=./var/cache/apt . | docker import - debian:bookworm-slim >/dev/null
+fi
+
+build busybox:1.37-musl <<'END'
+FROM debian:bookworm-slim AS debian
+RUN mkdir -p /image/bin /image/tmp && cp /bin/busybox /image/bin && chroot /image /bin/busybox --install -s /bin
+FROM scratch
+COPY --from=debian /image /
+END
+
+for image in sandbox/pause:1 grafana/grafana:12.1.0; do
+    build "$image" <<'END'
+FROM busybox:1.37-musl
+ENTRYPOINT ["/bin/sh", "-c", "trap exit TERM INT; while :; do sleep 3600 & wait; done"]
+END
+done
+
+build gcr.io/distroless/cc-debian12 <<'END'
+FROM debian:bookworm-slim AS debian
+RUN mkdir /image && cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 \
+    /etc/ssl/certs/ca-certificates.crt /etc/passwd /etc/nsswitch.conf /image
+FROM scratch
+COPY --from=debian /image /
+END
+
+build nginxinc/nginx-unprivileged:1.28-alpine <<'END'
+FROM debian:bookworm-slim
+USER 101
+STOPSIGNAL SIGQUIT
+END
+
+if lacks chrislusf/seaweedfs:4.48; then
+    cp "$(command -v weed)" "$work/context"
+    build chrislusf/seaweedfs:4.48 <<<$'FROM debian:bookworm-slim\nCOPY weed /usr/bin/weed'
+fi
+
+if lacks prom/prometheus:v3.5.0; then
+    cp "$(command -v prometheus)" "$work/context"
+    build prom/prometheus:v3.5.0 <<'END'
+FROM debian:bookworm-slim
+COPY prometheus /bin/prometheus
+ENTRYPOINT ["/bin/prometheus"]
+CMD ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/tmp/prometheus"]
+END
+fi
+
+# The sandbox has no network, so the builder brings the crates. A changed Cargo.lock needs `docker rmi` of this image.
+builder=$(sed -n 's/^ARG BUILDER=//p' deploy/docker/Dockerfile)
+if lacks "$builder"; then
+    mkdir "$work/context/rust"
+    cp -a "$(rustc --print sysroot)"/{bin,lib} "$work/context/rust"
+    cargo vendor --quiet --locked "$work/context/vendor"
+    build "$builder" <<'END'
+FROM debian:bookworm-slim
+ENV CARGO_HOME=/usr/local/cargo
+COPY rust /usr/local
+COPY vendor /vendor
+RUN mkdir $CARGO_HOME && echo 'source = {crates-io.replace-with = "v", v.directory = "/vendor"}' >$CARGO_HOME/config.toml
+END
+fi
+
+if [[ -n ${TRINO_PREFIX:-} ]] && lacks trinodb/trino:434; then
+    server=$TRINO_PREFIX/opt/trino-server
+    mkdir -p "$work/context/trino/plugin"
+    cp -rL "$server"/{bin,lib} "$work/context/trino"
+    cp -rL "$server/plugin/delta-lake" "$work/context/trino/plugin"
+    cp -rL "$TRINO_PREFIX/lib/jvm" "$work/context"
+    printf '#!/bin/sh\nexec python3 /usr/lib/trino/bin/launcher.py run --etc-dir /etc/trino\n' >"$work/context/trino/bin/run-trino"
+    # The package has no command-line client. This one takes `--execute SQL` and prints rows as JSON.
+    cat >"$work/context/cli" <<'END'
+#!/bin/sh
+set -e
+response=$(curl -fsS -H 'X-Trino-User: trino' -d "$2" http://127.0.0.1:8080/v1/statement)
+while printf %s "$response" | jq -c 'if .error then error(.error.message) else .data[]? end' || exit 1; do
+    next=$(printf %s "$response" | jq -er .nextUri) || exit 0
+    response=$(curl -fsS "$next")
+done
+END
+    chmod +x "$work/context/cli" "$work/context/trino/bin/run-trino"
+    build trinodb/trino:434 <<'END'
+FROM debian:bookworm-slim
+ENV PATH=/usr/lib/jvm/bin:/usr/sbin:/usr/bin:/bin
+COPY jvm /usr/lib/jvm
+COPY trino /usr/lib/trino
+COPY cli /usr/bin/trino
+RUN useradd trino && install -d -o trino /data/trino /etc/trino/catalog && cd /etc/trino && \
+    printf -- '-Xmx2G\n-Djdk.attach.allowAttachSelf=true\n' >jvm.config && \
+    printf 'node.environment=docker\nnode.data-dir=/data/trino\nplugin.dir=/usr/lib/trino/plugin\n' >node.properties && \
+    echo discovery.uri=http://localhost:8080 >config.properties
+USER trino
+END
+fi

@@ -1,0 +1,72 @@
+# shellcheck shell=bash
+# Reporting and waiting, for the scripts in this folder. They run in the root of the checkout.
+
+work=$(mktemp -d)
+passed=0
+failures=()
+
+section() { printf '\n=== %s (%ds)\n' "$*" "$SECONDS"; }
+
+# check NAME COMMAND…: runs the command, and shows the end of its output if it fails.
+check() {
+    local name=$1
+    shift
+    if "$@" >"$work/output" 2>&1; then
+        passed=$((passed + 1))
+        printf 'ok      %s\n' "$name"
+    else
+        failures+=("$name")
+        printf 'FAILED  %s\n' "$name"
+        tail -n 6 "$work/output" | cut -c1-300 | sed 's/^/        /'
+        return 1
+    fi
+}
+
+# within SECONDS COMMAND…: waits for a condition.
+within() {
+    local end=$((SECONDS + $1))
+    shift
+    until "$@"; do
+        ((SECONDS < end)) || return 1
+        sleep 1
+    done
+}
+
+# Prints the totals. Fails if a check has failed.
+summary() {
+    printf '\n%d passed, %d failed\n' "$passed" "${#failures[@]}"
+    ((${#failures[@]} == 0)) || { printf '%s\n' "${failures[@]}" && return 1; }
+}
+
+# The functions below call the API at $url.
+
+get() { curl -G -fsS --max-time 60 "${url:?}$1" "${@:2}"; }
+
+# has_numbers QUERY LAST: the lines of the query are the numbers from 1 to at least LAST, each once.
+has_numbers() {
+    get /api/v1/entries --data-urlencode "query=$1" -d since=24h -d format=text | sort -n |
+        awk -v last="$2" '$0 != NR { print "expected " NR ", found " $0; bad = 1; exit }
+            END { print NR " lines"; exit bad || NR < last }'
+}
+
+is_firing() { get /prometheus/api/v1/alerts | jq -e --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")'; }
+
+# Sets $url to the Service `loki`, by way of the Kubernetes API, which unlike a forwarded port survives restarts of pods.
+connect_to_service() {
+    kubectl proxy --port 0 >"$work/proxy" 2>/dev/null &
+    proxy=$!
+    within 30 grep -q serve "$work/proxy"
+    url=http://$(awk '{print $NF}' "$work/proxy")/api/v1/namespaces/logging/services/loki:http/proxy
+}
+
+await_rollouts() {
+    local workload
+    for workload in $(kubectl get statefulset,deployment,daemonset -n logging -o name); do
+        kubectl rollout status -n logging "$workload" --timeout=600s || return
+    done
+}
+
+clean_up() {
+    [[ -z ${proxy:-} ]] || kill "$proxy"
+    rm -rf "$work"
+}
