@@ -1,4 +1,4 @@
-//! Random queries over odd entries, for tests and for `cargo xtask fuzz-queries`.
+//! Random queries over odd entries, for tests and for `cargo system-test fuzz-queries`.
 //!
 //! A number decides everything: the text of a query that is valid for the most part, the entries, and the times. The query
 //! runs as in a querier and a frontend, with small bounds. It must not panic, and must keep the laws that [`check`] knows.

@@ -1,7 +1,7 @@
 //! The query cases of the conformance corpus, from text to answer in memory: parse, plan, run, evaluate, and compare as
 //! the corpus' runner does. What needs HTTP (parameters, headers, other endpoints) is not covered here.
 //!
-//! The corpus is looked for in `$SKALD_CONFORMANCE`, or beside the workspace in `shared/conformance`.
+//! The corpus is `conformance/server`.
 
 #![expect(clippy::unwrap_used, reason = "what the corpus holds is known; a test may fail on it")]
 #![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
@@ -37,14 +37,6 @@ const SKIPPED: &[&str] = &[
     "volume",
     "volume_range",
 ];
-
-fn corpus() -> Option<PathBuf> {
-    let path = match std::env::var_os("SKALD_CONFORMANCE") {
-        Some(path) => PathBuf::from(path),
-        None => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../shared/conformance"),
-    };
-    path.is_dir().then_some(path)
-}
 
 /// An entry of the data set.
 struct Row {
@@ -487,10 +479,7 @@ fn check(case: &Value, answer: Answer) -> Result<bool, String> {
 
 #[test]
 fn queries_answer_as_recorded() {
-    let Some(path) = corpus() else {
-        println!("no conformance corpus; set SKALD_CONFORMANCE to its folder");
-        return;
-    };
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../conformance/server");
     let _ = TenantId::new("fake");
     let data = Arc::new(Data::load(&path));
     let mut files: Vec<(PathBuf, bool)> =

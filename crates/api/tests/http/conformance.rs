@@ -1,6 +1,4 @@
-//! Compares answers with recorded ones of Loki, for requests that need no storage. The corpus lies where
-//! `SKALD_CONFORMANCE` says, else beside the workspace. Without it these tests say so and pass.
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+//! Compares answers with recorded ones of Loki, for requests that need no storage. The corpus is `conformance/server`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,17 +16,12 @@ use skald_rpc::frontend::{QueryData, Series};
 use crate::services::{Answer, Services, send, surface};
 
 fn cases(categories: &[&str]) -> Vec<Value> {
-    let folder = std::env::var_os("SKALD_CONFORMANCE").map_or_else(
-        || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/conformance")),
-        PathBuf::from,
-    );
+    let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../conformance/server"));
     let mut out = Vec::new();
     for category in categories {
         let path = folder.join("cases").join(format!("{category}.jsonl"));
-        match std::fs::read_to_string(&path) {
-            Ok(text) => out.extend(text.lines().map(|l| serde_json::from_str::<Value>(l).unwrap())),
-            Err(e) => println!("skipped, no corpus at {}: {e}", path.display()),
-        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        out.extend(text.lines().map(|l| serde_json::from_str::<Value>(l).unwrap()));
     }
     out
 }
