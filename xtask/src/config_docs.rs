@@ -5,8 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_yaml_ng::Value;
-
-use crate::workspace;
+use skald_harness::workspace;
 
 /// Options of `config-docs`.
 #[derive(clap::Args)]

@@ -2,8 +2,7 @@
 //! stopped, and nothing else should be built with that.
 
 use anyhow::Result;
-
-use crate::workspace;
+use skald_harness::workspace;
 
 /// Options of `sim`.
 #[derive(clap::Args)]

@@ -304,8 +304,8 @@ impl Membership {
 
 /// Returns a new name for a process that has no lasting one: the name of the host with random digits.
 pub fn random_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = match host.trim() {
+    let host = skald_runtime::host_name();
+    let host = match host.as_str() {
         "" => "skald",
         host => host,
     };

@@ -131,7 +131,7 @@ impl Program {
             true => Clients::printing(&config.clients)?,
             false => Clients::new(&config.clients, &metrics.clients)?,
         };
-        let host_name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        let host_name = skald_runtime::host_name();
         if self.arguments.stdin || config.target_config.stdin {
             return Box::pin(self.serve_stdin(config, clients, &metrics, host_name)).await;
         }

@@ -39,3 +39,8 @@ pub use repeats::Repeats;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;
 pub use turns::{FairQueue, Slot};
+
+/// Returns the name of this machine, as `uname -n` prints it.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}

@@ -182,10 +182,12 @@ mod tests {
                     [0];
             m.get_gauge().get_value() + m.get_counter().get_value()
         };
-        let now = SystemClock.now() as f64 / 1e9;
-        assert!(value("process_resident_memory_bytes") > 1e5);
-        assert!(value("process_open_fds") >= 3.0);
-        assert!((now - 3600.0..now + 1.0).contains(&value("process_start_time_seconds")));
+        if cfg!(target_os = "linux") {
+            let now = SystemClock.now() as f64 / 1e9;
+            assert!(value("process_resident_memory_bytes") > 1e5);
+            assert!(value("process_open_fds") >= 3.0);
+            assert!((now - 3600.0..now + 1.0).contains(&value("process_start_time_seconds")));
+        }
         assert_eq!(value("loki_build_info"), 1.0);
     }
 }

@@ -9,7 +9,6 @@ mod support;
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -35,6 +34,10 @@ impl Cluster {
 
     /// Starts a process without waiting until it is ready.
     fn start(&self, name: &str, target: &str, gossip_port: u16) -> Server {
+        Server::spawn(&mut self.command(name, target, gossip_port))
+    }
+
+    fn command(&self, name: &str, target: &str, gossip_port: u16) -> std::process::Command {
         let set = |key: &str, value: String| format!("--set={key}={value}");
         let mut command = skald(&["serve", "--listen", "127.0.0.1:0", "--target", target, "--data"]);
         command.arg(self.data(name)).args([
@@ -47,7 +50,7 @@ impl Cluster {
             set("memberlist.failure_timeout", "2s".into()),
             set("ingester.lifecycler.join_after", "100ms".into()),
         ]);
-        Server::over(command.stderr(Stdio::piped()).spawn().unwrap())
+        command
     }
 }
 
@@ -221,4 +224,33 @@ fn an_ingester_that_returns_with_an_empty_disk_does_not_count_as_a_replica() {
     let _a = cluster.start("a", "ingester", 0);
     gateway.await_status("/loki/api/v1/labels", 200);
     assert_eq!(count(&gateway), 10);
+}
+
+#[test]
+fn a_server_that_grows_into_a_cluster_brings_its_directory_along() {
+    let cluster = Cluster::new();
+    let alone = Server::start(&cluster.data("first"), &["--set=memberlist.node_name=first"]);
+    alone.push(&[(now(), "flushed")]);
+    assert_eq!(alone.post("/flush", "text/plain", "").0, 204);
+    alone.push(&[(now(), "unflushed")]);
+    alone.kill();
+
+    let start = |name: &str, gossip_port| {
+        let settings = ["--set=common.bootstrap_member=first", "--set=common.replication_factor=1"];
+        Server::spawn(cluster.command(name, "all", gossip_port).args(settings))
+    };
+    let mut second = start("second", 0);
+    second.await_line("waiting for first to initialize the store");
+    assert_eq!(second.get("/ready").0, 503);
+    let first = start("first", cluster.seed);
+    first.await_status("/ready", 200);
+    second.await_status("/ready", 200);
+    assert_eq!(first.lines(), ["flushed", "unflushed"]);
+
+    // The next start does not copy again.
+    assert!(first.terminate().0.success());
+    let first = start("first", cluster.seed);
+    first.await_status("/ready", 200);
+    assert!(!first.log().contains("copying"));
+    assert_eq!(first.lines(), ["flushed", "unflushed"]);
 }

@@ -172,8 +172,7 @@ fn a_path_prefix_is_before_every_path() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = skald(&["serve", "--listen", "127.0.0.1:0", "--set", "server.http_path_prefix=/logs"]);
     let data = dir.path().join("d");
-    let child = command.arg("--data").arg(&data).stderr(std::process::Stdio::piped()).spawn().unwrap();
-    let server = Server::over(child);
+    let server = Server::spawn(command.arg("--data").arg(&data));
     server.await_status("/logs/ready", 200);
     assert_eq!(server.get("/ready").0, 404);
 }
@@ -224,8 +223,7 @@ fn a_process_waits_for_its_bucket_and_says_so() {
     let data = dir.path().to_str().unwrap();
     let arguments = [&["serve", "--listen", "127.0.0.1:0", "--data", data][..], &sets].concat();
     let keys = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s")];
-    let child = skald(&arguments).envs(keys).stderr(std::process::Stdio::piped()).spawn().unwrap();
-    let server = Server::over(child);
+    let server = Server::spawn(skald(&arguments).envs(keys));
     server.await_status("/ready", 503);
     let reason = || server.get("/ready").1;
     let end = std::time::Instant::now() + support::DEADLINE;

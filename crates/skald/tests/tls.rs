@@ -8,7 +8,7 @@ mod support;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Output;
 
 use authority::Authority;
 use support::{Server, failure, push_of_one_line, run, skald};
@@ -20,7 +20,7 @@ fn start(dir: &Path, settings: &[String]) -> Server {
     for setting in settings {
         command.args(["--set", setting]);
     }
-    let mut server = Server::over(command.stderr(Stdio::piped()).spawn().unwrap());
+    let mut server = Server::spawn(&mut command);
     server.await_line("msg=\"ready\"");
     server
 }

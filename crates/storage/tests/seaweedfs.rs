@@ -1,7 +1,7 @@
 //! The stack and the catalog against a real S3-like server.
 //!
 //! Starts SeaweedFS (`weed` on the PATH, or the file that `SKALD_WEED` names) on free loopback ports with its
-//! data in a temporary directory, and stops it at the end. Without it the test says so and passes.
+//! data in a temporary directory, and stops it at the end. `cargo test -- --include-ignored` runs the test.
 
 #![expect(clippy::unwrap_used, reason = "what fails here is to fail the test")]
 #![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
@@ -39,10 +39,9 @@ impl Drop for Weed {
 }
 
 impl Weed {
-    /// Starts a server and waits until its S3 port answers; `None` if there is no `weed` here.
-    fn start() -> Option<Self> {
+    /// Starts a server and waits until its S3 port answers.
+    fn start() -> Self {
         let program = std::env::var("SKALD_WEED").unwrap_or_else(|_| "weed".into());
-        Command::new(&program).arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().ok()?;
         let data = tempfile::tempdir().unwrap();
         let identities = serde_json::json!({"identities": [{
             "name": "test",
@@ -78,7 +77,7 @@ impl Weed {
             assert!(Instant::now() < deadline, "SeaweedFS does not listen on port {s3}");
             std::thread::sleep(Duration::from_millis(50));
         }
-        Some(weed)
+        weed
     }
 
     fn config(&self) -> S3Config {
@@ -204,13 +203,9 @@ async fn wrong_credentials_are_named(weed: &Weed) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[ignore = "needs SeaweedFS"]
 async fn works_on_seaweedfs() {
-    let Some(weed) = Weed::start() else {
-        println!(
-            "note: no SeaweedFS here (weed is not on the PATH and SKALD_WEED is not set), nothing tested"
-        );
-        return;
-    };
+    let weed = Weed::start();
     conditional_put_works(&*weed.open().await).await;
     blocks_come_back_whole(&weed).await;
     three_writers_lose_nothing(&weed).await;

@@ -4,8 +4,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-
-use crate::random::Random;
+use skald_harness::random::Random;
 
 /// Measures zstd level 1 in blocks of 256 KiB, its decompression, and memmem for a text that is not there, over
 /// generated lines. Returns MB/s of one core, the best of several rounds.

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use skald_harness::deployment::Deployment;
+use skald_harness::usage::{cpu_seconds, resident_bytes};
+use skald_harness::workspace;
 
 use super::product::{self, Options};
-use crate::deployment::Deployment;
-use crate::process::{cpu_seconds, resident_bytes};
-use crate::workspace;
 
 /// Processes that use next to no CPU for this long are idle.
 const QUIET: Duration = Duration::from_millis(1500);

@@ -5,13 +5,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use skald_harness::random::{Random, mix};
+use skald_harness::server::Setup;
+use skald_harness::usage::cpu_seconds;
+use skald_harness::workspace;
 
 use super::growth::{Question, ask};
 use super::product::{self, Options};
-use crate::process::cpu_seconds;
-use crate::random::{Random, mix};
-use crate::server::Setup;
-use crate::workspace;
 
 /// 2026-01-15T10:00:00Z
 const START: i64 = 1_768_471_200_000_000_000;

@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use skald_harness::random::{Random, mix};
+use skald_harness::server::{Client, Setup};
+use skald_harness::usage::{cpu_seconds, read_bytes};
+use skald_harness::workspace;
 
 use super::product::{self, Options};
-use crate::process::{cpu_seconds, read_bytes};
-use crate::random::{Random, mix};
-use crate::server::{Client, Setup};
-use crate::workspace;
 
 const DAY: i64 = 86_400_000_000_000;
 /// The first day of the table: 1990-01-01.

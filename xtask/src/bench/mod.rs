@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-
-use crate::workspace;
+use skald_harness::workspace;
 
 /// Options of `bench`.
 #[derive(clap::Args)]

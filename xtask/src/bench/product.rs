@@ -5,16 +5,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-
-use crate::server::Client;
-use crate::{python, workspace};
+use skald_harness::server::Client;
+use skald_harness::{python, workspace};
 
 /// Options of `bench --product`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The folder with bench.py, its corpus generator lbench and the baseline.
-    #[arg(long, default_value = "../shared/bench")]
-    folder: PathBuf,
     /// Bytes of the generated lines: 200M, 1G, …
     #[arg(long, default_value = "1G")]
     size: String,
@@ -61,14 +57,7 @@ pub(crate) struct Options {
 
 /// Returns the folder of bench.py, and the one for generated files.
 pub(super) fn folders(options: &Options) -> Result<(PathBuf, PathBuf)> {
-    let folder = match options.folder.is_absolute() {
-        true => options.folder.clone(),
-        false => workspace::root().join(&options.folder),
-    };
-    if !folder.join("bench.py").exists() {
-        bail!("no bench.py in {}; name the folder with --folder", folder.display());
-    }
-    Ok((folder, cache(options)?))
+    Ok((workspace::root().join("bench"), cache(options)?))
 }
 
 /// Returns the folder for generated files.

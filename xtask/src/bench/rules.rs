@@ -7,11 +7,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skald_harness::server::{Client, Setup};
+use skald_harness::usage::cpu_seconds;
+use skald_harness::{clock, workspace};
 
 use super::product::{self, Options};
-use crate::process::cpu_seconds;
-use crate::server::{Client, Setup};
-use crate::{clock, workspace};
 
 const MINUTE: i64 = 60_000_000_000;
 /// The time for which rules are measured.

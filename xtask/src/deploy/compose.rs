@@ -4,32 +4,22 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
+use skald_harness::{python, workspace};
 
 use super::Outcome;
 use super::settings::{Process, Program};
-use crate::{python, workspace};
 
-/// Files that Compose reads together.
-const PROJECTS: [&[&str]; 4] = [
-    &["docker-compose.yml"],
-    &["docker-compose.yml", "deploy/docker/compose.local.yaml"],
-    &["deploy/docker/compose.single.yaml"],
-    &["deploy/docker/compose.single.yaml", "deploy/docker/compose.local.yaml"],
-];
+const PROJECTS: [&str; 2] = ["docker-compose.yml", "deploy/docker/compose.single.yaml"];
 
 pub(super) fn check(outcome: &mut Outcome) -> Result<()> {
     let Some(compose) = compose() else {
         outcome.skipped.push("Docker Compose: its files were not read".into());
         return Ok(());
     };
-    for files in PROJECTS {
-        let name = files.join(" and ");
+    for name in PROJECTS {
         let mut command = Command::new(&compose[0]);
         command.args(&compose[1..]).current_dir(workspace::root());
-        for file in files {
-            command.args(["--file", file]);
-        }
-        command.args(["--profile", "*", "config", "--format", "json"]);
+        command.args(["--file", name, "--profile", "*", "config", "--format", "json"]);
         let text = match workspace::output(&mut command) {
             Ok(text) => text,
             Err(error) => {
@@ -40,9 +30,17 @@ pub(super) fn check(outcome: &mut Outcome) -> Result<()> {
         let project: Value = serde_json::from_str(&text).with_context(|| format!("{name}: not JSON"))?;
         let services = project["services"].as_object().with_context(|| format!("{name}: no services"))?;
         println!("deploy-check: {name}: {} services", services.len());
-        for (service, definition) in services.iter().filter(|(_, definition)| definition["image"] == "skald")
-        {
-            outcome.processes.push(process(format!("{name}: {service}"), definition)?);
+        for (service, definition) in services {
+            let is_ours = definition["image"].as_str().is_some_and(|image| image.starts_with("skald"));
+            let policy = if definition["build"].is_null() { "never" } else { "build" };
+            if is_ours && definition["pull_policy"] != policy {
+                outcome.findings.push(format!(
+                    "{name}: {service} needs pull_policy: {policy}, because no registry has its image"
+                ));
+            }
+            if definition["image"] == "skald" && definition["command"][0] != "rules" {
+                outcome.processes.push(process(format!("{name}: {service}"), definition)?);
+            }
         }
     }
     Ok(())
@@ -69,21 +67,20 @@ fn process(name: String, service: &Value) -> Result<Process> {
         None => of_image(),
     };
     let environment = service["environment"].as_object().into_iter().flatten();
-    let mount =
-        service["volumes"].as_array().into_iter().flatten().find(|m| m["target"] == "/etc/skald/skald.yaml");
-    let file = match mount.and_then(|mount| mount["source"].as_str()) {
-        Some(source) => source.into(),
-        None => workspace::root().join("deploy/docker/skald.yaml"),
-    };
-    let text =
-        std::fs::read_to_string(&file).with_context(|| format!("failed to read {}", file.display()))?;
+    let mut mounts = service["volumes"].as_array().into_iter().flatten();
+    let mount = mounts.find_map(|mount| {
+        Some((mount["source"].as_str()?, mount["target"].as_str().filter(|path| path.ends_with(".yaml"))?))
+    });
+    let (source, target) = mount.unwrap_or(("deploy/docker/skald.yaml", "/etc/skald/skald.yaml"));
+    let text = std::fs::read_to_string(workspace::root().join(source))
+        .with_context(|| format!("failed to read {source}"))?;
     Ok(Process {
-        program: Program::Skald,
+        program: if service["entrypoint"].is_null() { Program::Skald } else { Program::Collector },
         name,
         environment: environment
             .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
             .collect(),
         arguments,
-        files: vec![("/etc/skald/skald.yaml".into(), text)],
+        files: vec![(target.into(), text)],
     })
 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-/// The objects that one overlay renders.
+/// The objects of one rendering of the chart.
 pub(super) struct Manifests {
     objects: Vec<Value>,
 }
@@ -165,9 +165,7 @@ impl<'a> Workload<'a> {
         if self.object["kind"] == "StatefulSet" {
             found.push(("Service", &self.object["spec"]["serviceName"]));
         }
-        for volume in pod["volumes"].as_array().into_iter().flatten() {
-            found.extend(self.config_maps(&volume["name"]).into_iter().map(|name| ("ConfigMap", name)));
-        }
+        found.extend(self.volumes().map(|volume| ("ConfigMap", &volume["configMap"]["name"])));
         for source in
             self.containers().flat_map(|container| container["envFrom"].as_array().into_iter().flatten())
         {
@@ -178,18 +176,14 @@ impl<'a> Workload<'a> {
         found.into_iter().filter_map(|(kind, name)| Some((kind, name.as_str()?))).collect()
     }
 
-    /// Returns the names of the ConfigMaps in a volume.
-    pub(super) fn config_maps(self, volume: &Value) -> Vec<&'a Value> {
-        let mut volumes = self.pod()["volumes"].as_array().into_iter().flatten();
-        let Some(volume) = volumes.find(|candidate| candidate["name"] == *volume) else { return Vec::new() };
-        let projected = volume["projected"]["sources"].as_array().into_iter().flatten();
-        let all = std::iter::once(volume).chain(projected).map(|source| &source["configMap"]["name"]);
-        all.filter(|name| name.is_string()).collect()
+    /// Returns the volumes of its pods.
+    pub(super) fn volumes(self) -> impl Iterator<Item = &'a Value> {
+        self.pod()["volumes"].as_array().into_iter().flatten()
     }
 
     /// Returns true if it reads files of its node. Those of containers' logs belong to root.
     fn reads_its_node(self) -> bool {
-        self.pod()["volumes"].as_array().into_iter().flatten().any(|volume| !volume["hostPath"].is_null())
+        self.volumes().any(|volume| !volume["hostPath"].is_null())
     }
 
     /// Checks our own rules for pods.
@@ -267,7 +261,7 @@ mod tests {
             "serviceAccountName": "s",
             "securityContext": {"runAsNonRoot": true},
             "containers": [container],
-            "volumes": [{"name": "config", "projected": {"sources": [{"configMap": {"name": "c"}}]}}],
+            "volumes": [{"name": "config", "configMap": {"name": "c"}}],
         });
         vec![
             json!({"kind": "ServiceAccount", "metadata": {"name": "s"}}),

@@ -1,10 +1,10 @@
 //! A package for Debian and Ubuntu: an `ar` archive of a version, the control files, and the files themselves.
 
 use anyhow::Result;
+use skald_harness::workspace;
 
 use super::Build;
 use super::files::{File, archive};
-use crate::workspace;
 
 /// The configuration, which belongs to the user once it is installed.
 pub(super) const CONFIGURATION: &str = "etc/skald/skald.yaml";

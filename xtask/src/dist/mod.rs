@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use skald_harness::workspace::{self, output, run as run_command};
 
-use crate::workspace::{self, output, run as run_command};
 use files::{File, archive};
 use index::Release;
 
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// The folder for the results; by default target/dist/release.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Make the image, too. This needs Docker and the images that deploy/docker/Dockerfile.binary builds on.
+    /// Make the image, too. This needs Docker and the images that deploy/docker/Dockerfile builds on.
     #[arg(long)]
     image: bool,
     /// An argument for the Dockerfile, for example BASE=IMAGE; may be repeated.
@@ -198,24 +198,22 @@ fn in_package(skald: &Path, texts: &Texts) -> Result<Vec<File>> {
 
 /// Builds the image from the binaries, starts it, and saves it for `docker load`.
 fn image(args: &Args, programs: &Path, build: &Build, out: &Path) -> Result<PathBuf> {
-    let context = tempfile::tempdir()?;
-    let folder = workspace::root().join("deploy/docker");
-    std::fs::create_dir(context.path().join("data"))?;
+    let scratch = tempfile::tempdir()?;
+    let prebuilt = workspace::root().join("target/image");
+    std::fs::create_dir_all(&prebuilt)?;
     for program in PROGRAMS {
-        std::fs::copy(programs.join(program), context.path().join(program))?;
-    }
-    for name in ["skald.yaml", "generate.sh"] {
-        std::fs::copy(folder.join(name), context.path().join(name))?;
+        std::fs::copy(programs.join(program), prebuilt.join(program))?;
     }
     let tag = format!("skald:{}", build.version);
     let mut docker = Command::new("docker");
-    docker.args(["build", "--tag", &tag, "--file"]).arg(folder.join("Dockerfile.binary"));
+    docker.current_dir(workspace::root());
+    docker.args(["build", "--tag", &tag, "--file=deploy/docker/Dockerfile", "--build-arg=BINARIES=prebuilt"]);
     for argument in &args.build_args {
         docker.args(["--build-arg", argument]);
     }
-    run_command(docker.arg(context.path()))?;
+    run_command(docker.arg("."))?;
     trial::image(&tag, build)?;
-    let saved = context.path().join("image.tar");
+    let saved = scratch.path().join("image.tar");
     run_command(Command::new("docker").args(["save", "--output"]).arg(&saved).arg(&tag))?;
     let path = out.join(format!("skald-{}-image-{}.tar.gz", build.version, build.debian_arch()));
     std::fs::write(&path, files::gzip(&std::fs::read(saved)?)?)?;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use skald_harness::workspace::{output, run};
 
 use super::index::CHECKSUMS;
 use super::{Build, PROGRAMS};
-use crate::workspace::{output, run};
 
 /// Returns true if a program is there; otherwise says that its check is left out.
 fn has(program: &str) -> bool {

@@ -5,6 +5,7 @@ use super::packages::Package;
 /// Each crate and the crates that it may use. Pure crates use few; services meet only through the traits of `rpc`.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("allocator", &[]),
+    ("harness", &[]),
     ("model", &[]),
     ("gotext", &[]),
     ("logql", &["model", "gotext"]),
@@ -27,7 +28,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// Packages that may use every crate, and that no other package may use.
-const TOPS: [&str; 3] = ["skald", "skald-sim", "xtask"];
+const TOPS: [&str; 4] = ["skald", "skald-sim", "skald-system-tests", "xtask"];
 
 /// Returns a finding for each dependency that the table does not allow, and for each crate that it does not have.
 pub(crate) fn check(packages: &[Package]) -> Vec<String> {

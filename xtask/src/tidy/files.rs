@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-
-use crate::workspace;
+use skald_harness::workspace;
 
 /// Most lines of code in a Rust file. Comments, empty lines, and tests at the end do not count.
 const CODE_LINES_MAX: usize = 800;
@@ -13,7 +12,8 @@ const CODE_LINES_MAX: usize = 800;
 const LONG_FILES: &[(&str, &str)] = &[];
 
 /// Beginnings of paths on somebody's machine. Each is written in two parts, so that this file does not contain it.
-const MACHINE_PATHS: [[&str; 2]; 4] = [["/wo", "rk/"], ["/tmp/he", "lpers"], ["/ho", "me/"], ["/ro", "ot/"]];
+const MACHINE_PATHS: [[&str; 2]; 5] =
+    [["../sha", "red"], ["/wo", "rk/"], ["/tmp/he", "lpers"], ["/ho", "me/"], ["/ro", "ot/"]];
 
 /// Checks all files that git knows or would add. Returns the findings.
 pub(crate) fn check() -> Result<Vec<String>> {
@@ -69,7 +69,9 @@ fn code_lines(text: &str) -> usize {
 
 fn ignored_tests(name: &str, text: &str) -> Option<String> {
     let attributes = ["#[ignore", "#[should_panic"];
-    let found = text.lines().map(str::trim).find(|line| attributes.iter().any(|a| line.starts_with(a)))?;
+    // A test may be ignored for the lack of a program, which CI has.
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with("#[ignore = \"needs "));
+    let found = lines.find(|line| attributes.iter().any(|a| line.starts_with(a)))?;
     Some(format!("{name}: {found}: assert what happens instead, and note why"))
 }
 
@@ -93,6 +95,7 @@ mod tests {
             [format!("a.md:2: names a machine's path: {path}")]
         );
         assert!(ignored_tests("a.rs", "    #[ignore]\n    fn f() {}").is_some());
+        assert!(ignored_tests("a.rs", "#[ignore = \"needs SeaweedFS\"]").is_none());
         assert!(ignored_tests("a.rs", "let ignored = 1;").is_none());
     }
 }

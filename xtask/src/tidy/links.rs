@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::workspace;
+use skald_harness::workspace;
 
 /// Returns a finding for each link to a file or a heading that does not exist, and for each path like `crates/…` that
 /// does not exist.
@@ -37,7 +37,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the texts in backticks that are paths from the root of the checkout, without patterns.
 fn named_paths(text: &str) -> impl Iterator<Item = &str> {
     let code = text.split("\n```").step_by(2).flat_map(|part| part.split('`').skip(1).step_by(2));
-    let folders = ["crates/", "deploy/", "docs/", "proto/", "xtask/"];
+    let folders = ["bench/", "conformance/", "crates/", "deploy/", "docs/", "proto/", "xtask/"];
     code.filter(move |path| folders.iter().any(|folder| path.starts_with(folder)))
         .filter(|path| !path.contains([' ', '*', '{', '…', '<']))
 }

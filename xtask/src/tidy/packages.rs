@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-
-use crate::workspace;
+use skald_harness::workspace;
 
 /// A package of the workspace.
 pub(crate) struct Package {

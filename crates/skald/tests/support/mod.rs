@@ -1,20 +1,20 @@
-//! A real server process for tests: started on a free port, awaited, and killed when the test ends.
+//! `skald-harness` for the binary that Cargo built, with methods that panic instead of returning errors.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
 #![allow(dead_code, reason = "each file of tests uses a part of this")]
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
+use skald_harness::process::{Process, TIMEOUT};
+use skald_harness::server::{Answer, Client};
+use tempfile::NamedTempFile;
 
-/// A time that is longer than anything here takes. A test that waits this long has failed.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
+/// A test that waits this long has failed.
+pub(crate) const DEADLINE: Duration = TIMEOUT;
+const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 /// Returns a command of the binary whose environment has no setting of the caller's.
 pub(crate) fn skald(arguments: &[&str]) -> Command {
@@ -25,17 +25,10 @@ pub(crate) fn skald(arguments: &[&str]) -> Command {
 
 /// Runs a command that should end by itself.
 pub(crate) fn run(arguments: &[&str]) -> Output {
-    let child = skald(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut child = KillOnDrop(child);
-    let status = wait(&mut child.0);
-    let read = |pipe: &mut dyn std::io::Read| {
-        let mut bytes = Vec::new();
-        pipe.read_to_end(&mut bytes).unwrap();
-        bytes
-    };
-    let stdout = read(child.0.stdout.as_mut().unwrap());
-    let stderr = read(child.0.stderr.as_mut().unwrap());
-    Output { status, stdout, stderr }
+    let (stdout, stderr) = (NamedTempFile::new().unwrap(), NamedTempFile::new().unwrap());
+    let mut process = Process::spawn_with_logs(&mut skald(arguments), stdout.path(), stderr.path()).unwrap();
+    let status = process.wait(TIMEOUT).unwrap();
+    Output { status, stdout: std::fs::read(stdout).unwrap(), stderr: std::fs::read(stderr).unwrap() }
 }
 
 /// Returns the error of a command that must fail.
@@ -47,103 +40,58 @@ pub(crate) fn failure(arguments: &[&str]) -> String {
     text.lines().filter(|l| !l.starts_with("ts=")).collect::<Vec<_>>().join("\n")
 }
 
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn wait(child: &mut Child) -> ExitStatus {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        assert!(Instant::now() < end, "the process did not end");
-        std::thread::sleep(POLL);
-    }
-}
-
-/// A running server.
+/// A running server; killed when dropped.
 pub(crate) struct Server {
-    child: KillOnDrop,
-    address: String,
-    log: Arc<Mutex<Vec<String>>>,
-    reader: Option<JoinHandle<()>>,
+    process: Process,
+    client: Client,
+    _log: NamedTempFile,
 }
 
 impl Server {
     /// Starts a server over `data` on a free port and waits until it is ready.
     pub(crate) fn start(data: &Path, arguments: &[&str]) -> Self {
-        let data = data.to_str().unwrap();
-        let mut all = vec!["serve", "--listen", "127.0.0.1:0", "--data", data];
-        all.extend(arguments);
-        let server = Self::over(skald(&all).stderr(Stdio::piped()).spawn().unwrap());
+        let server =
+            Self::spawn(skald(&["serve", "--listen", "127.0.0.1:0", "--data"]).arg(data).args(arguments));
         server.await_status("/ready", 200);
         server
     }
 
-    /// Takes over a process that serves HTTP and logs to a pipe, once it listens.
-    pub(crate) fn over(child: Child) -> Self {
-        let mut child = KillOnDrop(child);
-        let log = Arc::new(Mutex::new(Vec::new()));
-        let lines = BufReader::new(child.0.stderr.take().unwrap()).lines();
-        let sink = log.clone();
-        let reader = std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                sink.lock().unwrap().push(line);
-            }
-        });
-        let mut server = Self { child, address: String::new(), log, reader: Some(reader) };
-        server.address = server.await_line("protocol=http").split("address=").nth(1).unwrap().to_owned();
-        server
+    /// Starts a command that serves HTTP, and waits until it listens.
+    pub(crate) fn spawn(command: &mut Command) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let mut process = Process::spawn(command, log.path()).unwrap();
+        let line = await_line(&mut process, "protocol=http");
+        let client = Client::new(format!("http://{}", line.split("address=").nth(1).unwrap()));
+        Self { process, client, _log: log }
     }
 
     /// Waits for a log line with `part`.
     pub(crate) fn await_line(&mut self, part: &str) -> String {
-        let end = Instant::now() + DEADLINE;
-        loop {
-            if let Some(line) = self.log.lock().unwrap().iter().find(|l| l.contains(part)) {
-                return line.clone();
-            }
-            let ended = self.child.0.try_wait().unwrap();
-            assert!(
-                ended.is_none() && Instant::now() < end,
-                "no {part:?} in the log ({ended:?}):\n{}",
-                self.log()
-            );
-            std::thread::sleep(POLL);
-        }
+        await_line(&mut self.process, part)
     }
 
     /// Waits until `path` answers with this status.
     pub(crate) fn await_status(&self, path: &str, status: u16) {
-        let end = Instant::now() + DEADLINE;
+        let end = std::time::Instant::now() + DEADLINE;
         while self.get(path).0 != status {
-            assert!(Instant::now() < end, "{path} does not answer {status}:\n{}", self.log());
-            std::thread::sleep(POLL);
+            assert!(std::time::Instant::now() < end, "{path} does not answer {status}:\n{}", self.log());
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Returns all log lines so far.
     pub(crate) fn log(&self) -> String {
-        self.log.lock().unwrap().join("\n")
+        self.process.log().trim_end().to_owned()
     }
 
     /// Returns `host:port`.
     pub(crate) fn address(&self) -> &str {
-        &self.address
+        self.client.base().trim_start_matches("http://")
     }
 
-    fn agent() -> ureq::Agent {
-        ureq::Agent::config_builder()
-            .http_status_as_error(false)
-            .timeout_global(Some(DEADLINE))
-            .build()
-            .into()
+    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Answer {
+        let answer = self.client.request(method, path, headers, body);
+        answer.map_err(|error| format!("{error:#}\n{}", self.process.log_tail())).unwrap()
     }
 
     /// Returns the status and the body.
@@ -153,51 +101,33 @@ impl Server {
 
     /// Returns the status and the body of a request with headers.
     pub(crate) fn get_with(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
-        let mut request = Self::agent().get(format!("http://{}{path}", self.address));
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let mut answer = request.call().unwrap();
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
+        status_and_body(self.send("GET", path, headers, None))
     }
 
     /// Returns the status and the body of a DELETE request.
     pub(crate) fn delete(&self, path: &str) -> (u16, String) {
-        let mut answer = Self::agent().delete(format!("http://{}{path}", self.address)).call().unwrap();
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
+        status_and_body(self.send("DELETE", path, &[], None))
     }
 
     /// Returns the status and the body.
     pub(crate) fn post(&self, path: &str, content_type: &str, body: &str) -> (u16, String) {
-        let request = Self::agent().post(format!("http://{}{path}", self.address)).content_type(content_type);
-        let mut answer = request.send(body).unwrap();
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
+        status_and_body(self.send("POST", path, &[("Content-Type", content_type)], Some(body)))
     }
 
     /// Returns the status, the body and the header `Retry-After` of a request for `tenant`. With a body it is a POST.
     pub(crate) fn ask(&self, tenant: &str, path: &str, body: Option<&str>) -> (u16, String, Option<String>) {
-        let url = format!("http://{}{path}", self.address);
         let answer = match body {
-            None => Self::agent().get(url).header("X-Scope-OrgID", tenant).call(),
-            Some(body) => {
-                let request = Self::agent().post(url).header("X-Scope-OrgID", tenant);
-                request.content_type("application/json").send(body)
-            }
+            None => self.send("GET", path, &[("X-Scope-OrgID", tenant)], None),
+            Some(_) => self.send("POST", path, &[("X-Scope-OrgID", tenant), JSON], body),
         };
-        let mut answer = answer.unwrap();
-        let retry_after = answer.headers().get("retry-after").map(|v| v.to_str().unwrap().to_owned());
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap(), retry_after)
+        let retry_after = answer.headers.get("retry-after").map(|v| v.to_str().unwrap().to_owned());
+        let (status, body) = status_and_body(answer);
+        (status, body, retry_after)
     }
 
     /// Returns the status and the body of a JSON request with headers.
     pub(crate) fn post_with(&self, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
-        let mut request =
-            Self::agent().post(format!("http://{}{path}", self.address)).content_type("application/json");
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let mut answer = request.send(body).unwrap();
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
+        status_and_body(self.send("POST", path, &[&[JSON], headers].concat(), Some(body)))
     }
 
     /// Pushes entries of the stream `{app="test"}`; each is acknowledged or the test fails.
@@ -227,24 +157,32 @@ impl Server {
 
     /// Asks the process to end and waits for it.
     pub(crate) fn terminate(mut self) -> (ExitStatus, String) {
-        let pid = self.child.0.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-        let status = wait(&mut self.child.0);
-        // The pipe has ended too, so all lines are there.
-        self.reader.take().unwrap().join().unwrap();
-        (status, self.log())
+        self.process.terminate().unwrap();
+        (self.process.wait(TIMEOUT).unwrap(), self.log())
     }
 
     /// Ends the process without a warning.
-    pub(crate) fn kill(mut self) {
-        self.child.0.kill().unwrap();
-        self.child.0.wait().unwrap();
+    pub(crate) fn kill(self) {
+        self.process.kill().unwrap();
     }
+}
+
+fn await_line(process: &mut Process, part: &str) -> String {
+    // The last line may be incomplete.
+    let find = |process: &Process| {
+        let log = process.log();
+        log.split_inclusive('\n').find(|line| line.contains(part))?.strip_suffix('\n').map(str::to_owned)
+    };
+    process.wait_for(part, TIMEOUT, find).unwrap()
+}
+
+fn status_and_body(answer: Answer) -> (u16, String) {
+    (answer.status, String::from_utf8(answer.body).unwrap())
 }
 
 /// Returns the nanoseconds since the Unix epoch.
 pub(crate) fn now() -> i64 {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as i64
+    skald_harness::clock::now()
 }
 
 /// Returns all files below a directory with their sizes, to see that nothing has changed.

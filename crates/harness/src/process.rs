@@ -1,0 +1,140 @@
+//! A child process with a log file.
+
+use std::fs::OpenOptions;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::workspace;
+
+/// Longer than any start, stop or request of a healthy process.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A running process; killed when dropped.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    /// Starts `command` and appends both its outputs to the file `log`.
+    pub fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
+        Self::spawn_with_logs(command, log, log)
+    }
+
+    /// Like [`Self::spawn`], with a separate file for standard output.
+    pub fn spawn_with_logs(command: &mut Command, stdout: &Path, log: &Path) -> Result<Self> {
+        let open = |path: &Path| {
+            let file = OpenOptions::new().create(true).append(true).open(path);
+            file.with_context(|| format!("failed to open {}", path.display()))
+        };
+        command.stdin(Stdio::null()).stdout(open(stdout)?).stderr(open(log)?);
+        let child = command.spawn().with_context(|| format!("failed to start {command:?}"))?;
+        Ok(Self { child, log: log.to_owned() })
+    }
+
+    /// Polls `condition` until it returns a value. Fails, with the end of the log, on a timeout or if the process exits.
+    pub fn wait_for<T>(
+        &mut self,
+        what: &str,
+        timeout: Duration,
+        mut condition: impl FnMut(&Self) -> Option<T>,
+    ) -> Result<T> {
+        let start = Instant::now();
+        loop {
+            let status = self.ended()?;
+            if let Some(value) = condition(self) {
+                return Ok(value);
+            }
+            if let Some(status) = status {
+                bail!("the process ended with {status} while waiting for {what}\n{}", self.log_tail());
+            }
+            ensure!(
+                start.elapsed() < timeout,
+                "timed out after {timeout:?} waiting for {what}\n{}",
+                self.log_tail()
+            );
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits for the process to exit.
+    pub fn wait(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        let start = Instant::now();
+        loop {
+            if let Some(status) = self.ended()? {
+                return Ok(status);
+            }
+            ensure!(
+                start.elapsed() < timeout,
+                "the process did not end within {timeout:?}\n{}",
+                self.log_tail()
+            );
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Sends SIGKILL and waits.
+    pub fn kill(mut self) -> Result<()> {
+        self.child.kill().context("failed to kill the process")?;
+        self.wait(TIMEOUT).map(drop)
+    }
+
+    /// Sends SIGTERM.
+    pub fn terminate(&self) -> Result<()> {
+        self.signal("TERM")
+    }
+
+    /// Sends a signal, whose name has no `SIG`.
+    pub fn signal(&self, name: &str) -> Result<()> {
+        workspace::run(Command::new("kill").arg(format!("-{name}")).arg(self.id().to_string()))
+    }
+
+    /// Sends SIGTERM and waits until the process ends. Fails if its status is not 0.
+    pub fn stop(self) -> Result<()> {
+        self.stop_within(TIMEOUT)
+    }
+
+    /// Like [`Self::stop`], with another timeout.
+    pub fn stop_within(mut self, timeout: Duration) -> Result<()> {
+        self.terminate()?;
+        let status = self.wait(timeout)?;
+        ensure!(status.success(), "the process ended with {status} after SIGTERM\n{}", self.log_tail());
+        Ok(())
+    }
+
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns the exit status, or `None` while the process runs.
+    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+        self.child.try_wait().context("failed to poll the process")
+    }
+
+    /// Returns its log, including that of earlier processes with the same file.
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns the last 30 lines of its log.
+    pub fn log_tail(&self) -> String {
+        let log = self.log();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(30)..].join("\n")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both fail only if the process has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,82 @@
+//! Memory, CPU time and reads of a process, and alarming lines in its log.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
+
+use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
+
+/// Returns the resident memory of a process in bytes, or `None` if it has ended.
+pub fn resident_bytes(pid: u32) -> Option<u64> {
+    inspect(pid, sysinfo::Process::memory)
+}
+
+/// Returns the CPU time that a process has used, in seconds, or `None` if it has ended.
+pub fn cpu_seconds(pid: u32) -> Option<f64> {
+    inspect(pid, |process| process.accumulated_cpu_time() as f64 / 1000.0)
+}
+
+fn inspect<T>(pid: u32, read: impl FnOnce(&sysinfo::Process) -> T) -> Option<T> {
+    let (mut system, pid) = (System::new().expect("this system is supported"), Pid::from_u32(pid));
+    let wanted = ProcessRefreshKind::nothing().without_tasks().with_memory().with_cpu();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, wanted);
+    system.process(pid).map(read)
+}
+
+/// Returns the bytes that a process has read, from files and from connections, or `None` if it has ended or the system is not
+/// Linux.
+pub fn read_bytes(pid: u32) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("rchar: "))?.parse().ok()
+}
+
+/// Measures the memory of a process again and again.
+#[derive(Debug, Default)]
+pub struct Sampler {
+    peak: AtomicU64,
+    stop: AtomicBool,
+}
+
+impl Sampler {
+    /// Measures until [`Self::stop`] is called.
+    pub fn run(&self, pid: u32) {
+        while !self.stop.load(Ordering::Relaxed) {
+            self.peak.fetch_max(resident_bytes(pid).unwrap_or_default(), Ordering::Relaxed);
+            sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Ends the measuring.
+    pub fn stop(&self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the largest value, in bytes.
+    pub fn peak(&self) -> u64 {
+        self.peak.load(Ordering::Relaxed)
+    }
+}
+
+/// Returns the lines of a server's log that report a panic or an error.
+pub fn alarming(log: &str) -> Vec<&str> {
+    log.lines().filter(|line| line.contains("panicked") || line.contains("level=error")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_process_has_memory() {
+        assert!(resident_bytes(std::process::id()).unwrap() > 1 << 20);
+        assert!(cpu_seconds(std::process::id()).unwrap() < 1e6);
+        assert_eq!(read_bytes(std::process::id()).is_some(), cfg!(target_os = "linux"));
+        assert_eq!(resident_bytes(i32::MAX as u32), None);
+    }
+
+    #[test]
+    fn panics_and_errors_are_found_in_a_log() {
+        let log = "ts=1 level=info msg=x\nthread 'a' panicked at b\nts=2 level=error msg=y\n";
+        assert_eq!(alarming(log).len(), 2);
+    }
+}

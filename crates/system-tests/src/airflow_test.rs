@@ -1,0 +1,41 @@
+//! Installs real Airflow with the package in `clients/airflow`, and runs a DAG. Its logs must arrive while it runs, and Airflow must show
+//! them when the files are gone.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use skald_harness::server::Setup;
+use skald_harness::{python, workspace};
+
+/// Options of `airflow`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The version of Airflow, as pip takes it.
+    #[arg(long, default_value = "apache-airflow>=3,<4")]
+    airflow: String,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+/// Runs the test. Returns true if all of it passed.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    let binary = workspace::release_binary(args.binary.as_deref())?;
+    let (root, packages) = (workspace::root(), workspace::target().join("airflow"));
+    let python = packages.join("bin/python");
+    workspace::run(python::command().args(["-m", "venv"]).arg(&packages))?;
+    let provider = root.join("clients/airflow");
+    let mut install = Command::new(&python);
+    install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "pytest", &args.airflow]);
+    workspace::run(install.arg("--editable").arg(&provider)).context("failed to install Airflow")?;
+    workspace::run(Command::new(&python).args(["-m", "pytest", "-q", "tests"]).current_dir(&provider))?;
+
+    let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
+    let setup = Setup::new(&binary, directory.path(), "auth_enabled: false\n")?;
+    let server = setup.start()?;
+    let mut test = Command::new(&python);
+    let status = test.arg(provider.join("tests/with_airflow.py")).arg(setup.base()).status();
+    server.stop()?;
+    Ok(status.context("failed to start the test")?.success())
+}

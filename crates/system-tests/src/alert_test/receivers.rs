@@ -1,0 +1,137 @@
+//! Alertmanager and Prometheus as processes, and a receiver for what Alertmanager tells people.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use skald_harness::server::free_port;
+
+use super::file;
+
+const ALERTMANAGERS: [&str; 2] = ["prometheus-alertmanager", "alertmanager"];
+
+/// The receivers of a ruler. They end when this is dropped.
+pub(super) struct Receivers {
+    /// The address of Alertmanager.
+    pub(super) alertmanager: String,
+    /// The address of Prometheus.
+    pub(super) prometheus: String,
+    processes: Vec<Child>,
+    notifications: Arc<Mutex<Vec<Value>>>,
+}
+
+/// Returns the name of a program that is not installed.
+pub(super) fn missing() -> Option<&'static str> {
+    let runs = |program: &str| {
+        let mut command = Command::new(program);
+        command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
+    };
+    if !ALERTMANAGERS.into_iter().any(runs) {
+        return Some("Alertmanager");
+    }
+    (!runs("prometheus")).then_some("Prometheus")
+}
+
+impl Receivers {
+    /// Starts the receivers with their data in `directory`.
+    pub(super) fn start(directory: &Path) -> Result<Self> {
+        let notifications = Arc::new(Mutex::new(vec![]));
+        let listener = TcpListener::bind("127.0.0.1:0").context("no port for notifications")?;
+        let webhook = listener.local_addr().context("no port for notifications")?;
+        let received = notifications.clone();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let received = received.clone();
+                std::thread::spawn(move || receive(stream, &received));
+            }
+        });
+        let write = |name: &str, text: &str| std::fs::write(directory.join(name), text);
+        // Alerts are told of soon, and not again as long as nothing changes.
+        let routes = format!(
+            "route: {{receiver: test, group_by: [alertname], group_wait: 1s, group_interval: 1s, repeat_interval: 1h}}\n\
+             receivers: [{{name: test, webhook_configs: [{{url: 'http://{webhook}/'}}]}}]\n"
+        );
+        write("alertmanager.yaml", &routes)?;
+        write("prometheus.yaml", "global: {}\n")?;
+        let mut receivers = Self {
+            alertmanager: format!("127.0.0.1:{}", free_port()?),
+            prometheus: format!("127.0.0.1:{}", free_port()?),
+            processes: vec![],
+            notifications,
+        };
+        let alertmanager = [
+            format!("--config.file={}", file(directory, "alertmanager.yaml")),
+            format!("--storage.path={}", file(directory, "alertmanager")),
+            format!("--web.listen-address={}", receivers.alertmanager),
+            "--cluster.listen-address=".to_owned(),
+        ];
+        let prometheus = [
+            format!("--config.file={}", file(directory, "prometheus.yaml")),
+            format!("--storage.tsdb.path={}", file(directory, "prometheus")),
+            format!("--web.listen-address={}", receivers.prometheus),
+            "--web.enable-remote-write-receiver".to_owned(),
+        ];
+        receivers.spawn(&ALERTMANAGERS, &alertmanager, directory)?;
+        receivers.spawn(&["prometheus"], &prometheus, directory)?;
+        Ok(receivers)
+    }
+
+    /// Returns what Alertmanager has told until now.
+    pub(super) fn notifications(&self) -> Vec<Value> {
+        self.notifications.lock().expect("no thread panics with it").clone()
+    }
+
+    /// Starts the first of some programs that there is.
+    fn spawn(&mut self, programs: &[&str], arguments: &[String], directory: &Path) -> Result<()> {
+        let log = File::create(directory.join(format!("{}.log", programs[0]))).context("no log file")?;
+        let start = |program: &&str| {
+            let log = log.try_clone().ok()?;
+            let mut command = Command::new(program);
+            command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone().ok()?).stderr(log);
+            command.spawn().ok()
+        };
+        let process = programs.iter().find_map(start);
+        self.processes.push(process.with_context(|| format!("failed to start {}", programs[0]))?);
+        Ok(())
+    }
+}
+
+impl Drop for Receivers {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            let _ = process.kill().and_then(|()| process.wait());
+        }
+    }
+}
+
+/// Takes the requests of one connection.
+fn receive(stream: TcpStream, received: &Mutex<Vec<Value>>) {
+    let Ok(mut answers) = stream.try_clone() else { return };
+    let mut requests = BufReader::new(stream);
+    loop {
+        let (mut line, mut length) = (String::new(), 0);
+        while requests.read_line(&mut line).is_ok_and(|read| read > 2) {
+            if let Some((name, value)) = line.split_once(':')
+                && name.eq_ignore_ascii_case("content-length")
+            {
+                length = value.trim().parse().unwrap_or(0);
+            }
+            line.clear();
+        }
+        let mut body = vec![0; length];
+        if length == 0 || requests.read_exact(&mut body).is_err() {
+            return;
+        }
+        if let Ok(notification) = serde_json::from_slice(&body) {
+            received.lock().expect("no thread panics with it").push(notification);
+        }
+        if answers.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Compares a server with recorded answers of Loki, by the runner that comes with the recordings.
+//!
+//! Three modes: everything still in memory; after a flush and a restart, so that only the table can answer; and the
+//! few queries that Loki refuses and Skald answers (`cases_extensions.jsonl`, with `loki_strict` off).
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use skald_harness::deployment::Deployment;
+use skald_harness::{python, workspace};
+
+/// Options of `conformance`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Only cases whose "id category" matches this regular expression.
+    #[arg(long)]
+    only: Option<String>,
+    /// Only the mode where everything is in memory.
+    #[arg(long)]
+    memory: bool,
+    /// Only the mode where everything is in the table.
+    #[arg(long)]
+    flush: bool,
+    /// Only the queries that Loki refuses and Skald answers.
+    #[arg(long)]
+    extensions: bool,
+    /// Ask a cluster with three ingesters, which all keep every entry, instead of one process.
+    #[arg(long)]
+    cluster: bool,
+    /// Print each failing case.
+    #[arg(long, short)]
+    verbose: bool,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Memory,
+    Flushed,
+    Extensions,
+}
+
+impl Mode {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Flushed => "table",
+            Self::Extensions => "extensions",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Count {
+    passed: u64,
+    failed: u64,
+}
+
+type Report = BTreeMap<String, Count>;
+
+/// Runs the chosen modes. Returns true if there were cases and none failed.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    let folder = workspace::root().join("conformance/server");
+    let binary = workspace::release_binary(args.binary.as_deref())?;
+    let mut reports = Vec::new();
+    for mode in modes(args) {
+        reports.push((mode, run_mode(args, mode, &folder, &binary)?));
+    }
+    print_table(&reports);
+    let counts: Vec<_> = reports.iter().flat_map(|(_, report)| report.values()).collect();
+    Ok(!counts.is_empty() && counts.iter().all(|count| count.failed == 0))
+}
+
+fn modes(args: &Args) -> Vec<Mode> {
+    let any = args.memory || args.flush || args.extensions;
+    let mut modes = Vec::new();
+    if args.memory || !any {
+        modes.push(Mode::Memory);
+    }
+    if args.flush || !any {
+        modes.push(Mode::Flushed);
+    }
+    if args.extensions || !any {
+        modes.push(Mode::Extensions);
+    }
+    modes
+}
+
+fn run_mode(args: &Args, mode: Mode, folder: &Path, binary: &Path) -> Result<Report> {
+    let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
+    let replication_factor = args.cluster.then_some(3);
+    let config = config(mode != Mode::Extensions);
+    let mut skald = Deployment::start(binary, directory.path(), replication_factor, &config)?;
+    let base = skald.client().base().to_owned();
+    println!("\n--- {}: {base}", mode.name());
+    let runner = |arguments: &[&str]| {
+        let mut command = python::command();
+        command.arg(folder.join("run.py")).args(["--base", &base]).args(arguments);
+        command
+    };
+    workspace::run(&mut runner(&["--push-only", "--settle", "0"])).context("failed to push the data set")?;
+    if mode == Mode::Flushed {
+        // After this only the table can answer.
+        skald.client().flush()?;
+        skald = skald.restart()?;
+    }
+    let report = directory.path().join("report.json");
+    let mut command = runner(&["--settle", "0", "--max-diffs", if args.verbose { "1000000" } else { "20" }]);
+    command.arg("--report").arg(&report);
+    if mode == Mode::Extensions {
+        command.arg("--cases").arg(folder.join("cases_extensions.jsonl"));
+    }
+    if let Some(only) = &args.only {
+        command.args(["--only", only]);
+    }
+    // Its exit status tells what the report tells; without a report something else went wrong.
+    let status = command.status().context("failed to start the runner")?;
+    skald.check()?;
+    skald.stop()?;
+    let report = std::fs::read(&report).with_context(|| format!("the runner left no report ({status})"))?;
+    parse_report(&serde_json::from_slice(&report).context("the report is not JSON")?)
+}
+
+fn parse_report(report: &Value) -> Result<Report> {
+    let categories = report["categories"].as_object().context("the report has no categories")?;
+    let number = |value: &Value| value.as_u64().context("the report has no counts");
+    categories
+        .iter()
+        .map(|(name, count)| {
+            let count = Count { passed: number(&count["passed"])?, failed: number(&count["failed"])? };
+            Ok((name.clone(), count))
+        })
+        .collect()
+}
+
+fn print_table(reports: &[(Mode, Report)]) {
+    let mut names: Vec<&String> = reports.iter().flat_map(|(_, report)| report.keys()).collect();
+    names.sort();
+    names.dedup();
+    print!("\n{:28}", "passed/all");
+    for (mode, _) in reports {
+        print!("{:>14}", mode.name());
+    }
+    println!();
+    for name in names {
+        print!("{name:28}");
+        for (_, report) in reports {
+            match report.get(name) {
+                Some(count) => print!("{:>14}", format!("{}/{}", count.passed, count.passed + count.failed)),
+                None => print!("{:>14}", ""),
+            }
+        }
+        println!();
+    }
+    for (mode, report) in reports {
+        let passed: u64 = report.values().map(|count| count.passed).sum();
+        let failed: u64 = report.values().map(|count| count.failed).sum();
+        println!("{}: {passed} passed, {failed} failed", mode.name());
+    }
+}
+
+/// Returns the configuration that the recordings were made with; their README describes it.
+fn config(strict: bool) -> String {
+    format!(
+        "\
+limits_config:
+  loki_strict: {strict}
+  reject_old_samples: false
+  discover_log_levels: false
+  allow_structured_metadata: true
+  volume_enabled: true
+  ingestion_rate_mb: 10000
+  ingestion_burst_size_mb: 10000
+  per_stream_rate_limit: 10GB
+  per_stream_rate_limit_burst: 10GB
+"
+    )
+}

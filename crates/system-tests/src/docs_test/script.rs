@@ -1,0 +1,164 @@
+//! Runs the blocks of a document in one shell.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use skald_harness::server::free_port;
+use skald_harness::workspace;
+
+use super::document::{Action, Block};
+
+/// Longest time for all commands of a document.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The beginning of every script. The shell stops at the first command that fails, and then ends its servers.
+const PREAMBLE: &str = r#"set -euo pipefail
+end_servers() {
+    local running; running=$(jobs -p)
+    if [ -n "$running" ]; then kill $running 2>/dev/null || true; wait; fi
+}
+wait_until_ready() {
+    until curl --silent --output /dev/null "$SKALD_ADDR/ready"; do kill -0 $! 2>/dev/null; sleep 0.1; done
+}
+trap end_servers EXIT
+PATH=$PWD/target/release:$PATH
+"#;
+
+/// The result of a block.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It succeeded, with this output.
+    Passed(String),
+    /// It failed, with this output and these errors.
+    Failed(String),
+    /// It did not run: its condition does not hold, the document says so, or a block before it failed.
+    NotRun,
+}
+
+/// Runs the blocks until one fails. Returns one outcome for each.
+pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
+    let directory =
+        tempfile::Builder::new().prefix("skald-docs-").tempdir().context("no temporary directory")?;
+    let sandbox = Sandbox { home: directory.path().join("home"), port: free_port()? };
+    std::fs::create_dir_all(sandbox.home.join("target/release")).context("failed to create a directory")?;
+    std::os::unix::fs::symlink(binary, sandbox.home.join("target/release/skald"))
+        .context("failed to link the binary")?;
+    // Without this option, curl succeeds whatever status a server answers with.
+    std::fs::write(directory.path().join(".curlrc"), "fail\n").context("failed to write .curlrc")?;
+
+    let mut script = PREAMBLE.to_owned();
+    for (number, block) in blocks.iter().enumerate() {
+        std::fs::write(directory.path().join(format!("{number}")), sandbox.translate(block))
+            .context("failed to write a block")?;
+        script.push_str(&step(number, &block.action));
+    }
+    sandbox.shell(directory.path(), &script)?;
+
+    let read = |name: String| {
+        std::fs::read(directory.path().join(name)).map(|b| String::from_utf8_lossy(&b).into_owned())
+    };
+    let outcome = |number| match (read(format!("{number}.out")), read(format!("{number}.err"))) {
+        (Ok(output), _) if directory.path().join(format!("{number}.passed")).exists() => {
+            Outcome::Passed(output)
+        }
+        (Ok(output), errors) => Outcome::Failed(output + &errors.unwrap_or_default()),
+        _ => Outcome::NotRun,
+    };
+    Ok((0..blocks.len()).map(outcome).collect())
+}
+
+/// Returns the part of the script that runs a block, which lies in the file `../NUMBER`.
+fn step(number: usize, action: &Action) -> String {
+    let run = |command: &str, end: &str| {
+        format!("{command} >../{number}.out 2>../{number}.err{end}\ntouch ../{number}.passed\n")
+    };
+    let in_shell = format!(". ../{number} </dev/null");
+    match action {
+        Action::Run { program, condition } => {
+            let command = program.map_or(in_shell, |program| format!("{program} <../{number}"));
+            let condition = condition.as_deref().unwrap_or("true");
+            format!("if {condition} >/dev/null 2>&1; then\n{}fi\n", run(&command, ""))
+        }
+        Action::Serve => format!("end_servers\n{}", run(&in_shell, " &\nwait_until_ready")),
+        Action::Write(name) => format!("cp ../{number} '{name}'\n"),
+        Action::Skip => String::new(),
+    }
+}
+
+/// The directory and the port that the commands use instead of those in the document.
+struct Sandbox {
+    home: PathBuf,
+    port: u16,
+}
+
+impl Sandbox {
+    fn translate(&self, block: &Block) -> String {
+        let address = format!("127.0.0.1:{}", self.port);
+        let data = self.home.join("var").display().to_string();
+        let text = block
+            .text
+            .replace("127.0.0.1:3100", &address)
+            .replace("localhost:3100", &address)
+            .replace("0.0.0.0:3100", &address)
+            .replace("/var/lib/skald", &data)
+            .replace("cargo run --release --", "target/release/skald");
+        // `exec` replaces the shell by the server, so that the signal that ends the shell reaches the server.
+        if block.action == Action::Serve { format!("exec {text}") } else { text }
+    }
+
+    fn shell(&self, directory: &Path, script: &str) -> Result<()> {
+        let mut shell = Command::new("bash")
+            .args(["-c", script])
+            .current_dir(&self.home)
+            .env("CURL_HOME", directory)
+            .env("SKALD_ADDR", format!("http://127.0.0.1:{}", self.port))
+            .env("SKALD_SERVER__HTTP_LISTEN_PORT", self.port.to_string())
+            .stdin(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .context("failed to start bash")?;
+        let start = Instant::now();
+        while shell.try_wait().context("failed to wait for the shell")?.is_none() {
+            if start.elapsed() > PATIENCE {
+                workspace::run(Command::new("kill").args(["-KILL", "--", &format!("-{}", shell.id())]))?;
+                bail!("the commands of the document did not end within {PATIENCE:?}");
+            }
+            sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::document::blocks;
+    use super::*;
+
+    fn outcomes(document: &str) -> Vec<Outcome> {
+        run(&blocks(document).unwrap(), Path::new("/bin/true")).unwrap()
+    }
+
+    #[test]
+    fn blocks_share_a_shell_that_stops_at_the_first_failure() {
+        let document =
+            "```sh\na=1\n```\n```sh\necho $a\n```\n```sh\necho b; false; echo c\n```\n```sh\necho d\n```\n";
+        let passed = |text: &str| Outcome::Passed(text.to_owned());
+        assert_eq!(
+            outcomes(document),
+            [passed(""), passed("1\n"), Outcome::Failed("b\n".to_owned()), Outcome::NotRun]
+        );
+    }
+
+    #[test]
+    fn comments_decide_what_runs() {
+        let document = "<!-- docs-test: file a.txt -->\n```yaml\na: 1\n```\n```sh\ncat a.txt\n```\n\
+                        <!-- docs-test: if false -->\n```sh\nfalse\n```\n<!-- docs-test: skip no reason -->\n```sh\nfalse\n```\n";
+        let expected =
+            [Outcome::NotRun, Outcome::Passed("a: 1\n".to_owned()), Outcome::NotRun, Outcome::NotRun];
+        assert_eq!(outcomes(document), expected);
+    }
+}

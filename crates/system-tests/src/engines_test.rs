@@ -1,0 +1,32 @@
+//! Compares Skald with real Spark, Trino and DuckDB; see `crates/system-tests/python/engines.py`.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use skald_harness::{python, workspace};
+
+/// Options of `engines`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The directory of a Trino server, with `bin/launcher`.
+    #[arg(long)]
+    trino: PathBuf,
+    /// A directory of log files to push in addition to the generated lines.
+    #[arg(long)]
+    logs: Option<PathBuf>,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+/// Runs the test. Returns true if all engines agree.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    let binary = workspace::release_binary(args.binary.as_deref())?;
+    let mut command = python::command();
+    command
+        .arg(workspace::root().join("crates/system-tests/python/engines.py"))
+        .arg(binary)
+        .arg(&args.trino)
+        .args(&args.logs);
+    Ok(command.status().context("failed to start Python")?.success())
+}

@@ -1,0 +1,169 @@
+//! Damages what a server has stored for one tenant, and starts the server again. It must start, and another tenant must find
+//! all of its entries and go on.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use skald_harness::random::Random;
+use skald_harness::server::{Client, Setup};
+use skald_harness::{clock, workspace};
+use skald_logql::random;
+
+/// The tenant whose files are damaged.
+const VICTIM: &str = "victim";
+
+/// The tenant that must not notice.
+const OTHER: &str = "other";
+
+/// Longest time of a start.
+const START_MAX: Duration = Duration::from_secs(20);
+
+const CONFIG: &str = "
+auth_enabled: true
+compactor: {compaction_interval: 1s, delete_request_cancel_period: 1s, retention_enabled: true}
+";
+
+/// Options of `fuzz-stored`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// How long to go on.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// The number of the first round.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+/// Runs rounds. Returns true if there are no findings.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    let binary = workspace::release_binary(args.binary.as_deref())?;
+    let end = Instant::now() + Duration::from_secs(args.seconds);
+    let (mut seed, mut findings) = (args.seed, 0);
+    while Instant::now() < end && findings < 20 {
+        let directory =
+            tempfile::Builder::new().prefix("skald-stored-").tempdir().context("no temporary directory")?;
+        if let Err(error) = round(seed, &binary, directory.path()) {
+            findings += 1;
+            println!("round {seed}: {error:#}\n  {}", directory.keep().display());
+        }
+        seed += 1;
+    }
+    println!("fuzz-stored: {} rounds, {findings} findings", seed - args.seed);
+    Ok(findings == 0)
+}
+
+fn round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
+    let mut random = Random::new(seed, 0);
+    let overrides = directory.join("overrides.yaml");
+    std::fs::write(&overrides, "").context("failed to write the overrides")?;
+    let config = format!("{CONFIG}runtime_config: {{file: {}}}\n", overrides.display());
+    let setup = Setup::new(binary, directory, &config)?;
+    let client = setup.client();
+    let mut server = setup.start()?;
+    for n in 0..3 {
+        push(&client, VICTIM, n)?;
+        push(&client, OTHER, n)?;
+        // The first request makes the table know of a list.
+        let query = if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { random_query(&mut random) };
+        let parameters = [("query", query.as_str()), ("start", "1700000000")];
+        let answer = client.post_to(VICTIM, "/loki/api/v1/delete", &parameters)?;
+        if !matches!(answer.status, 204 | 400) {
+            bail!("the delete request {query} got status {}: {}", answer.status, answer.text());
+        }
+        if n == 1 {
+            client.flush()?;
+        }
+    }
+    server.stop()?;
+
+    let lists = directory.join("data").join("tables").join(VICTIM).join("_skald").join("deletes");
+    for file in files(&lists)? {
+        let text = std::fs::read(&file).context("failed to read a list")?;
+        std::fs::write(&file, damaged(&mut random, &text)).context("failed to damage a list")?;
+    }
+    std::fs::write(&overrides, format!("overrides:\n  {VICTIM}: {}\n", limits(&mut random)))
+        .context("failed to write the overrides")?;
+
+    server = setup.spawn()?;
+    setup.wait_ready(&mut server, START_MAX)?;
+    for n in 3..5 {
+        push(&client, OTHER, n)?;
+        // Whatever the answer is, it must come.
+        client.get_as(VICTIM, "/loki/api/v1/query_range", &[("query", r#"{app="x"}"#)])?;
+        client.flush().or_else(|e| if n == 3 { Ok(()) } else { Err(e) }).ok();
+        let query = [("query", r#"sum(count_over_time({app="x"}[1h]))"#)];
+        let found = client.get_as(OTHER, "/loki/api/v1/query", &query)?.json()?;
+        let found = found["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();
+        if found != (n + 1).to_string() {
+            bail!("the other tenant finds {found} of {} entries", n + 1);
+        }
+    }
+    server.stop_within(Duration::from_secs(35))?;
+    let log = std::fs::read_to_string(directory.join("server.log")).context("failed to read the log")?;
+    log.lines().find(|line| line.contains("panicked")).map_or(Ok(()), |line| bail!("in the log: {line}"))
+}
+
+fn push(client: &Client, tenant: &str, n: u64) -> Result<()> {
+    let values = serde_json::json!([[clock::now().to_string(), format!("number {n}")]]);
+    let body = serde_json::json!({"streams": [{"stream": {"app": "x"}, "values": values}]}).to_string();
+    match client.post_as(tenant, "/loki/api/v1/push", "application/json", body.as_bytes())? {
+        answer if answer.status == 204 => Ok(()),
+        answer => bail!("a push of {tenant} got status {}: {}", answer.status, answer.text()),
+    }
+}
+
+fn files(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory).with_context(|| format!("no {}", directory.display()))?;
+    Ok(entries.filter_map(|entry| Some(entry.ok()?.path())).filter(|path| path.is_file()).collect())
+}
+
+fn random_query(random: &mut Random) -> String {
+    random::query(random.next())
+}
+
+/// Returns a list of delete requests as a fault, an earlier version or a bad day may have left it.
+fn damaged(random: &mut Random, text: &[u8]) -> Vec<u8> {
+    let at = random.within(0..text.len().max(1) as u64) as usize;
+    match random.within(0..6) {
+        0 => Vec::new(),
+        1 => text[..at].to_vec(),
+        2 => {
+            let mut text = text.to_vec();
+            text.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << random.within(0..8));
+            text
+        }
+        3 => (0..random.within(1..1000)).map(|_| random.within(0..256) as u8).collect(),
+        _ => {
+            let Ok(mut list) = serde_json::from_slice::<serde_json::Value>(text) else { return Vec::new() };
+            for request in list["requests"].as_array_mut().into_iter().flatten() {
+                request["query"] = random_query(random).into();
+                if random.percent(20) {
+                    request["start"] = (random.next() as i64).into();
+                }
+            }
+            list.to_string().into_bytes()
+        }
+    }
+}
+
+/// Returns limits that are wrong more often than not.
+fn limits(random: &mut Random) -> &'static str {
+    const LIMITS: &[&str] = &[
+        "{}",
+        "7",
+        "{max_line_size: x}",
+        "{max_line_size: -1}",
+        "{no_such_key: 1}",
+        "{retention_period: 1ns}",
+        "{retention_stream: [{selector: '{a=~\"(\"}', period: 24h}]}",
+        "{retention_stream: [{selector: '{a=~\"\\pL{1000}\"}', period: 24h}]}",
+        "{blocked_queries: [{pattern: '(', regex: true}]}",
+        "{query_timeout: 1ns, max_query_series: 0}",
+        "{deletion_mode: disabled}",
+    ];
+    LIMITS[random.within(0..LIMITS.len() as u64) as usize]
+}

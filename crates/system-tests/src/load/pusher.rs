@@ -1,0 +1,108 @@
+//! A thread that sends one push after the other.
+
+use skald_harness::clock;
+use skald_harness::push::{Entry, Stream};
+use skald_harness::pusher::Pusher;
+use skald_harness::random::{Random, mix};
+
+use super::{Latencies, Shared};
+
+/// Number of pushes of each pusher that are read back line by line.
+const SAMPLES_MAX: usize = 20;
+
+/// One acknowledged push.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Batch {
+    /// The time of its first entry. Each further entry is a nanosecond later.
+    pub(super) start: i64,
+    /// Number of entries.
+    pub(super) count: usize,
+}
+
+/// The acknowledged pushes of one pusher.
+#[derive(Debug, Default)]
+pub(super) struct AcknowledgedPushes {
+    pub(super) entries: u64,
+    /// The bytes of the lines.
+    pub(super) bytes: u64,
+    /// A time after the last entry.
+    pub(super) end: i64,
+    pub(super) latencies: Latencies,
+    batches: Vec<Batch>,
+}
+
+impl Batch {
+    /// Returns its entries, the oldest first. They depend only on the seed, the pusher and their time.
+    pub(super) fn lines(&self, seed: u64, pusher: usize) -> Vec<(i64, String)> {
+        (0..self.count as i64).map(|n| (self.start + n, line(seed, pusher, self.start + n))).collect()
+    }
+}
+
+impl AcknowledgedPushes {
+    /// Returns some of the pushes, spread evenly from the first to the last.
+    pub(super) fn samples(&self) -> impl Iterator<Item = Batch> {
+        let step = self.batches.len().div_ceil(SAMPLES_MAX).max(1);
+        self.batches.iter().copied().step_by(step)
+    }
+}
+
+/// Returns the selector of a pusher's stream.
+pub(super) fn selector(pusher: usize) -> String {
+    format!("{{job=\"load\", pusher=\"{pusher}\"}}")
+}
+
+fn line(seed: u64, pusher: usize, time: i64) -> String {
+    let id = mix(seed ^ mix(time as u64 ^ (pusher as u64) << 48));
+    let level = ["info", "info", "info", "warn", "error"][(id % 5) as usize];
+    format!(
+        "level={level} method=GET path=/api/v1/orders/{} status={} duration={}ms trace_id={id:016x}{:016x} msg=\"request done\"",
+        id % 1000,
+        [200, 200, 200, 404, 500][(id / 7 % 5) as usize],
+        id / 35 % 900,
+        mix(id)
+    )
+}
+
+/// Sends pushes until the run ends.
+pub(super) fn run(shared: &Shared, number: usize) -> AcknowledgedPushes {
+    let mut random = Random::new(shared.seed, number as u64);
+    let mut pushed = AcknowledgedPushes { end: shared.start, ..AcknowledgedPushes::default() };
+    // The backoff is far too short for a good client, which this is not.
+    let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 1..50);
+    while !shared.stopped() {
+        let now = clock::now();
+        let batch = Batch { start: now.max(pushed.end), count: random.within(10..3000) as usize };
+        pushed.end = batch.start + batch.count as i64;
+        if let Err(error) = push(shared, number, batch, &mut pushed, &mut client) {
+            shared.add_finding(format!("push: {error:#}"));
+        }
+    }
+    pushed
+}
+
+fn push(
+    shared: &Shared,
+    number: usize,
+    batch: Batch,
+    pushed: &mut AcknowledgedPushes,
+    client: &mut Pusher,
+) -> anyhow::Result<()> {
+    let lines = batch.lines(shared.seed, number);
+    let bytes: usize = lines.iter().map(|(_, line)| line.len()).sum();
+    let entries =
+        lines.into_iter().map(|(timestamp, line)| Entry { timestamp, line, metadata: Vec::new() }).collect();
+    let labels = vec![("job".into(), "load".into()), ("pusher".into(), number.to_string())];
+    let streams = [Stream { labels, entries }];
+    let latency = client.push(&streams, |failure| {
+        anyhow::ensure!(failure.status == Some(429), failure.message);
+        pushed.latencies.refused += 1;
+        Ok(!shared.stopped())
+    })?;
+    if let Some(latency) = latency {
+        pushed.latencies.add(latency);
+        pushed.entries += batch.count as u64;
+        pushed.bytes += bytes as u64;
+        pushed.batches.push(batch);
+    }
+    Ok(())
+}

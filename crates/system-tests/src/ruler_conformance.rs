@@ -1,0 +1,39 @@
+//! Compares the ruler with the recorded behaviour of Loki's, by the runner that comes with the recordings.
+//!
+//! The runner starts the server itself, in several configurations, and plays Alertmanager and the receiver of series. Some cases
+//! have the real ones instead; they are left out where these programs are not installed.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use skald_harness::{python, workspace};
+
+/// Options of `ruler-conformance`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Only cases whose "id area server" matches this regular expression.
+    #[arg(long)]
+    only: Option<String>,
+    /// Show each case.
+    #[arg(long, short)]
+    verbose: bool,
+    /// A binary to use instead of building one.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+/// Runs the cases. Returns true if all passed.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    let runner = workspace::root().join("conformance/ruler/run.py");
+    let binary = workspace::release_binary(args.binary.as_deref())?;
+    let mut command = python::command();
+    command.arg(runner).arg("--server").arg(format!("{} -config.file={{config}}", binary.display()));
+    if let Some(only) = &args.only {
+        command.args(["--only", only]);
+    }
+    if args.verbose {
+        command.arg("-v");
+    }
+    let status = command.status().context("failed to start the runner")?;
+    Ok(status.success())
+}

@@ -1,0 +1,81 @@
+//! Proves without Docker that the build stage of the Dockerfile gets every file that it needs.
+//!
+//! Cargo writes the source files of a binary beside it, embedded ones included. Each must pass the ignore file and be copied
+//! into the stage, and Cargo must be able to load the workspace from such files alone.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use skald_harness::workspace;
+
+const DOCKERFILE: &str = "deploy/docker/Dockerfile";
+
+/// Returns what is missing. `binary` is a build of the server from this checkout, with the collector beside it.
+pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
+    let read = |path: PathBuf| {
+        std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+    };
+    let dockerfile = read(workspace::root().join(DOCKERFILE))?;
+    let ignore_file = read(workspace::root().join(format!("{DOCKERFILE}.dockerignore")))?;
+    let is_in_stage = build_stage_filter(&dockerfile, &ignore_file);
+
+    let stage = tempfile::tempdir()?;
+    let mut list = Command::new("git");
+    list.current_dir(workspace::root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
+    for file in workspace::output(&mut list)?.lines().map(Path::new).filter(|file| is_in_stage(file)) {
+        let (from, to) = (workspace::root().join(file), stage.path().join(file));
+        if let Some(folder) = to.parent().filter(|_| from.exists()) {
+            std::fs::create_dir_all(folder)?;
+            std::fs::copy(from, to)?;
+        }
+    }
+
+    let mut findings = Vec::new();
+    let mut metadata = workspace::cargo();
+    metadata.current_dir(&stage).args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
+    if let Err(error) = workspace::output(&mut metadata) {
+        findings.push(format!("{DOCKERFILE}: Cargo cannot load the workspace of the build stage: {error:#}"));
+    }
+    for program in ["skald", "skald-collector"] {
+        let sources = sources(&read(binary.with_file_name(format!("{program}.d")))?);
+        let ours: Vec<_> =
+            sources.iter().filter_map(|file| file.strip_prefix(workspace::root()).ok()).collect();
+        ensure!(!ours.is_empty(), "{program} was not built from this checkout");
+        let missing = ours.into_iter().filter(|file| !stage.path().join(file).exists());
+        findings
+            .extend(missing.map(|file| format!("{DOCKERFILE}: the build stage lacks {}", file.display())));
+    }
+    Ok(findings)
+}
+
+/// The ignore file excludes everything and then names paths without patterns.
+fn build_stage_filter<'a>(dockerfile: &'a str, ignore_file: &'a str) -> impl Fn(&Path) -> bool + 'a {
+    let stage = dockerfile.lines().skip_while(|line| !line.ends_with(" AS build")).skip(1);
+    let copies =
+        stage.take_while(|line| !line.starts_with("FROM ")).filter_map(|line| line.strip_prefix("COPY "));
+    let copied: Vec<_> = copies.flat_map(|paths| paths.rsplit(' ').skip(1)).collect();
+    let included: Vec<_> = ignore_file.lines().filter_map(|line| line.strip_prefix('!')).collect();
+    move |file| [&copied, &included].iter().all(|paths| paths.iter().any(|path| file.starts_with(path)))
+}
+
+/// Returns the prerequisites in a dependency file of Cargo's, which has the syntax of Make.
+fn sources(rule: &str) -> Vec<PathBuf> {
+    let rule = rule.replace("\\ ", "\0");
+    rule.split_whitespace().skip(1).map(|path| path.replace('\0', " ").into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_must_be_both_in_the_context_and_copied() {
+        let filter = build_stage_filter(
+            "FROM a AS build\nCOPY crates ui ./\nFROM b\nCOPY docs .\n",
+            "*\n!crates\n!docs\n",
+        );
+        let passed = ["crates/a.rs", "ui/app.js", "docs/a.md"].map(|file| filter(Path::new(file)));
+        assert_eq!(passed, [true, false, false]);
+    }
+}
