@@ -1,0 +1,57 @@
+# Long chaos and fuzz runs with new seeds, and the installation as users do it. Each run prints its seed.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  chaos:
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - system-test crash --kills 100 --faults
+          - system-test cluster --seconds 900 --faults
+          - system-test collector --seconds 900
+          - system-test fuzz-requests --count 200000 --seed "$(date +%s)"
+          - system-test fuzz-queries --seconds 900 --seed "$(date +%s)"
+          - system-test fuzz-stored --seconds 900 --seed "$(date +%s)"
+          - xtask sim --seeds 300 --from "$((GITHUB_RUN_NUMBER * 1000))"
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
+      - run: cargo ${{ matrix.command }}
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: deploy/tests/compose.sh
+
+  kubernetes:
+    strategy:
+      fail-fast: false
+      matrix:
+        tool: [kubectl, helm]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: helm/kind-action@v1
+      - run: deploy/tests/growth.sh ${{ matrix.tool }} "$(deploy/image.sh)"
