@@ -1,6 +1,6 @@
-//! Pushes: from a request to [`Distributor::push`](skald_rpc::Distributor::push).
+//! Pushes: from a request to [`Distributor::push`].
 //!
-//! Every format takes the same way: the body is read ([`crate::body`]), decompressed ([`inflate`]), and decoded. Each of these
+//! Every format takes the same way: the body is read, decompressed and decoded. Each of these
 //! takes memory from `distributor.inflight_bytes_max` before it uses it, and works on a thread of its own if there is much
 //! to do.
 

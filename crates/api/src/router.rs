@@ -1,4 +1,4 @@
-//! Serves the [routes](crate::routes) of the roles that run in this process: observed, and behind their rights.
+//! Serves the [`routes`] of the roles that run in this process: observed, and behind their rights.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Built-in authentication: bearer tokens and users with passwords from a file, each bound to tenants and rights.
 //!
 //! It is off unless the configuration names a file. Each route says in [`routes`](crate::routes) who may use it, and a
-//! [`Guard`] stands before it: a request without valid credentials gets 401, an account without the right or the tenant
+//! guard stands before it: a request without valid credentials gets 401, an account without the right or the tenant
 //! 403. Other requests go on with their tenant in `X-Scope-OrgID`, as behind any proxy that authenticates. The file is read
 //! again when it changes; a file that is wrong changes nothing.
 

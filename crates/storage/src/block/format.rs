@@ -58,7 +58,7 @@ pub const KEY_COUNTS: &str = "skald.counts";
 /// Footer key: place of the list of pushes.
 pub const KEY_PUSHES: &str = "skald.pushes";
 
-/// Footer key: checksum of the places of pages in the page index and the footer, see [`PageTableCrc`].
+/// Footer key: checksum of the places of pages in the page index and the footer, see `PageTableCrc`.
 pub const KEY_PAGES: &str = "skald.pages";
 
 /// The first and the last four bytes of a Parquet file.

@@ -1,6 +1,6 @@
 //! Rewrites blocks of one day: merged, sorted, and without the rows that have to go.
 //!
-//! The merge itself is in [`block::merge`](crate::block::merge). This module reads ranges of its inputs from the store and
+//! The merge itself is in [`crate::block::merge`]. This module reads ranges of its inputs from the store and
 //! uploads its output in parts, so that the memory does not grow with the size of blocks ([`RewriteOptions::memory_bytes`])
 //! and no disk is needed. If a part fails after the retries of the client, the whole rewrite fails, and the caller starts it
 //! again. Nothing is committed here.
