@@ -38,7 +38,7 @@ enum Harm {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Finds {
-    /// All entries.
+    /// All entries but the deleted ones.
     Everything,
     /// An error with this text.
     Error(&'static str),
@@ -61,18 +61,8 @@ pub(super) const DAMAGES: &[Damage] = &[
     damage("damage-block-missing", BLOCK, Harm::Remove, Finds::Error("date=")),
     damage("damage-block-garbage", BLOCK, Harm::Garbage, Finds::Error("date=")),
     damage("damage-block-truncated", BLOCK, Harm::Truncate, Finds::Error("date=")),
-    damage(
-        "damage-deletes-emptied",
-        DELETES,
-        Harm::Empty,
-        Finds::Error("delete requests of tenant attacker"),
-    ),
-    damage(
-        "damage-deletes-missing",
-        DELETES,
-        Harm::Remove,
-        Finds::Error("delete requests of tenant attacker"),
-    ),
+    damage("damage-deletes-emptied", DELETES, Harm::Empty, Finds::Everything),
+    damage("damage-deletes-missing", DELETES, Harm::Remove, Finds::Everything),
     damage("damage-marks", "/wal/covered", Harm::Garbage, Finds::Everything),
     damage("damage-marks-truncated", "/wal/covered", Harm::Truncate, Finds::Everything),
     damage("damage-patterns", "/wal/patterns", Harm::Garbage, Finds::Everything),
@@ -104,10 +94,11 @@ pub(super) fn try_damage(damage: &Damage, binary: &Path, directory: &Path) -> Re
     let (client, mut bystander) = (setup.client(), Bystander::default());
     let server = setup.start()?;
     bystander.work(&client)?;
-    let nothing = [("query", r#"{app="x"} |= "no line has this""#), ("start", "1000000000")];
-    expect_204("a delete request", &client.post_as(ATTACKER, &delete_path(&nothing), FORM, &[])?)?;
+    push(&client, 0, "secret")?;
+    let secrets = [("query", r#"{app="x"} |= "secret""#), ("start", "1000000000")];
+    expect_204("a delete request", &client.post_as(ATTACKER, &delete_path(&secrets), FORM, &[])?)?;
     for flush in 0..FLUSHES {
-        push(&client, flush * ENTRIES)?;
+        push(&client, flush * ENTRIES, "line")?;
         expect_204("a flush", &client.post("/flush", FORM, &[])?)?;
     }
     let start = Instant::now();
@@ -150,10 +141,10 @@ fn delete_path(parameters: &[(&str, &str)]) -> String {
     format!("/loki/api/v1/delete?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
-fn push(client: &Client, first: i64) -> Result<()> {
+fn push(client: &Client, first: i64, text: &str) -> Result<()> {
     let start = clock::now() - 60_000_000_000;
     let values: Vec<_> = (first..first + ENTRIES)
-        .map(|n| serde_json::json!([(start + n).to_string(), format!("line {n}")]))
+        .map(|n| serde_json::json!([(start + n).to_string(), format!("{text} {n}")]))
         .collect();
     let body = serde_json::json!({"streams": [{"stream": {"app": "x"}, "values": values}]}).to_string();
     expect_204("a push", &client.post_as(ATTACKER, "/loki/api/v1/push", "application/json", body.as_bytes())?)

@@ -261,11 +261,15 @@ fn flush(client: &Client) -> Result<()> {
 fn tables(data: &Path) -> Result<Vec<String>> {
     let directory = data.join("tables");
     let Ok(entries) = std::fs::read_dir(&directory) else { return Ok(Vec::new()) };
-    entries
-        .map(|entry| {
-            Ok(entry.context("failed to list the tables")?.file_name().to_string_lossy().into_owned())
-        })
-        .collect()
+    let mut tables = Vec::new();
+    for entry in entries {
+        let name = entry.context("failed to list the tables")?.file_name().to_string_lossy().into_owned();
+        // The server keeps its own state in these, with or without tenants.
+        if name != "_skald" && name != ".staging" {
+            tables.push(name);
+        }
+    }
+    Ok(tables)
 }
 
 fn tables_of(data: &Path) -> Result<usize> {
