@@ -2896,6 +2896,14 @@ spec:
       for: 5m
       labels:
         severity: warning
+    - alert: SkaldCollectorStalled
+      annotations:
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
+        summary: '{{ $labels.instance }}: the collector cannot deliver its entries'
+      expr: skald_collector_oldest_unacknowledged_seconds > 300
+      for: 5m
+      labels:
+        severity: warning
     - alert: SkaldCollectorDropsEntries
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordropsentries

@@ -1929,6 +1929,13 @@ data:
         annotations:
           summary: "{{ $labels.instance }}: the collector is down"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
+      - alert: SkaldCollectorStalled
+        expr: skald_collector_oldest_unacknowledged_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the collector cannot deliver its entries"
+          runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
       - alert: SkaldCollectorDropsEntries
         expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m])) > 0
         labels: {severity: critical}

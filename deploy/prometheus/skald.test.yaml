@@ -160,6 +160,8 @@ tests:
     values: "0x5 1+1x30"
   - series: 'promtail_dropped_entries_total{instance="d", reason="rate_limited"}'
     values: "0x15 7x20"
+  - series: 'skald_collector_oldest_unacknowledged_seconds{instance="d"}'
+    values: "0+60x35"
   alert_rule_test:
   - {eval_time: 5m, alertname: SkaldProcessDown}
   - eval_time: 20m
@@ -197,6 +199,14 @@ tests:
       exp_annotations:
         summary: "d: the collector is down"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectordown
+  - {eval_time: 5m, alertname: SkaldCollectorStalled}
+  - eval_time: 20m
+    alertname: SkaldCollectorStalled
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: d}
+      exp_annotations:
+        summary: "d: the collector cannot deliver its entries"
+        runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
   - {eval_time: 5m, alertname: SkaldCollectorDropsEntries}
   - eval_time: 20m
     alertname: SkaldCollectorDropsEntries

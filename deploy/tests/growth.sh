@@ -51,7 +51,7 @@ secured() {
     printf 'cacert = %s\nresolve = loki.logging.svc:31000:127.0.0.1\nnoproxy = *\n' "$work/ca.crt" >"$work/.curlrc"
     local -x CURL_HOME=$work
     check "a request without credentials is refused" within 30 is_refused 401 get /loki/api/v1/labels
-    echo 'user = ops:secret' >>"$work/.curlrc"
+    printf 'user = ops:secret\nheader = "X-Scope-OrgID: fake"\n' >>"$work/.curlrc"
     check_numbers
     kill "$forward"
 }

@@ -247,11 +247,24 @@ impl Failure {
 
     fn of(error: &Error) -> Self {
         let status = error.status().map(|status| status.as_u16());
+        let text = error.to_string();
         Self {
-            text: error.to_string(),
-            may_pass: status.is_none_or(|status| status == 429 || status / 100 == 5),
+            may_pass: status.is_none_or(|status| is_retryable(status, &text)),
+            text,
             is_rate_limit: status == Some(429),
             asked_pause: error.retry_after(),
         }
+    }
+}
+
+/// Whether a response is about the server, the route or the credentials, so that the same batch may succeed later.
+///
+/// An error about the batch itself is final: retrying it would block the batches behind it.
+fn is_retryable(status: u16, message: &str) -> bool {
+    match status {
+        // This is how the API rejects a batch without a tenant.
+        401 => !message.contains("no org id"),
+        404 | 408 | 429 | 500..=599 => true,
+        _ => false,
     }
 }

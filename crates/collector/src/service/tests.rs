@@ -28,27 +28,37 @@ async fn take_pushes() -> (String, Received) {
     take_pushes_unless(Arc::default()).await
 }
 
-/// Refuses pushes as long as the switch is on, and turns `has_refused` on.
+/// Rejects pushes with `response` while it is set, and records that it did.
 #[derive(Default)]
 struct Outage {
-    is_on: AtomicBool,
+    response: Mutex<Option<(StatusCode, &'static str)>>,
     has_refused: AtomicBool,
+}
+
+impl Outage {
+    fn start(status: StatusCode, body: &'static str) -> Arc<Self> {
+        Arc::new(Self { response: Mutex::new(Some((status, body))), ..Self::default() })
+    }
+
+    fn end(&self) {
+        *self.response.lock() = None;
+    }
 }
 
 async fn take_pushes_unless(outage: Arc<Outage>) -> (String, Received) {
     let received = Received::default();
     let all = received.clone();
     let take = post(move |body: Bytes| async move {
-        if outage.is_on.load(Ordering::Relaxed) {
+        if let Some(response) = *outage.response.lock() {
             outage.has_refused.store(true, Ordering::Relaxed);
-            return StatusCode::SERVICE_UNAVAILABLE;
+            return response;
         }
         let push = PushRequest::from_snappy(&body, 1 << 24).unwrap();
         for stream in push.streams {
             let lines = stream.entries.into_iter().map(|entry| String::from_utf8(entry.line).unwrap());
             all.lock().extend(lines.map(|line| (stream.labels.clone(), line)));
         }
-        StatusCode::NO_CONTENT
+        (StatusCode::NO_CONTENT, "")
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/push", listener.local_addr().unwrap());
@@ -144,7 +154,7 @@ async fn pods_that_come_restart_and_go_at_once_lose_no_line() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_is_deleted_during_an_outage_arrives_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let outage = Arc::new(Outage { is_on: AtomicBool::new(true), ..Outage::default() });
+    let outage = Outage::start(StatusCode::SERVICE_UNAVAILABLE, "");
     let (url, received) = take_pushes_unless(outage.clone()).await;
     let log = dir.path().join("logs/a.log");
     append(&log, "one\n");
@@ -157,12 +167,38 @@ async fn a_file_that_is_deleted_during_an_outage_arrives_after_a_restart() {
     assert!(wait_until(|| kept.exists()).await);
     service.stop().await;
 
-    outage.is_on.store(false, Ordering::Relaxed);
+    outage.end();
     let service = start(dir.path(), &url, &jobs).await;
     wait_for(&received, 1).await;
     assert!(wait_until(|| !kept.exists()).await);
     service.stop().await;
     assert_eq!(received.lock().as_slice(), [(format!("{{filename=\"{}\"}}", log.display()), "one".into())]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_is_dropped_only_if_the_error_is_about_the_batch() {
+    for (status, body, expected) in [
+        (StatusCode::UNAUTHORIZED, "Authorization Required", &["one", "two"][..]),
+        (StatusCode::NOT_FOUND, "", &["one", "two"]),
+        (StatusCode::UNAUTHORIZED, "no org id", &["two"]),
+        (StatusCode::BAD_REQUEST, "entry too old", &["two"]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let outage = Outage::start(status, body);
+        let (url, received) = take_pushes_unless(outage.clone()).await;
+        let log = dir.path().join("a.log");
+        append(&log, "one\n");
+        let jobs =
+            format!("[{{job_name: a, static_configs: [{{labels: {{__path__: '{}'}}}}]}}]", log.display());
+        let service = start(dir.path(), &url, &jobs).await;
+        assert!(wait_until(|| outage.has_refused.load(Ordering::Relaxed)).await);
+        outage.end();
+        append(&log, "two\n");
+        wait_for(&received, expected.len()).await;
+        service.stop().await;
+        let lines: Vec<_> = received.lock().iter().map(|(_, line)| line.clone()).collect();
+        assert_eq!(lines, expected, "{status} {body}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
