@@ -8,7 +8,7 @@
 #
 # This needs root on Debian and these programs on the PATH:
 #   Debian       docker.io docker-registry containerd containernetworking-plugins iptables iproute2 debootstrap jq
-#   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose docker-buildx
+#   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose=2 docker-buildx
 #   SeaweedFS    `weed` 4.48, the version that the chart and Compose name
 #
 # The node does not enforce NetworkPolicies and has no metrics server.
@@ -17,6 +17,8 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 state=${SANDBOX:-/var/tmp/skald-sandbox}
 node_ip=10.200.0.1
 export DOCKER_HOST=unix://$state/docker.sock DOCKER_BUILDKIT=1 KUBECONFIG=$state/node/kubeconfig
+# conda-forge's buildx reports no version, so Compose would refuse to build with it.
+export COMPOSE_BAKE=false
 
 # Prints the id of the sandbox's first process.
 init_pid() { [[ -f $state/pid ]] && pgrep --parent "$(<"$state/pid")" --full 'sandbox-init$'; }
