@@ -199,7 +199,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks what can be checked without a look at pipelines, as `-check-syntax` does.
+    /// Checks everything but the pipelines, whose errors are reported when they are compiled.
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut names = BTreeSet::new();
         for scrape in &self.scrape_configs {

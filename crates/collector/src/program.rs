@@ -20,6 +20,7 @@ use crate::clients::Clients;
 use crate::config::{Config, expand};
 use crate::metrics::Metrics;
 use crate::pages::{Pages, Reload, Shown, router};
+use crate::pipeline::{Names, Pipeline};
 use crate::service::{Host, Mode, Plan, Service};
 use crate::status;
 
@@ -64,6 +65,10 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: Environment
         return ExitCode::FAILURE;
     }
     if program.arguments.check_syntax {
+        if let Err(error) = check_pipelines(&config) {
+            println!("Unable to parse config: {}: {error}", program.arguments.config_files.join(","));
+            return ExitCode::FAILURE;
+        }
         println!("Valid config file! No syntax issues found");
         return ExitCode::SUCCESS;
     }
@@ -84,6 +89,15 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: Environment
             ExitCode::FAILURE
         }
     }
+}
+
+fn check_pipelines(config: &Config) -> Result<(), String> {
+    let metrics = Metrics::new().map_err(|e| e.to_string())?;
+    for scrape in &config.scrape_configs {
+        Pipeline::compile(&scrape.pipeline_stages, &Names::default(), &metrics, false)
+            .map_err(|e| format!("pipeline_stages of job {:?}: {e}", scrape.job_name))?;
+    }
+    Ok(())
 }
 
 /// Raises the number of files that this process may have open as far as it may: each file that is read stays open.

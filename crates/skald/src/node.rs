@@ -112,13 +112,14 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
 /// certificates.
 ///
 /// # Errors
-/// Fails as the start would.
+/// Fails as the start would, and also on a tenant's invalid limits, which the start only logs.
 pub(crate) fn verify(config: &Config) -> Result<()> {
     let targets = Targets::parse(&config.target)?;
     if !config.is_clustered() {
         targets.check_alone(&config.target)?;
     }
     config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
+        .and_then(|overrides| overrides.verify())
         .context("runtime_config.file")?;
     Auth::load(&config.auth).context("auth.file")?;
     let server = &config.server;

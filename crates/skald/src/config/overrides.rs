@@ -65,6 +65,15 @@ impl Overrides {
         Ok(Arc::new(Self(Arc::new(files))))
     }
 
+    /// Checks the files as a reload does, which accepts no tenant with invalid limits.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or with the first invalid limit.
+    pub(crate) fn verify(&self) -> Result<(), Error> {
+        let files = self.0.source();
+        files.make(&files.read()?).map(drop)
+    }
+
     /// Reads the files again when they change, as long as `tasks` live.
     pub(crate) fn watch(&self, tasks: &Tasks, period: std::time::Duration) {
         if !self.0.source().paths.is_empty() && !period.is_zero() {
@@ -310,6 +319,7 @@ mod tests {
             assert_eq!(limits.of(&tenant("b")).max_line_size, 2048, "{wrong}");
             assert_eq!(limits.of(&tenant("c")).retention_period, base.0.retention_period);
             assert_eq!(limits.0.source().set_aside.get(), 1, "{wrong}");
+            assert!(limits.verify().is_err(), "{wrong}");
             if !wrong.starts_with("a/b") {
                 assert_eq!(limits.of(&tenant("a")).retention_period, 0, "{wrong}");
             }
