@@ -2265,6 +2265,24 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
+# The address that Grafana's charts give to clients: http://loki-gateway.
+apiVersion: v1
+kind: Service
+metadata:
+  name: loki-gateway
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+spec:
+  selector:
+    skald/entrypoint: loki
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+---
+# Source: skald/templates/services.yaml
 # Members join the cluster through the ingesters, also before these are ready.
 apiVersion: v1
 kind: Service
@@ -2513,7 +2531,8 @@ metadata:
     app.kubernetes.io/name: skald
     skald/member: loki
   annotations:
-    skald/storage: "objectStore"
+    skald/storage: "http://loki-object-store:8333/skald"
+    skald/tenant: "fake"
 spec:
   replicas: 2
   selector:

@@ -552,11 +552,12 @@ data:
             location /log_level { return 404 "this path concerns one process: send the request to its pod\n"; }
             location /ingester { return 404 "this path concerns one process: send the request to its pod\n"; }
     
-            # Ready means that both pushes and queries can be served.
+            # Ready means that both pushes and queries can be served. With a path in proxy_pass nginx forwards the normalized path that it
+            # matched, so `/other/..%2Fready` cannot reach another route without a password.
             location /ready {
                 auth_basic off;
                 auth_request /ready/distributor;
-                proxy_pass http://query-frontend;
+                proxy_pass http://query-frontend/ready;
             }
             location /ready/distributor {
                 internal;
@@ -2475,6 +2476,24 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
+# The address that Grafana's charts give to clients: http://loki-gateway.
+apiVersion: v1
+kind: Service
+metadata:
+  name: loki-gateway
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+spec:
+  selector:
+    skald/entrypoint: loki
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+---
+# Source: skald/templates/services.yaml
 # Members join the cluster through the ingesters, also before these are ready.
 apiVersion: v1
 kind: Service
@@ -2706,7 +2725,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: ccd84ba9cea8a2c25488336902c1762c2a5964d754f1c551fd0ff73b2b646ffa
+        checksum/config: ecc3a8028bfebbbe4599d6b1e77f23bec964ce2d6bce8f49105cbbf458c63f56
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
@@ -3737,7 +3756,8 @@ metadata:
     app.kubernetes.io/name: skald
     skald/member: loki
   annotations:
-    skald/storage: "objectStore"
+    skald/storage: "http://loki-object-store:8333/skald"
+    skald/tenant: "fake"
 spec:
   replicas: 3
   selector:

@@ -2125,6 +2125,24 @@ spec:
       nodePort: 30508
 ---
 # Source: skald/templates/services.yaml
+# The address that Grafana's charts give to clients: http://loki-gateway.
+apiVersion: v1
+kind: Service
+metadata:
+  name: loki-gateway
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+spec:
+  selector:
+    skald/entrypoint: loki
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+---
+# Source: skald/templates/services.yaml
 # Members join the cluster through the ingesters, also before these are ready.
 apiVersion: v1
 kind: Service
@@ -2275,6 +2293,7 @@ metadata:
     skald/member: loki
   annotations:
     skald/storage: "filesystem"
+    skald/tenant: "fake"
 spec:
   replicas: 1
   selector:

@@ -122,3 +122,30 @@
   arguments: [--values=deploy/helm/microservices.yaml]
   values: {ingester: {zoneAwareReplication: {enabled: true}}}
   fails_with: [needs Kubernetes 1.35]
+- name: a bucket outside of loki.storage
+  values: {loki: {storage_config: {aws: {bucketnames: mine}}}}
+  fails_with: [name the bucket in loki.storage]
+- name: the location of the tables follows the final configuration
+  values:
+    loki:
+      storage: {type: s3, bucketNames: {chunks: logs}, s3: {endpoint: "http://minio:9000"}}
+      structuredConfig: {common: {storage: {s3: {bucketnames: other}}}}
+  renders: ['skald/storage: "http://minio:9000/other"']
+- name: the client of Grafana's Promtail chart
+  values: {promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}}
+  renders: ["kind: Service\nmetadata:\n  name: loki-gateway"]
+- name: a client without the password
+  values:
+    gateway: {basicAuth: {enabled: true, username: a, password: b}}
+    promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}
+  fails_with: [has no basic_auth]
+- name: values that others override
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values: {nameOverride: a, fullnameOverride: b, ruler: {podLabels: {app: mine}}, querier: {autoscaling: {minReplicas: 8}}}
+  fails_with: [nameOverride has no effect, "ruler.podLabels: the chart sets the label app", greater than maxReplicas]
+- name: scrape configs that are no list
+  values: {promtail: {config: {snippets: {extraScrapeConfigs: "job_name: a"}}}}
+  fails_with: [not a list of scrape configs]
+- name: an upgrade
+  arguments: [--is-upgrade, --values=deploy/helm/microservices.yaml]
+  renders: [--verify-config, -check-syntax]

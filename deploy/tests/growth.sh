@@ -51,6 +51,7 @@ secured() {
     printf 'cacert = %s\nresolve = loki.logging.svc:31000:127.0.0.1\nnoproxy = *\n' "$work/ca.crt" >"$work/.curlrc"
     local -x CURL_HOME=$work
     check "a request without credentials is refused" within 30 is_refused 401 get /loki/api/v1/labels
+    check "also by way of /ready" is_refused "error: 40" get /loki/api/v1/label/..%2F..%2F..%2F..%2Fready%2F/values
     printf 'user = ops:secret\nheader = "X-Scope-OrgID: fake"\n' >>"$work/.curlrc"
     check_numbers
     kill "$forward"
@@ -80,6 +81,10 @@ install microservices deploy/kubernetes/microservices.yaml
 if [[ $tool == helm ]]; then
     check "a return to the volume is refused" is_refused "would hide the stored logs" upgrade minikube
     check "another volume size is refused" is_refused "Resizing volumes" upgrade microservices --set ingester.persistence.size=20Gi
+    check "another tenant is refused" is_refused "changes the only tenant" upgrade microservices --set tenant=other
+    check "another name is refused" is_refused "renames loki" upgrade microservices --set fullnameOverride=other
+    check "a misspelled limit is refused" is_refused retention_perod upgrade microservices --set loki.limits_config.retention_perod=24h
+    check "a misspelled stage is refused" is_refused jsno upgrade microservices --set-json 'promtail.config.snippets.pipelineStages=[{"jsno": {}}]'
     check "certificates" create_certificates
     secured "TLS and a password at the gateway" --set tls.existingSecret=certificates,loki.auth_enabled=true \
         --set gateway.basicAuth.enabled=true,gateway.basicAuth.username=ops,gateway.basicAuth.password=secret

@@ -209,7 +209,7 @@ mod tests {
             .filter_map(|location| location.split_once(' '))
             .filter(|(prefix, _)| path.starts_with(prefix));
         let (_, body) = matching.max_by_key(|(prefix, _)| prefix.len()).unwrap();
-        Some(body.split_once("://")?.1.split_once(';')?.0)
+        Some(body.split_once("://")?.1.split_once([';', '/'])?.0)
     }
 
     fn paths<S>(routes: &[Served<S>]) -> Vec<&'static str> {

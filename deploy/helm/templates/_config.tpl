@@ -124,6 +124,7 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- $_ := set $pods "relabel_configs" (concat $pods.relabel_configs $values.snippets.extraRelabelConfigs) -}}
 {{- $extra := $values.snippets.extraScrapeConfigs -}}
 {{- if kindIs "string" $extra }}{{ $extra = fromYamlArray $extra }}{{ end -}}
+{{- range $extra }}{{ if not (kindIs "map" .) }}{{ fail (printf "extraScrapeConfigs is not a list of scrape configs: %v" .) }}{{ end }}{{ end -}}
 {{- $_ := set $config "scrape_configs" (concat $config.scrape_configs $extra) -}}
 {{- toYaml $config -}}
 {{- end -}}

@@ -73,13 +73,17 @@ metadata:
 {{- empty (include "skald.isDistributed" .) | ternary "singleBinary" "ingester" -}}
 {{- end -}}
 
-{{/* Where the tables are. An upgrade that changes this has to move them. */}}
+{{/* Where the tables are, by the settings of the final configuration. An upgrade that changes this has to move them. */}}
 {{- define "skald.storageLocation" -}}
-{{- $storage := .Values.loki.storage -}}
-{{- if .Values.objectStore.enabled }}objectStore
-{{- else }}{{ $storage.type }}{{ with $storage.bucketNames.chunks }}:{{ . }}{{ end }}
-{{- end }}
-{{- with dig "common" "storage" "prefix" (empty .Values.loki.schemaConfig | ternary "" "skald") .Values.loki.structuredConfig }}/{{ . }}{{ end -}}
+{{- $config := include "skald.config" . | fromYaml -}}
+{{- $parts := empty (include "skald.hasBucket" .) | ternary (list "filesystem") (list) -}}
+{{- range $section := list $config.common.storage ($config.storage_config | default dict) -}}
+{{- range list "s3" "aws" "gcs" "azure" -}}
+{{- $store := get $section . | default dict -}}
+{{- range list "endpoint" "account_name" "bucketnames" "bucket_name" "container_name" }}{{ $parts = get $store . | append $parts }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- dig "prefix" (empty $config.schema_config | ternary "" "skald") $config.common.storage | append $parts | compact | uniq | join "/" -}}
 {{- end -}}
 
 {{/* The account of the collector and of Grafana, as YAML with the keys of clientAuth. */}}

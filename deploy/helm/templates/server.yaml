@@ -13,6 +13,7 @@ kind: {{ empty .stateful | ternary "Deployment" "StatefulSet" }}
   {{- if .stateful }}
   annotations:
     skald/storage: {{ include "skald.storageLocation" $ | quote }}
+    skald/tenant: {{ quote $.Values.tenant }}
   {{- end }}
 spec:
   {{- if not (dig "autoscaling" "enabled" false $values) }}

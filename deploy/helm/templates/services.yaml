@@ -19,6 +19,18 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 ---
+# The address that Grafana's charts give to clients: http://loki-gateway.
+apiVersion: v1
+kind: Service
+{{ include "skald.metadata" (list . (print $name "-gateway")) }}
+spec:
+  selector:
+    skald/entrypoint: {{ $name }}
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+---
 # Members join the cluster through the ingesters, also before these are ready.
 apiVersion: v1
 kind: Service

@@ -23,14 +23,25 @@
 {{- $errors = printf "%s.replicas is 0, but deploymentMode %s needs this component" . $values.deploymentMode | append $errors -}}
 {{- else if and $autoscaled $section.replicas (ne (int $section.replicas) (int (get $defaults .).replicas)) -}}
 {{- $errors = printf "%s.replicas has no effect with autoscaling: set %s.autoscaling.minReplicas" . . | append $errors -}}
+{{- else if and $autoscaled (gt (int $section.autoscaling.minReplicas) (int $section.autoscaling.maxReplicas)) -}}
+{{- $errors = printf "%s.autoscaling.minReplicas is greater than maxReplicas" . | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- if and (include "skald.hasGateway" .) (not (dig "enabled" true $values.gateway)) -}}
 {{- $errors = append $errors "gateway.enabled is false, but Distributed mode and gateway.basicAuth need the gateway" -}}
 {{- end -}}
+{{- if and $values.fullnameOverride $values.nameOverride }}{{ $errors = append $errors "nameOverride has no effect with fullnameOverride" }}{{ end -}}
+{{- range $key, $section := $values -}}
+{{- if kindIs "map" $section -}}
+{{- range $label, $_ := pick ($section.podLabels | default dict) "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" -}}
+{{- $errors = printf "%s.podLabels: the chart sets the label %s" $key $label | append $errors -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 
 {{- /* Features that are configured but off. */ -}}
 {{- range $path := list "ingress" "networkPolicy" "objectStore" "promtail" "gateway.basicAuth" "monitoring.serviceMonitor"
+  "monitoring.dashboards" "monitoring.datasource" "monitoring.rules" "monitoring.alerts"
   "distributor.autoscaling" "querier.autoscaling" "queryFrontend.autoscaling" "gateway.autoscaling" -}}
 {{- $section := $values -}}
 {{- $default := $defaults -}}
@@ -89,6 +100,9 @@
 {{- $errors = printf "%s is set by the chart and cannot be changed" . | append $errors -}}
 {{- end -}}
 {{- end -}}
+{{- if and (not (include "skald.hasBucket" .)) (or (pick ($config.storage_config | default dict) "aws" "s3" "gcs" "azure" "object_store" "named_stores") (omit $config.common.storage "filesystem" "prefix")) -}}
+{{- $errors = append $errors "the configuration names a bucket, but loki.storage.type is filesystem: name the bucket in loki.storage" -}}
+{{- end -}}
 {{- if gt (int $config.common.replication_factor) (int $stateful.replicas | max 1) -}}
 {{- $errors = printf "replication_factor is greater than %s.replicas" $statefulKey | append $errors -}}
 {{- end -}}
@@ -103,7 +117,7 @@
 {{- $errors = append $errors "serviceAccount.annotations need serviceAccount.create" -}}
 {{- end -}}
 
-{{- /* Credentials. A collector that is refused drops its lines. */ -}}
+{{- /* Credentials. A collector without them cannot deliver. */ -}}
 {{- $basicAuth := $values.gateway.basicAuth -}}
 {{- $hasAuthFile := or (include "skald.hasAuthFile" .) (dig "auth" "file" "" $config) -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
@@ -141,11 +155,24 @@
 {{- if and $config.auth_enabled (contains (printf "//%s" $name) .url) (not .tenant_id) (not (dig "headers" "X-Scope-OrgID" "" .)) -}}
 {{- $errors = append $errors "auth_enabled is on, but one of promtail.config.clients has no tenant_id" -}}
 {{- end -}}
+{{- if and (or $basicAuth.enabled $hasAuthFile) (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
+{{- $errors = append $errors "a password is required, but one of promtail.config.clients has no basic_auth" -}}
+{{- end -}}
 {{- end -}}
 
 {{- /* Upgrades that a rolling update cannot carry out. `helm template` has no cluster to look at. */ -}}
 {{- $stop := printf "kubectl delete statefulset -n %s" .Release.Namespace -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+{{- $member := dig "labels" "skald/member" "" .metadata -}}
+{{- if and $member (ne $member $name) (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) -}}
+{{- $errors = printf "this upgrade renames %s to %s, which would leave its volumes behind" $member $name | append $errors -}}
+{{- end -}}
+{{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $tenant := dig "metadata" "annotations" "skald/tenant" $values.tenant . -}}
+{{- if and (ne $tenant $values.tenant) (not $config.auth_enabled) -}}
+{{- $errors = printf "this upgrade changes the only tenant from %s to %s, which would hide the stored logs. Set loki.auth_enabled to keep both" $tenant $values.tenant | append $errors -}}
+{{- end -}}
 {{- $old := dig "metadata" "annotations" "skald/storage" "" . -}}
 {{- $new := include "skald.storageLocation" $ -}}
 {{- if and $old (ne $old $new) -}}
@@ -164,6 +191,12 @@
 {{- $class := .spec.storageClassName | default "" -}}
 {{- if or (ne $size (last $wanted).size) (ne $class (last $wanted).storageClass) -}}
 {{- $errors = printf "%s.persistence differs from the volumes of %s (size %s, storageClass %q). Keep these values, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $wanted) $set $size $class | append $errors -}}
+{{- end -}}
+{{- else -}}
+{{- /* A new StatefulSet adopts the claims that an earlier one left. */ -}}
+{{- $size := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-0" $set) | dig "spec" "resources" "requests" "storage" "" -}}
+{{- if and $size (ne $size (last $wanted).size) -}}
+{{- $errors = printf "%s.persistence.size differs from the existing volume data-%s-0 (%s). Keep that size, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $wanted) $set $size | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
