@@ -240,10 +240,15 @@ fn a_second_process_on_the_same_data_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &[]);
     server.push(&[(now(), "one")]);
-    let before = files(dir.path());
+    // The running server writes its heartbeat and its patterns in the background.
+    let wal_files = || {
+        let all = files(&dir.path().join("wal")).into_iter();
+        all.filter(|(path, _)| !path.contains("patterns")).collect::<Vec<_>>()
+    };
+    let before = wal_files();
     let error = failure(&["serve", "--listen", "127.0.0.1:0", "--data", dir.path().to_str().unwrap()]);
     assert!(error.contains("in use by another process"), "{error}");
-    assert_eq!(files(dir.path()), before);
+    assert_eq!(wal_files(), before);
     assert_eq!(server.lines(), ["one"]);
 }
 

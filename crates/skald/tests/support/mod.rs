@@ -192,10 +192,11 @@ pub(crate) fn files(dir: &Path) -> Vec<(String, u64)> {
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap() {
             let entry = entry.unwrap();
-            if entry.file_type().unwrap().is_dir() {
-                folders.push(entry.path());
-            } else {
-                found.push((entry.path().display().to_string(), entry.metadata().unwrap().len()));
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => folders.push(entry.path()),
+                Ok(metadata) => found.push((entry.path().display().to_string(), metadata.len())),
+                // A running server renames and deletes files.
+                Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::NotFound),
             }
         }
     }
