@@ -148,7 +148,7 @@ def compare(state, skald, spark, cursor):
     print(state, results, flush=True)
     assert all(result == results["DuckDB"][: len(result)] for result in results.values()), "the engines disagree"
 
-    document = (Path(__file__).parents[2] / "docs/sql.md").read_text().replace("data/tables/fake", str(skald.table))
+    document = (Path(__file__).parents[3] / "docs/sql.md").read_text().replace("data/tables/fake", str(skald.table))
     timeouts, lines, per_minute, per_app = (
         duckdb.connect().execute(recipe).fetchall() for recipe in re.findall("```sql\n(.*?)```", document, re.S)
     )
