@@ -55,7 +55,7 @@ is_firing() { get /prometheus/api/v1/alerts | jq -e --arg name "$1" 'any(.data.a
 connect_to_service() {
     kubectl proxy --port 0 >"$work/proxy" 2>/dev/null &
     proxy=$!
-    within 30 grep -q serve "$work/proxy"
+    within 30 grep -qs serve "$work/proxy"
     url=http://$(awk '{print $NF}' "$work/proxy")/api/v1/namespaces/logging/services/loki:http/proxy
 }
 
