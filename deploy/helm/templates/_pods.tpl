@@ -18,6 +18,15 @@
 {{- toYaml $fields -}}
 {{- end -}}
 
+{{/* Arguments: the root, a copy of a component's values. Prepends the lists of `global` to those of the copy, and renders nothing. */}}
+{{- define "skald.addGlobalExtras" -}}
+{{- $global := (first .).Values.global -}}
+{{- $values := last . -}}
+{{- range list "extraArgs" "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" -}}
+{{- $_ := set $values . (concat (get $global .) (get $values . | default list)) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Argument: a user id. */}}
 {{- define "skald.podSecurityContext" -}}
 securityContext:

@@ -3,9 +3,7 @@
 {{- $credentials := include "skald.bucketCredentials" . }}
 {{- range $component := include "skald.components" . | fromYamlArray }}
 {{- $values := get $.Values .key | deepCopy }}
-{{- range list "extraArgs" "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" }}
-{{- $_ := set $values . (concat (get $.Values.global .) (get $values . | default list)) }}
-{{- end }}
+{{- include "skald.addGlobalExtras" (list $ $values) }}
 ---
 apiVersion: apps/v1
 kind: {{ empty .stateful | ternary "Deployment" "StatefulSet" }}

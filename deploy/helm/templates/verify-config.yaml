@@ -2,9 +2,7 @@
 {{- if .Release.IsUpgrade }}
 {{- $name := printf "%s-verify" (include "skald.name" .) }}
 {{- $server := get .Values (include "skald.statefulKey" .) | deepCopy }}
-{{- range list "extraArgs" "extraEnv" "extraEnvFrom" "extraVolumes" "extraVolumeMounts" }}
-{{- $_ := set $server . (concat (get $.Values.global .) (get $server . | default list)) }}
-{{- end }}
+{{- include "skald.addGlobalExtras" (list . $server) }}
 {{- $pods := dict "server" (list $server (list "/usr/bin/skald" "serve" "--config.file=/etc/loki/loki.yaml" "--verify-config")) }}
 {{- if .Values.promtail.enabled }}
 {{- $_ := set $pods "collector" (list .Values.promtail (list "/usr/bin/skald-collector" "-config.file=/etc/loki/promtail.yaml" "-check-syntax")) }}
