@@ -97,7 +97,7 @@ fn rule_3_reads_ask_whoever_may_hold_what_the_table_lacks() {
     });
 }
 
-/// Rule 3. Broken if absent ingesters do not count as lacking (in `Replicas::is_sure` of `frontend/src/replicas/mod.rs`).
+/// Rule 3. Broken if absent ingesters do not count as lacking (in `Replicas::is_sure` of `frontend/src/replicas.rs`).
 #[test]
 fn rule_3_reads_are_refused_when_too_many_are_lacking() {
     scenario(4, || async {
@@ -302,7 +302,7 @@ fn rule_6_what_is_deleted_leaves_the_table() {
 
 /// Rule 6, and each entry is written once. A delete request is carried out on blocks whose lists of pushes a replica still
 /// needs, and the replica finds the lists afterwards. Broken if the rewrite drops the list (`is_in_place` of
-/// `storage/src/rewrite/mod.rs` is false): the replica wrote its copies again.
+/// `storage/src/rewrite.rs` is false): the replica wrote its copies again.
 #[test]
 fn rule_6_deletes_do_not_wait_for_lists() {
     scenario(17, || async {
