@@ -29,7 +29,7 @@ WORKDIR /source
 COPY Cargo.toml Cargo.lock ./
 COPY crates crates
 COPY xtask xtask
-COPY page/dist page/dist
+COPY ui/dist ui/dist
 RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry \
     --mount=type=cache,sharing=locked,target=/source/target \
     cargo build --locked --package skald --package skald-collector --profile "$PROFILE" && \

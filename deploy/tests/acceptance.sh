@@ -107,7 +107,7 @@ done
 
 section "one address for everything"
 check "the web UI" has_text / '<script' --compressed -H 'Accept: text/html'
-for path in /page/app.js /api/v1/active-queries /loki/api/v1/delete /loki/api/v1/status/buildinfo /compactor/status /ring; do
+for path in /ui/app.js /api/v1/active-queries /loki/api/v1/delete /loki/api/v1/status/buildinfo /compactor/status /ring; do
     check "$path" get "$path"
 done
 check "a push of plain lines" post "/insert/lines?labels=%7Brun%3D%22$run%22%7D" text/plain 1

@@ -20,7 +20,6 @@ mod drilldown;
 mod entries;
 pub mod error;
 mod metrics;
-mod page;
 pub mod push;
 pub mod query;
 pub mod rfc3339;
@@ -30,6 +29,7 @@ mod rules;
 pub mod status;
 mod tail;
 mod tenant;
+mod ui;
 
 pub use config::Config;
 pub use deletes::Deletes;

@@ -27,7 +27,6 @@ use crate::entries::TableFiles;
 use crate::entries::format::PARQUET;
 use crate::error::ApiError;
 use crate::metrics::{Metrics, RouteObserver, observe};
-use crate::page::PageState;
 use crate::push::PushState;
 use crate::query::QueryState;
 use crate::query::params::Forms;
@@ -35,6 +34,7 @@ use crate::routes::{self, Route, Served};
 use crate::rules::RuleState;
 use crate::status::{Flush, FlushState, Node, StatusState};
 use crate::tail::TailState;
+use crate::ui::PageState;
 
 /// The parts that the HTTP surface needs. If a role does not run here, its part is `None`, and its routes answer 404.
 pub struct ApiDeps {

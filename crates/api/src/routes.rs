@@ -13,12 +13,12 @@ use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
 use crate::drilldown;
 use crate::entries;
-use crate::page::{self, PageState};
 use crate::push::{self, PushState};
 use crate::query::{self, QueryState, detected, patterns, volume};
 use crate::rules::{self, RuleState};
 use crate::status::{self, FlushState, StatusState};
 use crate::tail::{self, TailState};
+use crate::ui::{self, PageState};
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -145,9 +145,9 @@ pub(crate) fn of_cluster() -> Vec<Served<ClusterState>> {
 
 pub(crate) fn of_page() -> Vec<Served<PageState>> {
     vec![
-        route(Accounts, GET.or(POST), "/", page::root),
-        route(Accounts, GET, "/explore", page::explore),
-        route(Accounts, GET, "/page/{name}", page::file),
+        route(Accounts, GET.or(POST), "/", ui::root),
+        route(Accounts, GET, "/explore", ui::explore),
+        route(Accounts, GET, "/ui/{name}", ui::file),
     ]
 }
 

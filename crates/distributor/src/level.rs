@@ -158,5 +158,4 @@ impl LevelDetector {
 }
 
 #[cfg(test)]
-#[path = "level/tests.rs"]
 mod tests;

@@ -22,10 +22,10 @@ mod fuzz;
 mod fuzz_queries;
 mod fuzz_stored;
 mod load;
-mod page_test;
 mod ruler_conformance;
 mod table_test;
 mod tail_test;
+mod ui_test;
 
 use std::process::ExitCode;
 
@@ -73,7 +73,7 @@ enum Command {
     /// Attack a server as strangers may, and check that it lives, answers others, and stays within its budgets.
     Attack(attack::Args),
     /// Try the page for people in a browser, and build its files again to compare them.
-    Page(page_test::Args),
+    Ui(ui_test::Args),
     /// Follow pushes by live tail, and check that each line comes once and within a second.
     Tail(tail_test::Args),
     /// Run the commands that stand in README.md and other documents, and compare their output with the text.
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
         Command::FuzzStored(args) => fuzz_stored::run(&args),
         Command::Load(args) => load::run(&args),
         Command::Attack(args) => attack::run(&args),
-        Command::Page(args) => page_test::run(&args),
+        Command::Ui(args) => ui_test::run(&args),
         Command::Tail(args) => tail_test::run(&args),
         Command::Docs(args) => docs_test::run(&args),
         Command::Dashboards(args) => dashboards::run(&args),

@@ -321,5 +321,4 @@ fn label_text(pairs: &BTreeMap<String, String>) -> String {
 }
 
 #[cfg(test)]
-#[path = "json_tests.rs"]
 mod tests;

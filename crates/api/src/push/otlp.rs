@@ -398,5 +398,4 @@ fn pair_bytes(name: &str, text: &str) -> usize {
 }
 
 #[cfg(test)]
-#[path = "otlp_tests.rs"]
 mod tests;

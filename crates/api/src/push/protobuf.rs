@@ -381,5 +381,4 @@ impl<'a> Fields<'a> {
 }
 
 #[cfg(test)]
-#[path = "protobuf_tests.rs"]
 mod tests;

@@ -184,5 +184,4 @@ fn sample(out: &mut Vec<u8>, time: i64, value: f64) {
 }
 
 #[cfg(test)]
-#[path = "answer_tests.rs"]
 mod tests;

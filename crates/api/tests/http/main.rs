@@ -10,9 +10,9 @@
 mod conformance;
 mod deletes;
 mod entries;
-mod page;
 mod push;
 mod query;
 mod rights;
 mod services;
 mod status;
+mod ui;

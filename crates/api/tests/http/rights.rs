@@ -79,7 +79,7 @@ fn few_routes_are_open_or_take_pushes_and_only_administrators_change_things() {
     };
     assert_eq!(
         paths(&[Access::Open, Access::Metrics, Access::Accounts]),
-        ["/ready", "/metrics", "/", "/explore", "/page/{name}"]
+        ["/ready", "/metrics", "/", "/explore", "/ui/{name}"]
     );
     let pushes = [
         "/loki/api/v1/push",

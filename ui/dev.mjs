@@ -25,7 +25,7 @@ const pass = (incoming) => {
 
 createServer(async (incoming, answer) => {
   const path = incoming.url.split('?')[0]
-  const name = path === '/' ? 'index.html' : path.match(/^\/page\/(.+)$/)?.[1]
+  const name = path === '/' ? 'index.html' : path.match(/^\/ui\/(.+)$/)?.[1]
   if (name) {
     try {
       const found = (await current()).find(([file]) => file === name)

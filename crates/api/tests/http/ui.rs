@@ -24,7 +24,7 @@ async fn only_browsers_see_the_page() {
     let router = surface_with(&Arc::new(Services::default()), Config::default());
     let page = ask(&router, Method::GET, "/", &[BROWSER]).await;
     assert_eq!(page.status, 200);
-    assert!(page.text().contains("=\"page/app.js\""), "{}", page.text());
+    assert!(page.text().contains("=\"ui/app.js\""), "{}", page.text());
     assert!(page.header("content-security-policy").starts_with("default-src 'none'"));
     for (method, headers) in
         [(Method::GET, vec![]), (Method::GET, vec![("accept", "*/*")]), (Method::POST, vec![BROWSER])]
@@ -36,7 +36,7 @@ async fn only_browsers_see_the_page() {
             "{method} {headers:?}"
         );
     }
-    assert_eq!(ask(&router, Method::GET, "/page/index.html", &[]).await.status, 404);
+    assert_eq!(ask(&router, Method::GET, "/ui/index.html", &[]).await.status, 404);
 
     let off = Config { page_enabled: false, ..Config::default() };
     let router = surface_with(&Arc::new(Services::default()), off);
@@ -46,11 +46,11 @@ async fn only_browsers_see_the_page() {
 #[tokio::test]
 async fn a_file_is_sent_compressed_and_only_when_it_has_changed() {
     let router = surface_with(&Arc::new(Services::default()), Config::default());
-    let file = ask(&router, Method::GET, "/page/app.css", &[("accept-encoding", "gzip, br")]).await;
+    let file = ask(&router, Method::GET, "/ui/app.css", &[("accept-encoding", "gzip, br")]).await;
     assert_eq!((file.status.as_u16(), file.header("content-encoding")), (200, "gzip"));
     assert_eq!(file.body[..2], [0x1f, 0x8b]);
     let known = [("if-none-match", file.header("etag"))];
-    let again = ask(&router, Method::GET, "/page/app.css", &known).await;
+    let again = ask(&router, Method::GET, "/ui/app.css", &known).await;
     assert_eq!((again.status.as_u16(), again.body.len()), (304, 0));
 }
 
@@ -68,5 +68,5 @@ async fn below_a_prefix_the_page_names_its_files_with_it() {
     let config = Config { path_prefix: "/logs".to_owned(), ..Config::default() };
     let router = Router::new().nest("/logs", surface_with(&Arc::new(Services::default()), config));
     let page = ask(&router, Method::GET, "/logs", &[BROWSER]).await;
-    assert!(page.text().contains("=\"/logs/page/app.js\""), "{}", page.text());
+    assert!(page.text().contains("=\"/logs/ui/app.js\""), "{}", page.text());
 }

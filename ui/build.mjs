@@ -32,7 +32,7 @@ if (process.argv[1].endsWith('build.mjs')) {
     const path = `dist/${name}.gz`
     if (!check) writeFileSync(path, gzipSync(content, { level: 9 }))
     else if (!gunzipSync(readFileSync(path)).equals(content)) {
-      console.error(`${path} is not what the sources give; run "npm run build" in page/`)
+      console.error(`${path} is not what the sources give; run "npm run build" in ui/`)
       process.exitCode = 1
     }
     const size = readFileSync(path).length

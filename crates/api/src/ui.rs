@@ -1,4 +1,4 @@
-//! Serves the page for people: static files, built from the sources in `page/` and embedded in the binary.
+//! Serves the page for people: static files, built from the sources in `ui/` and embedded in the binary.
 //!
 //! The page uses the API as any client does, so nothing here knows about logs. `GET /` shows it to browsers; a client that
 //! does not ask for HTML gets the answer of a path that does not exist, as from Loki.
@@ -38,7 +38,7 @@ impl PageState {
             prefix => {
                 let text = String::from_utf8_lossy(&document.content()).into_owned();
                 let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-                encoder.write_all(text.replace("=\"page/", &format!("=\"{prefix}/page/")).as_bytes())?;
+                encoder.write_all(text.replace("=\"ui/", &format!("=\"{prefix}/ui/")).as_bytes())?;
                 encoder.finish()?.into()
             }
         };
@@ -59,7 +59,7 @@ macro_rules! file {
         File {
             name: $name,
             content_type: $content_type,
-            zipped: Cow::Borrowed(include_bytes!(concat!("../../../page/dist/", $name, ".gz"))),
+            zipped: Cow::Borrowed(include_bytes!(concat!("../../../ui/dist/", $name, ".gz"))),
         }
     };
 }
@@ -104,7 +104,7 @@ pub(crate) async fn explore(request: Request) -> HandlerResult {
     Ok(response)
 }
 
-/// `/page/{name}`: a file that the page needs.
+/// `/ui/{name}`: a file that the page needs.
 pub(crate) async fn file(Path(name): Path<String>, headers: HeaderMap) -> HandlerResult {
     match FILES[1..].iter().find(|file| file.name == name) {
         Some(file) => file.answer(&headers),

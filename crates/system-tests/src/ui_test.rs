@@ -45,7 +45,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 fn folder() -> PathBuf {
-    workspace::target().join("page")
+    workspace::target().join("ui")
 }
 
 /// Returns the browser. Fails if it, Node or npm is missing.
@@ -67,7 +67,7 @@ fn install() -> Result<()> {
             std::fs::remove_dir_all(&old).with_context(|| format!("failed to remove {}", old.display()))?;
         }
     }
-    copy(&workspace::root().join("page"), &target)?;
+    copy(&workspace::root().join("ui"), &target)?;
     let mut npm = Command::new("npm");
     npm.args(["ci", "--prefer-offline", "--no-audit", "--no-fund", "--loglevel=error"]).current_dir(&target);
     workspace::run(&mut npm)

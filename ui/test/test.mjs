@@ -143,7 +143,7 @@ const TESTS = {
     }
     // Another tenant is asked for meanwhile, which takes the field off the page and puts it back.
     await page.addInitScript(() => localStorage.setItem('tenant', 'fake'))
-    const held = new Promise((done) => page.route('**/page/editor.js', done))
+    const held = new Promise((done) => page.route('**/ui/editor.js', done))
     await page.goto(server.base)
     const editorCode = await held
     await page.getByRole('button', { name: 'fake' }).click()
