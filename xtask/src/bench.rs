@@ -1,4 +1,5 @@
-//! Measures the hot paths with criterion, in MB/s of raw lines per core, and the whole program with `bench.py`.
+//! Benchmarks: Criterion microbenchmarks, reported in MB/s of uncompressed lines per core, and end-to-end
+//! benchmarks driven by `bench.py`.
 
 mod calibration;
 mod cluster;
@@ -16,19 +17,19 @@ use skald_harness::workspace;
 /// Options of `bench`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Only benchmarks whose name contains this.
+    /// Run only benchmarks whose name contains this string.
     filter: Option<String>,
-    /// Print the figures of the last run instead of measuring again.
+    /// Print the results of the last run instead of measuring again.
     #[arg(long)]
     show: bool,
-    /// Measure the whole program: push generated lines into a server and run the queries of bench.py.
+    /// Run the end-to-end benchmark: push generated lines to a server and run the queries of bench.py.
     #[arg(long)]
     product: bool,
     #[command(flatten)]
     options: product::Options,
 }
 
-/// Runs the chosen benchmarks.
+/// Runs the selected benchmarks.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.options.cluster {
         return cluster::run(&args.options);
@@ -46,16 +47,16 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         return product::run(&args.options);
     }
     if !args.show {
-        measure(args.filter.as_deref())?;
+        run_criterion(args.filter.as_deref())?;
     }
-    let mut rows = results(&workspace::target().join("criterion"))?;
+    let mut rows = read_results(&workspace::target_dir().join("criterion"))?;
     rows.retain(|row| args.filter.as_ref().is_none_or(|filter| row.name.contains(filter)));
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     let width = rows.iter().map(|row| row.name.chars().count()).max().unwrap_or(0).max(44);
     println!("\n{:width$} {:>12} {:>14}", "benchmark", "MB/s", "time");
     for row in &rows {
         let rate = row.megabytes_per_second.map_or("-".to_owned(), |rate| format!("{rate:.0}"));
-        println!("{:width$} {rate:>12} {:>14}", row.name, duration(row.nanoseconds));
+        println!("{:width$} {rate:>12} {:>14}", row.name, format_duration(row.nanoseconds));
     }
     println!();
     for (name, rate) in calibration::measure()? {
@@ -64,18 +65,18 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs the benchmarks of all packages, one after the other.
-fn measure(filter: Option<&str>) -> Result<()> {
+/// Runs the Criterion benchmarks of all packages sequentially.
+fn run_criterion(filter: Option<&str>) -> Result<()> {
     let crates = workspace::root().join("crates");
-    let mut folders: Vec<PathBuf> = std::fs::read_dir(&crates)
+    let mut crate_dirs: Vec<PathBuf> = std::fs::read_dir(&crates)
         .with_context(|| format!("failed to list {}", crates.display()))?
         .flatten()
         .map(|entry| entry.path())
         .filter(|path| path.join("benches").is_dir())
         .collect();
-    folders.sort();
-    for folder in folders {
-        let name = folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    crate_dirs.sort();
+    for dir in crate_dirs {
+        let name = dir.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let mut command = workspace::cargo();
         command.args(["bench", "--benches", "--package", &format!("skald-{name}"), "--"]);
         command.args(filter);
@@ -91,22 +92,25 @@ struct Row {
     megabytes_per_second: Option<f64>,
 }
 
-/// Reads the files that criterion wrote: `benchmark.json` has the name and the bytes of an iteration,
-/// `estimates.json` the time.
-fn results(folder: &Path) -> Result<Vec<Row>> {
+/// Reads Criterion's output recursively. `benchmark.json` contains the name and the bytes per iteration, and
+/// `estimates.json` the timing.
+fn read_results(dir: &Path) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    let Ok(children) = std::fs::read_dir(folder) else { return Ok(rows) };
+    let Ok(children) = std::fs::read_dir(dir) else { return Ok(rows) };
     for child in children.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()) {
         if child.ends_with("new") && child.join("benchmark.json").exists() {
-            rows.push(row(&json(&child.join("benchmark.json"))?, &json(&child.join("estimates.json"))?)?);
+            rows.push(parse_row(
+                &read_json(&child.join("benchmark.json"))?,
+                &read_json(&child.join("estimates.json"))?,
+            )?);
         } else {
-            rows.extend(results(&child)?);
+            rows.extend(read_results(&child)?);
         }
     }
     Ok(rows)
 }
 
-fn row(benchmark: &Value, estimates: &Value) -> Result<Row> {
+fn parse_row(benchmark: &Value, estimates: &Value) -> Result<Row> {
     let name = benchmark["full_id"].as_str().context("a benchmark has no full_id")?.to_owned();
     let estimate = if estimates["slope"].is_object() { &estimates["slope"] } else { &estimates["median"] };
     let nanoseconds =
@@ -117,12 +121,12 @@ fn row(benchmark: &Value, estimates: &Value) -> Result<Row> {
     Ok(Row { name, nanoseconds, megabytes_per_second })
 }
 
-fn json(path: &Path) -> Result<Value> {
+fn read_json(path: &Path) -> Result<Value> {
     let bytes = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("{} is not JSON", path.display()))
+    serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {}", path.display()))
 }
 
-fn duration(nanoseconds: f64) -> String {
+fn format_duration(nanoseconds: f64) -> String {
     match nanoseconds {
         n if n < 1e3 => format!("{n:.1} ns"),
         n if n < 1e6 => format!("{:.1} us", n / 1e3),
@@ -138,12 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_from_what_criterion_leaves() {
+    fn parses_criterion_output() {
         let estimates = json!({"slope": null, "median": {"point_estimate": 2e6}});
         let row =
-            row(&json!({"full_id": "block/build", "throughput": {"Bytes": 1_000_000}}), &estimates).unwrap();
+            parse_row(&json!({"full_id": "block/build", "throughput": {"Bytes": 1_000_000}}), &estimates)
+                .unwrap();
         assert_eq!(row.name, "block/build");
         assert_eq!(row.megabytes_per_second, Some(500.0));
-        assert_eq!(duration(row.nanoseconds), "2.0 ms");
+        assert_eq!(format_duration(row.nanoseconds), "2.0 ms");
     }
 }

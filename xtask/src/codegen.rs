@@ -1,6 +1,7 @@
-//! Generates the Rust code of `proto/` into `crates/rpc/src/gen/`.
+//! Generates Rust code from `proto/` into `crates/rpc/src/gen/`.
 //!
-//! The result is checked in, so nobody needs this (or `protoc`) to build; a test holds the two together.
+//! The output is checked in, so builds need neither this command nor `protoc`. A test checks that it is up to
+//! date.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,9 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-/// The folder with the descriptions of the services.
-const PROTO: &str = "proto";
-/// The files in that folder that are compiled.
+const PROTO_DIR: &str = "proto";
+/// The files to compile, relative to [`PROTO_DIR`].
 const FILES: [&str; 5] = [
     "skald/v1/types.proto",
     "skald/v1/distributor.proto",
@@ -18,34 +18,33 @@ const FILES: [&str; 5] = [
     "skald/v1/querier.proto",
     "skald/v1/frontend.proto",
 ];
-/// The folder for the generated code.
-const GENERATED: &str = "crates/rpc/src/gen";
+const GENERATED_DIR: &str = "crates/rpc/src/gen";
 
 /// Writes the generated code.
 pub(crate) fn run() -> Result<()> {
-    let folder = workspace().join(GENERATED);
-    fs::create_dir_all(&folder).with_context(|| format!("failed to create {}", folder.display()))?;
+    let dir = workspace_root().join(GENERATED_DIR);
+    fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
     for (name, code) in generate()? {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::write(&path, code).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }
 
-fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace")
+fn workspace_root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is inside the workspace")
 }
 
-/// Generates the code. Returns the names of the files with their content.
+/// Generates the code and returns it by file name.
 fn generate() -> Result<BTreeMap<String, String>> {
-    let root = workspace().join(PROTO);
+    let root = workspace_root().join(PROTO_DIR);
     let files =
         protox::compile(FILES.map(|f| root.join(f)), [&root]).context("failed to compile proto files")?;
     let out = tempfile::tempdir().context("failed to create a temporary directory")?;
     tonic_prost_build::configure()
         .out_dir(out.path())
         .bytes(".")
-        // Written from two buffers without joining them.
+        // This message has a custom encoder that writes two buffers without concatenating them.
         .extern_path(".skald.v1.EncodedBatch", "crate::grpc::EncodedBatch")
         .compile_fds(files)
         .context("failed to generate code")?;
@@ -63,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checked_in_code_is_what_the_proto_files_give() {
+    fn generated_code_is_up_to_date() {
         let generated = generate().unwrap();
         assert!(generated.contains_key("skald.v1.rs"));
         for (name, code) in generated {
-            let path = workspace().join(GENERATED).join(&name);
+            let path = workspace_root().join(GENERATED_DIR).join(&name);
             let checked_in = fs::read_to_string(&path).unwrap_or_default();
             assert!(checked_in == code, "{} is not up to date; run `cargo xtask codegen`", path.display());
         }

@@ -1,4 +1,4 @@
-//! Checks that docs/configuration.md has every key of the configuration, with the default that it really has.
+//! Checks that `docs/configuration.md` lists every configuration key with its actual default.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,23 +10,23 @@ use skald_harness::workspace;
 /// Options of `config-docs`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A binary to use instead of building one.
+    /// Use this binary instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
 
-/// Compares `skald config show` with docs/configuration.md. Returns true if they agree.
+/// Compares `skald config show` with `docs/configuration.md`. Returns `true` if they agree.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let shown =
+    let defaults =
         workspace::output(Command::new(binary).args(["config", "show"]).current_dir(workspace::root()))?;
-    let shown = serde_yaml_ng::from_str(&shown).context("`skald config show` did not print YAML")?;
+    let defaults = serde_yaml_ng::from_str(&defaults).context("`skald config show` did not print YAML")?;
     let mut settings = Vec::new();
-    flatten("", &shown, &mut settings);
+    flatten("", &defaults, &mut settings);
     let path = workspace::root().join("docs/configuration.md");
     let text =
         std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
-    let findings = compare(&rows(&text), &settings);
+    let findings = compare(&parse_rows(&text), &settings);
     for finding in &findings {
         println!("docs/configuration.md: {finding}");
     }
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(findings.is_empty())
 }
 
-/// A key with dots, and its value.
+/// A dotted key and its value.
 type Setting = (String, Value);
 
 fn flatten(path: &str, value: &Value, settings: &mut Vec<Setting>) {
@@ -50,35 +50,35 @@ fn flatten(path: &str, value: &Value, settings: &mut Vec<Setting>) {
     }
 }
 
-/// A row of a table of keys.
+/// A row of a Markdown table of settings.
 #[derive(Debug)]
 struct Row<'a> {
-    /// The parts of the configuration that the heading above the table names.
+    /// The configuration sections named in the heading above the table.
     sections: Vec<&'a str>,
     keys: Vec<&'a str>,
     default: &'a str,
 }
 
 /// Returns the rows of all tables whose first columns are `key` and `default`.
-fn rows(text: &str) -> Vec<Row<'_>> {
+fn parse_rows(text: &str) -> Vec<Row<'_>> {
     let (mut rows, mut sections, mut in_table) = (Vec::new(), Vec::new(), false);
     for line in text.lines() {
         if line.starts_with('#') {
-            sections = code(line);
+            sections = code_spans(line);
         }
         in_table = line.starts_with("| key | default |") || in_table && line.starts_with('|');
         let mut cells = line.trim_start_matches("| ").split(" | ");
         if let (true, Some(keys), Some(default)) = (in_table, cells.next(), cells.next())
             && keys.starts_with('`')
         {
-            rows.push(Row { sections: sections.clone(), keys: code(keys), default });
+            rows.push(Row { sections: sections.clone(), keys: code_spans(keys), default });
         }
     }
     rows
 }
 
-/// Returns the texts in backticks.
-fn code(text: &str) -> Vec<&str> {
+/// Returns the contents of the backtick-delimited code spans.
+fn code_spans(text: &str) -> Vec<&str> {
     text.split('`').skip(1).step_by(2).collect()
 }
 
@@ -88,56 +88,60 @@ fn compare(rows: &[Row<'_>], settings: &[Setting]) -> Vec<String> {
     for row in rows {
         for key in &row.keys {
             let mut found =
-                settings.iter().enumerate().filter(|(_, (path, _))| row.names(key, path)).peekable();
+                settings.iter().enumerate().filter(|(_, (path, _))| row.documents(key, path)).peekable();
             if found.peek().is_none() {
-                findings.push(format!("there is no key `{key}`"));
+                findings.push(format!("unknown key `{key}`"));
             }
             for (index, (path, value)) in found {
                 documented[index] = true;
-                if !is_default(row.default, value) {
-                    findings.push(format!("the default of {path} is not {}, but {value:?}", row.default));
+                if !matches_default(row.default, value) {
+                    findings.push(format!(
+                        "wrong default for {path}: documented {}, actual {value:?}",
+                        row.default
+                    ));
                 }
             }
         }
     }
     let missing = settings.iter().zip(documented).filter(|(_, documented)| !documented);
-    findings.extend(missing.map(|((path, _), _)| format!("the key {path} is missing")));
+    findings.extend(missing.map(|((path, _), _)| format!("undocumented key {path}")));
     findings
 }
 
 impl Row<'_> {
-    /// Returns true if `key`, as this row writes it, means the setting `path`. A row may leave out the beginning of the
-    /// path, which the heading names, and `.*` at the end means all keys below.
-    fn names(&self, key: &str, path: &str) -> bool {
+    /// Returns `true` if `key` in this row refers to the setting `path`. A key may omit the path prefix that
+    /// the heading names, and a trailing `.*` matches all nested keys.
+    fn documents(&self, key: &str, path: &str) -> bool {
         let in_section =
             |section: &&str| path.strip_prefix(*section).is_some_and(|rest| rest.starts_with('.'));
-        let ends = |key: &str| path == key || path.strip_suffix(key).is_some_and(|rest| rest.ends_with('.'));
+        let ends_with_key =
+            |key: &str| path == key || path.strip_suffix(key).is_some_and(|rest| rest.ends_with('.'));
         match key.strip_suffix('*') {
             Some(prefix) => {
                 self.sections.iter().any(|section| path.starts_with(&format!("{section}.{prefix}")))
             }
             None if self.sections.is_empty() => path == key,
-            None => ends(key) && self.sections.iter().any(in_section),
+            None => ends_with_key(key) && self.sections.iter().any(in_section),
         }
     }
 }
 
-/// Returns true if the text may be the documentation of this default. A text with words around its values, such as
-/// "the same as `port`", explains a default that is worked out at start, and is not compared.
-fn is_default(text: &str, value: &Value) -> bool {
-    let shown = |value: &Value| match value {
+/// Returns `true` if `text` is consistent with the default `value`. Prose such as "the same as `port`"
+/// describes a default that is computed at startup, and is not compared.
+fn matches_default(text: &str, value: &Value) -> bool {
+    let render = |value: &Value| match value {
         Value::String(text) => text.clone(),
         Value::Number(number) => number.to_string().trim_end_matches(".0").to_owned(),
         Value::Bool(flag) => flag.to_string(),
         _ => String::new(),
     };
-    let words: String = text.split('`').step_by(2).collect();
+    let prose: String = text.split('`').step_by(2).collect();
     match value {
-        _ if text != "none" && words.contains(char::is_alphabetic) => true,
+        _ if text != "none" && prose.contains(char::is_alphabetic) => true,
         Value::Sequence(items) if !items.is_empty() => {
-            text != "none" && items.iter().zip(code(text)).all(|(item, text)| shown(item) == text)
+            text != "none" && items.iter().zip(code_spans(text)).all(|(item, text)| render(item) == text)
         }
-        _ => shown(value) == code(text).concat(),
+        _ => render(value) == code_spans(text).concat(),
     }
 }
 
@@ -148,7 +152,7 @@ mod tests {
     fn findings(document: &str, yaml: &str) -> Vec<String> {
         let mut settings = Vec::new();
         flatten("", &serde_yaml_ng::from_str(yaml).unwrap(), &mut settings);
-        compare(&rows(document), &settings)
+        compare(&parse_rows(document), &settings)
     }
 
     const YAML: &str = "target: all\nserver:\n  port: 1\n  tls:\n    cert: ''\n  names: [a, b]\n";
@@ -157,13 +161,13 @@ mod tests {
         | `names` | `a`, … | x |\n\n| flag | |\n|---|---|\n| `--x` | |\n";
 
     #[test]
-    fn a_document_with_every_key_and_default_has_no_findings() {
+    fn accepts_complete_document() {
         assert_eq!(findings(DOCUMENT, YAML), [""; 0]);
     }
 
     #[test]
-    fn missing_keys_unknown_keys_and_wrong_defaults_are_found() {
-        assert_eq!(findings(DOCUMENT, &format!("{YAML}new: 1\n")), ["the key new is missing"]);
+    fn reports_missing_keys_unknown_keys_and_wrong_defaults() {
+        assert_eq!(findings(DOCUMENT, &format!("{YAML}new: 1\n")), ["undocumented key new"]);
         assert_eq!(findings(&DOCUMENT.replace("`port`", "`prot`"), YAML).len(), 2);
         assert_eq!(findings(&DOCUMENT.replace("`1`", "`2`"), YAML).len(), 1);
         assert_eq!(findings(&DOCUMENT.replace("`a`", "`b`"), YAML).len(), 1);

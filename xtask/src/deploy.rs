@@ -1,8 +1,13 @@
-//! Checks the files in `deploy/` without starting a container. The Helm chart must render valid objects whose references
-//! resolve, and reject values without effect. Compose must understand its files. Skald and its collector must accept the
-//! configuration of every container. The Docker context must suffice to compile. Generated files must be current.
+//! Validates the files in `deploy/` without starting a container:
 //!
-//! This needs Helm, Compose and the Python package `kubernetes-validate`. A missing tool is reported.
+//! - The Helm chart renders valid objects whose references resolve, and rejects values that have no effect.
+//! - The Compose files parse.
+//! - Skald and the collector accept the configuration of every container.
+//! - The Docker build context contains all source files.
+//! - Generated files are up to date.
+//!
+//! This requires Helm, Compose and the Python package `kubernetes-validate`. If a tool is missing, its checks
+//! are reported as skipped.
 
 mod chart;
 mod compose;
@@ -21,58 +26,55 @@ use settings::Process;
 /// Options of `deploy-check`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The binary that checks the configurations; by default target/release/skald, if it exists.
+    /// The binary that verifies the configurations. Defaults to target/release/skald, if it exists.
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Fail if a tool is missing.
     #[arg(long)]
     strict: bool,
-    /// Write the generated files again, instead of comparing them.
+    /// Rewrite the generated files instead of comparing them.
     #[arg(long)]
     write: bool,
 }
 
-/// The findings of the checks, and the processes of Skald that the files would start.
+/// The findings so far, and the Skald processes that the deployment files define.
 #[derive(Default)]
-struct Outcome {
+struct Report {
     findings: Vec<String>,
-    /// Tools that are missing, each with the check that was left out.
+    /// Missing tools, each with the check that was skipped.
     skipped: Vec<String>,
     processes: Vec<Process>,
 }
 
-/// Runs all checks. Returns true if nothing is wrong.
+/// Runs all checks. Returns `true` if they pass.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let mut outcome = Outcome::default();
-    chart::check(&mut outcome, args.write)?;
-    compose::check(&mut outcome)?;
-    match binary(args)? {
+    let mut report = Report::default();
+    chart::check(&mut report, args.write)?;
+    compose::check(&mut report)?;
+    match find_binary(args)? {
         Some(binary) => {
-            outcome.findings.extend(context::check(&binary)?);
-            for process in &outcome.processes {
-                outcome.findings.extend(process.verify(&binary)?);
+            report.findings.extend(context::check(&binary)?);
+            for process in &report.processes {
+                report.findings.extend(process.verify(&binary)?);
             }
-            println!(
-                "deploy-check: Skald checked the configurations of {} processes",
-                outcome.processes.len()
-            );
+            println!("deploy-check: verified the configurations of {} processes", report.processes.len());
         }
-        None => outcome.skipped.push("target/release/skald: the configurations were not checked".into()),
+        None => report.skipped.push("target/release/skald: the configurations were not checked".into()),
     }
-    for skipped in &outcome.skipped {
-        println!("deploy-check: left out, because this is missing: {skipped}");
+    for skipped in &report.skipped {
+        println!("deploy-check: skipped, missing {skipped}");
     }
-    for finding in &outcome.findings {
+    for finding in &report.findings {
         println!("{finding}");
     }
-    println!("deploy-check: {} findings", outcome.findings.len());
-    Ok(outcome.findings.is_empty() && (outcome.skipped.is_empty() || !args.strict))
+    println!("deploy-check: {} findings", report.findings.len());
+    Ok(report.findings.is_empty() && (report.skipped.is_empty() || !args.strict))
 }
 
-fn binary(args: &Args) -> Result<Option<PathBuf>> {
+fn find_binary(args: &Args) -> Result<Option<PathBuf>> {
     if let Some(binary) = &args.binary {
         return workspace::absolute(binary).map(Some);
     }
-    let built = workspace::target().join("release/skald");
+    let built = workspace::target_dir().join("release/skald");
     Ok(built.exists().then_some(built))
 }

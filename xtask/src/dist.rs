@@ -1,12 +1,13 @@
-//! Makes what a release consists of: an archive, a package for Debian, checksums, an index, and the image.
+//! Builds the release artifacts: a tarball, a Debian package, checksums, a release index and the container
+//! image.
 //!
-//! Everything comes out in one folder. Archive and package have the same bytes whenever they are made of the same binaries.
-//! Each is tried: unpacked, compared, and its programs started.
+//! All artifacts are written to one directory. The tarball and the package are reproducible from the same
+//! binaries. Each artifact is smoke-tested by unpacking it and running its binaries.
 
 mod deb;
 mod files;
 mod index;
-mod trial;
+mod smoke_test;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,35 +18,34 @@ use skald_harness::workspace::{self, output, run as run_command};
 use files::{File, archive};
 use index::Release;
 
-/// The programs of a release.
-const PROGRAMS: [&str; 2] = ["skald", "skald-collector"];
+const BINARIES: [&str; 2] = ["skald", "skald-collector"];
 
 /// Options of `dist`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A folder with the binaries; by default they are built with the profile `dist`, which takes long.
+    /// Directory with prebuilt binaries. By default they are built with the `dist` profile, which is slow.
     #[arg(long)]
     binaries: Option<PathBuf>,
-    /// The folder for the results; by default target/dist/release.
+    /// Output directory. Defaults to target/dist/release.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Make the image, too. This needs Docker and the images that deploy/docker/Dockerfile builds on.
+    /// Also build the image. Requires Docker and the base images of deploy/docker/Dockerfile.
     #[arg(long)]
     image: bool,
-    /// An argument for the Dockerfile, for example BASE=IMAGE; may be repeated.
+    /// A build argument for the Dockerfile, for example BASE=IMAGE. May be repeated.
     #[arg(long = "build-arg", value_name = "NAME=VALUE", requires = "image")]
     build_args: Vec<String>,
 }
 
-/// Facts about the programs.
+/// The version and architecture of the binaries.
 struct Build {
     version: String,
-    /// The architecture in the words of Rust, for example `x86_64`.
+    /// Rust's name for the architecture, for example `x86_64`.
     arch: &'static str,
 }
 
 impl Build {
-    /// Returns the name of the architecture in Debian and in images.
+    /// Returns the architecture name used by Debian and container images.
     fn debian_arch(&self) -> &'static str {
         match self.arch {
             "x86_64" => "amd64",
@@ -55,154 +55,154 @@ impl Build {
     }
 }
 
-/// Makes and tries everything. Returns true, as a fault is an error.
+/// Builds and smoke-tests all artifacts. Never returns `false`, because any failure is an error.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binaries = match &args.binaries {
-        Some(folder) => workspace::absolute(folder)?,
+        Some(dir) => workspace::absolute(dir)?,
         None => {
             let options = ["--locked", "--profile", "dist"];
             run_command(workspace::cargo().arg("build").args(options).args(["--package", "skald"]))?;
-            // The collector runs on all kinds of nodes, so it needs none of their libraries.
+            // The collector runs on arbitrary nodes, so it is linked statically.
             let collector = ["--package", "skald-collector", "--bin", "skald-collector"];
-            let is_static = ["--", "-C", "target-feature=+crt-static"];
-            run_command(workspace::cargo().arg("rustc").args(options).args(collector).args(is_static))?;
-            workspace::target().join("dist")
+            let static_flags = ["--", "-C", "target-feature=+crt-static"];
+            run_command(workspace::cargo().arg("rustc").args(options).args(collector).args(static_flags))?;
+            workspace::target_dir().join("dist")
         }
     };
     let out = args
         .out
         .as_deref()
-        .map_or_else(|| Ok(workspace::target().join("dist/release")), workspace::absolute)?;
-    std::fs::create_dir_all(&out).with_context(|| format!("failed to make {}", out.display()))?;
+        .map_or_else(|| Ok(workspace::target_dir().join("dist/release")), workspace::absolute)?;
+    std::fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
     let work = tempfile::tempdir()?;
-    for program in PROGRAMS {
-        strip(&binaries.join(program), &work.path().join(program))?;
+    for binary in BINARIES {
+        strip(&binaries.join(binary), &work.path().join(binary))?;
     }
     let skald = work.path().join("skald");
     let build = Build { version: version(&skald)?, arch: std::env::consts::ARCH };
-    let texts = Texts::of(&skald)?;
+    let generated = GeneratedFiles::generate(&skald)?;
 
-    let mut made = vec![];
+    let mut artifacts = vec![];
     let name = format!("skald-{}-linux-{}", build.version, build.debian_arch());
     let path = out.join(format!("{name}.tar.gz"));
-    std::fs::write(&path, archive(&in_archive(&name, work.path(), &texts)?)?)?;
-    trial::archive(&path, &name, &build)?;
-    made.push(path);
+    std::fs::write(&path, archive(&archive_files(&name, work.path(), &generated)?)?)?;
+    smoke_test::archive(&path, &name, &build)?;
+    artifacts.push(path);
 
     let path = out.join(format!("skald_{}_{}.deb", build.version, build.debian_arch()));
-    std::fs::write(&path, deb::package(&build, &in_package(&skald, &texts)?)?)?;
-    trial::package(&path, &build)?;
-    made.push(path);
+    std::fs::write(&path, deb::package(&build, &package_files(&skald, &generated)?)?)?;
+    smoke_test::package(&path, &build)?;
+    artifacts.push(path);
 
     if args.image {
-        made.push(image(args, work.path(), &build, &out)?);
+        artifacts.push(build_image(args, work.path(), &build, &out)?);
     }
-    let release = Release::of(&build.version, &made)?;
+    let release = Release::from_files(&build.version, &artifacts)?;
     index::write(&out, release)?;
-    trial::checksums(&out)?;
-    for path in &made {
+    smoke_test::checksums(&out)?;
+    for path in &artifacts {
         println!("{:>6.1} MB  {}", std::fs::metadata(path)?.len() as f64 / 1e6, path.display());
     }
     Ok(true)
 }
 
-/// Copies a program without the names of its functions.
+/// Copies a binary and strips its symbols.
 fn strip(from: &Path, to: &Path) -> Result<()> {
     ensure!(from.exists(), "{} is missing", from.display());
     run_command(Command::new("strip").arg("--strip-all").arg("-o").arg(to).arg(from))
-        .context("`strip` comes with the C compiler (binutils)")
+        .context("failed to run `strip`, which is part of binutils")
 }
 
 fn version(skald: &Path) -> Result<String> {
     let text = output(Command::new(skald).arg("--version"))?;
-    version_in(&text)
+    parse_version(&text)
         .map(ToOwned::to_owned)
-        .with_context(|| format!("`skald --version` names no version: {text}"))
+        .with_context(|| format!("no version in the output of `skald --version`: {text}"))
 }
 
-/// Finds the version in what a program says of itself, for example `skald, version 0.1.0 (branch: …)`.
-fn version_in(text: &str) -> Option<&str> {
+/// Extracts the version from output such as `skald, version 0.1.0 (branch: …)`.
+fn parse_version(text: &str) -> Option<&str> {
     text.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// The files that the program writes about itself: pages for `man`, and completions for shells.
-struct Texts {
-    pages: Vec<File>,
+/// The man pages and shell completions that the binary generates.
+struct GeneratedFiles {
+    man_pages: Vec<File>,
     completions: Vec<(&'static str, Vec<u8>)>,
 }
 
-impl Texts {
-    fn of(skald: &Path) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        run_command(Command::new(skald).arg("man").arg(folder.path()))?;
-        let mut pages = vec![];
-        for entry in std::fs::read_dir(folder.path())? {
+impl GeneratedFiles {
+    fn generate(skald: &Path) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        run_command(Command::new(skald).arg("man").arg(dir.path()))?;
+        let mut man_pages = vec![];
+        for entry in std::fs::read_dir(dir.path())? {
             let entry = entry?;
-            pages.push(File::text(&entry.file_name().to_string_lossy(), std::fs::read(entry.path())?));
+            man_pages.push(File::regular(&entry.file_name().to_string_lossy(), std::fs::read(entry.path())?));
         }
         let completions = ["bash", "zsh", "fish"].map(|shell| {
             let text = output(Command::new(skald).args(["completions", shell]))?;
             anyhow::Ok((shell, text.into_bytes()))
         });
-        Ok(Self { pages, completions: completions.into_iter().collect::<Result<_>>()? })
+        Ok(Self { man_pages, completions: completions.into_iter().collect::<Result<_>>()? })
     }
 }
 
-/// Returns the files of the archive, all below one folder.
-fn in_archive(folder: &str, programs: &Path, texts: &Texts) -> Result<Vec<File>> {
+/// Returns the files of the tarball, all under `dir`.
+fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
     let root = workspace::root();
     let mut files = vec![];
-    for program in PROGRAMS {
-        files.push(File::program(program, std::fs::read(programs.join(program))?));
+    for binary in BINARIES {
+        files.push(File::executable(binary, std::fs::read(bin_dir.join(binary))?));
     }
     for name in ["LICENSE", "README.md", "CHANGELOG.md"] {
-        files.push(File::text(name, std::fs::read(root.join(name))?));
+        files.push(File::regular(name, std::fs::read(root.join(name))?));
     }
-    files.push(File::text("skald.service", std::fs::read(root.join("deploy/debian/skald.service"))?));
-    files.extend(texts.pages.iter().map(|page| page.below("man")));
+    files.push(File::regular("skald.service", std::fs::read(root.join("deploy/debian/skald.service"))?));
+    files.extend(generated.man_pages.iter().map(|page| page.with_prefix("man")));
     files.extend(
-        texts
+        generated
             .completions
             .iter()
-            .map(|(shell, text)| File::text(&format!("completions/skald.{shell}"), text.clone())),
+            .map(|(shell, text)| File::regular(&format!("completions/skald.{shell}"), text.clone())),
     );
-    Ok(files.iter().map(|file| file.below(folder)).collect())
+    Ok(files.iter().map(|file| file.with_prefix(dir)).collect())
 }
 
-/// Returns the files of the package, by their places in the system.
-fn in_package(skald: &Path, texts: &Texts) -> Result<Vec<File>> {
+/// Returns the files of the Debian package, with their installation paths.
+fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
     let root = workspace::root();
     let source =
         |name: &str| std::fs::read(root.join(name)).with_context(|| format!("failed to read {name}"));
     let mut files = vec![
-        File::program("usr/bin/skald", std::fs::read(skald)?),
-        File::text("usr/lib/systemd/system/skald.service", source("deploy/debian/skald.service")?),
-        File::text(deb::CONFIGURATION, source("deploy/debian/skald.yaml")?),
-        File::text("usr/share/doc/skald/copyright", source("LICENSE")?),
-        File::text("usr/share/doc/skald/changelog.gz", files::gzip(&source("CHANGELOG.md")?)?),
+        File::executable("usr/bin/skald", std::fs::read(skald)?),
+        File::regular("usr/lib/systemd/system/skald.service", source("deploy/debian/skald.service")?),
+        File::regular(deb::CONFIG_PATH, source("deploy/debian/skald.yaml")?),
+        File::regular("usr/share/doc/skald/copyright", source("LICENSE")?),
+        File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&source("CHANGELOG.md")?)?),
     ];
-    for page in &texts.pages {
+    for page in &generated.man_pages {
         let path = format!("usr/share/man/man1/{}.gz", page.path);
-        files.push(File::text(&path, files::gzip(&page.bytes)?));
+        files.push(File::regular(&path, files::gzip(&page.bytes)?));
     }
-    for (shell, text) in &texts.completions {
+    for (shell, text) in &generated.completions {
         let path = match *shell {
             "bash" => "usr/share/bash-completion/completions/skald",
             "zsh" => "usr/share/zsh/vendor-completions/_skald",
             _ => "usr/share/fish/vendor_completions.d/skald.fish",
         };
-        files.push(File::text(path, text.clone()));
+        files.push(File::regular(path, text.clone()));
     }
     Ok(files)
 }
 
 /// Builds the image from the binaries, starts it, and saves it for `docker load`.
-fn image(args: &Args, programs: &Path, build: &Build, out: &Path) -> Result<PathBuf> {
+fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result<PathBuf> {
     let scratch = tempfile::tempdir()?;
     let prebuilt = workspace::root().join("target/image");
     std::fs::create_dir_all(&prebuilt)?;
-    for program in PROGRAMS {
-        std::fs::copy(programs.join(program), prebuilt.join(program))?;
+    for binary in BINARIES {
+        std::fs::copy(bin_dir.join(binary), prebuilt.join(binary))?;
     }
     let tag = format!("skald:{}", build.version);
     let mut docker = Command::new("docker");
@@ -212,7 +212,7 @@ fn image(args: &Args, programs: &Path, build: &Build, out: &Path) -> Result<Path
         docker.args(["--build-arg", argument]);
     }
     run_command(docker.arg("."))?;
-    trial::image(&tag, build)?;
+    smoke_test::image(&tag, build)?;
     let saved = scratch.path().join("image.tar");
     run_command(Command::new("docker").args(["save", "--output"]).arg(&saved).arg(&tag))?;
     let path = out.join(format!("skald-{}-image-{}.tar.gz", build.version, build.debian_arch()));
@@ -225,8 +225,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_is_found_behind_the_name() {
-        assert_eq!(version_in("skald, version 0.1.0 (branch: unknown, revision: 3)"), Some("0.1.0"));
-        assert_eq!(version_in("skald"), None);
+    fn parses_version_output() {
+        assert_eq!(parse_version("skald, version 0.1.0 (branch: unknown, revision: 3)"), Some("0.1.0"));
+        assert_eq!(parse_version("skald"), None);
     }
 }

@@ -1,11 +1,11 @@
 //! Developer commands: `cargo xtask COMMAND`.
 //!
-//! Each command is one module. Tests of the real programs are in `crates/system-tests`.
+//! Each command is one module. End-to-end tests of the binaries are in `crates/system-tests`.
 
-#![expect(clippy::print_stdout, reason = "a command line tool answers on standard output")]
+#![expect(clippy::print_stdout, reason = "a command line tool writes to standard output")]
 #![expect(
     clippy::disallowed_methods,
-    reason = "a developer command starts threads and tells the time as it likes"
+    reason = "developer tooling may spawn threads and read the system clock"
 )]
 
 mod bench;
@@ -30,19 +30,19 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Simulate a cluster with many seeds, and check that it keeps its promises.
+    /// Simulate a cluster with many seeds and check its invariants.
     Sim(sim::Args),
-    /// Measure the hot paths, or with --product the whole program.
+    /// Run microbenchmarks, or end-to-end benchmarks with --product.
     Bench(bench::Args),
-    /// Check that docs/configuration.md has every key with its real default.
+    /// Check that docs/configuration.md lists every key with its actual default.
     ConfigDocs(config_docs::Args),
-    /// Check the manifests for Kubernetes, the files of Docker Compose, and the configurations in them.
+    /// Validate the Kubernetes manifests, the Docker Compose files and the configurations they contain.
     DeployCheck(deploy::Args),
-    /// Make the files of a release, and try them.
+    /// Build and smoke-test the release artifacts.
     Dist(dist::Args),
-    /// Generate the Rust code for the files in proto/ again.
+    /// Regenerate the Rust code for the files in proto/.
     Codegen,
-    /// Check the house rules: dependencies between crates, lengths of files, links, lints, licences.
+    /// Check project conventions: crate dependencies, file lengths, links, lints and licenses.
     Tidy,
 }
 

@@ -1,5 +1,5 @@
-//! Runs the simulation of a cluster. It is a program of its own, because it needs a runtime whose time can be
-//! stopped, and nothing else should be built with that.
+//! Runs the cluster simulation. It is a separate binary because it needs a runtime with a pausable clock, a
+//! feature that no other build should enable.
 
 use anyhow::Result;
 use skald_harness::workspace;
@@ -7,7 +7,7 @@ use skald_harness::workspace;
 /// Options of `sim`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Run a debug build. It is slower, and checks overflows and debug assertions.
+    /// Run a debug build, which is slower but enables overflow checks and debug assertions.
     #[arg(long)]
     debug: bool,
     /// Options of the simulation: `--seeds N`, `--from K`, `--tail N`, `--events`, `--keep-going`; see `cargo
@@ -16,7 +16,7 @@ pub(crate) struct Args {
     options: Vec<String>,
 }
 
-/// Runs the simulation. Returns true if no promise was broken.
+/// Runs the simulation. Returns `true` if no invariant was violated.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let mut command = workspace::cargo();
     command.args(["run", "--quiet", "--package", "skald-sim"]);

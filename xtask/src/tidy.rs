@@ -1,4 +1,4 @@
-//! Checks the house rules. This is also an ordinary test (`cargo test -p xtask`).
+//! Checks project conventions. Also runs as a test (`cargo test -p xtask`).
 
 mod dependencies;
 mod files;
@@ -7,7 +7,7 @@ mod packages;
 
 use anyhow::Result;
 
-/// Checks everything and prints the findings. Returns true if there are none.
+/// Runs all checks and prints the findings. Returns `true` if there are none.
 pub(crate) fn run() -> Result<bool> {
     let mut findings = Vec::new();
     let packages = packages::read()?;
@@ -24,7 +24,7 @@ pub(crate) fn run() -> Result<bool> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_checkout_is_tidy() {
+    fn repository_is_tidy() {
         assert!(super::run().unwrap(), "see the findings above");
     }
 }

@@ -1,36 +1,55 @@
-//! The allocator of the programs: mimalloc, set up to give memory back. It knows nothing of what the memory is for.
+//! Global allocator for Skald's binaries: mimalloc, tuned to return freed memory to the OS promptly.
 //!
-//! Bodies of pushes and pages of blocks are some hundred kilobytes large, come from many threads, and live from milliseconds
-//! to minutes. mimalloc puts eight or more blocks of 64 to 512 KiB into one page of 4 MiB, apart by thread and size, and
-//! such a page goes back to the system only when all of it is free. A simulation of twenty pushing threads that held 52 MiB
-//! had 195 MiB resident that way. This crate asks for such blocks as if they were a little larger, which gives each a page
-//! of its own; parts that nobody touches take no memory. Then 90 MiB were resident, for two thirds more time in the
-//! allocator and the kernel (0.3 and 0.5 s for 500 MB).
+//! Install [`Allocator`], call [`configure`] before spawning threads, and call [`purge`] every
+//! [`PURGE_INTERVAL`]. This crate does no memory accounting.
+//!
+//! # Fragmentation
+//! Push bodies and Parquet pages are a few hundred kilobytes each, are allocated on many threads, and live
+//! from milliseconds to minutes. mimalloc packs eight or more allocations of 64 to 512 KiB into one 4 MiB
+//! page per thread and size class, and returns a page to the OS only when it is entirely free. In a
+//! simulation with 20 pushing threads, 52 MiB of live data kept 195 MiB resident.
+//!
+//! [`Allocator`] pads these allocations to just over 512 KiB, so that each gets a dedicated page. The padding
+//! is never touched and uses no physical memory. This reduces resident memory to 90 MiB, at the cost of two
+//! thirds more time in the allocator and the kernel (0.5 s instead of 0.3 s per 500 MB).
+//!
+//! # Example
+//! ```
+//! #[global_allocator]
+//! static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
+//!
+//! fn main() {
+//!     skald_allocator::configure();
+//! }
+//! ```
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
 
-/// The number of mimalloc's option for the delay in milliseconds after which freed memory goes back to the system.
+/// mimalloc option ID: delay in milliseconds before freed memory is returned to the OS.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
-/// The time for which freed memory is kept. Segments of tens of megabytes come and go all the time: mimalloc's 10 ms cost a
-/// quarter more resident memory at full ingest, and with 0 each query pays for its buffers anew.
+/// How long freed memory is retained. Segments of tens of megabytes are allocated and freed constantly, so
+/// mimalloc's default of 10 ms costs 25% more resident memory at full ingest rate. With 0, every query has to
+/// fault its buffers in again.
 const PURGE_DELAY_MS: std::ffi::c_long = 3;
 
-/// The number of mimalloc's option that commits memory as a whole when it is reserved. With it, freed parts of that memory
-/// stay resident for long: under many pushes and queries at once, twice the memory that was in use.
+/// mimalloc option ID: commit an entire arena when it is reserved. If enabled, freed parts of the arena stay
+/// resident for a long time, which doubles resident memory under concurrent pushes and queries.
 const ARENA_EAGER_COMMIT: libmimalloc_sys::mi_option_t = 4;
 
-/// The number of mimalloc's option that lets it ask for huge pages.
+/// mimalloc option ID: allow transparent huge pages.
 const ALLOW_THP: libmimalloc_sys::mi_option_t = 43;
 
-/// In mimalloc, blocks of more than the first and up to the second number of bytes share pages of 4 MiB.
-const SHARED: (usize, usize) = (64 << 10, 512 << 10);
+/// Allocation sizes that share 4 MiB pages in mimalloc, in bytes: (exclusive minimum, inclusive maximum).
+const SHARED_PAGE_SIZES: (usize, usize) = (64 << 10, 512 << 10);
 
-/// Makes the allocator give freed memory back soon.
-pub fn give_memory_back_soon() {
+/// Configures mimalloc to return freed memory promptly, and disables transparent huge pages.
+///
+/// Must be called before any other thread is spawned.
+pub fn configure() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to set an option")]
     // SAFETY: setting options is not thread safe, and this runs before any other thread does.
     unsafe {
@@ -38,20 +57,22 @@ pub fn give_memory_back_soon() {
         libmimalloc_sys::mi_option_set(ARENA_EAGER_COMMIT, 0);
         libmimalloc_sys::mi_option_set(ALLOW_THP, 0);
     }
-    refuse_huge_pages();
+    disable_transparent_huge_pages();
 }
 
-/// The time between two calls of [`sweep`].
-pub const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// How often to call [`purge`].
+pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Gives free memory back that should have been given back already.
+/// Forces mimalloc to return free memory to the OS.
 ///
-/// mimalloc (3.3) keeps the time of the next purge twice: for each arena, and for all arenas together. A purge that finds
-/// nothing resets the second time. If another thread frees memory just then, only the first one stays set, and nothing is
-/// ever purged again. Under twenty pushers that happened after half a minute, and resident memory went from 60 to 200 MiB
-/// and more. A forced purge ignores the times and resets them. The calling thread must have allocated something, so that it
-/// has a heap of its own.
-pub fn sweep() {
+/// Works around a race in mimalloc 3.3, which stores the next purge deadline both per arena and globally. A
+/// purge that finds nothing clears the global deadline. If another thread frees memory at that moment, only
+/// the arena's deadline stays set, and no purge ever runs again. With 20 pushing clients this happens within
+/// about 30 s, and resident memory grows from 60 MiB to over 200 MiB. A forced purge ignores and resets both
+/// deadlines.
+///
+/// The calling thread must have allocated before, so that it has a thread-local heap.
+pub fn purge() {
     #[expect(unsafe_code, reason = "mimalloc has no safe way to collect")]
     // SAFETY: may be called at any time from any thread.
     unsafe {
@@ -59,70 +80,72 @@ pub fn sweep() {
     }
 }
 
-/// Tells the kernel to give this process no transparent huge pages. mimalloc asks for them for its whole heap, and has done
-/// so for the first part of it before the program can forbid it. The kernel fills a page of 2 MiB where a few bytes of it
-/// are touched, and joins small pages again after their neighbours were given back, so resident memory grows for minutes:
-/// under twenty pushers from 70 to 350 MiB in 100 s. Without huge pages it grows to 90 MiB and no further, and ingest takes
-/// a tenth less CPU, because far less memory is cleared.
-fn refuse_huge_pages() {
+/// Disables transparent huge pages for this process.
+///
+/// mimalloc requests them for its entire heap, and has already done so for the first arena before `main` can
+/// set an option. The kernel then faults in 2 MiB when a few bytes are touched, and collapses small pages
+/// again after their neighbors were released. With 20 pushing clients, resident memory grows from 70 to 350
+/// MiB in 100 s. Without huge pages it levels off at 90 MiB, and ingestion uses 10% less CPU because far less
+/// memory is zeroed.
+fn disable_transparent_huge_pages() {
     #[cfg(target_os = "linux")]
     {
-        #[expect(unsafe_code, reason = "the standard library does not know this call")]
-        // SAFETY: this sets a flag of the process and hands no memory over. A kernel that does not know the flag ignores it.
+        #[expect(unsafe_code, reason = "the standard library has no wrapper for prctl")]
+        // SAFETY: sets a process flag and passes no pointers. A kernel without the flag ignores the call.
         unsafe {
             libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
         }
     }
 }
 
-/// mimalloc, with a page for each block of middling size.
+/// mimalloc, with a dedicated page for each allocation of 64 to 512 KiB.
 #[derive(Debug)]
 pub struct Allocator;
 
-/// Returns the number of bytes to ask for where `size` bytes are needed.
-fn apart(size: usize) -> usize {
-    if size > SHARED.0 && size <= SHARED.1 { SHARED.1 + 1 } else { size }
+/// Pads `size` past [`SHARED_PAGE_SIZES`] if it falls in that range.
+fn padded_size(size: usize) -> usize {
+    if size > SHARED_PAGE_SIZES.0 && size <= SHARED_PAGE_SIZES.1 { SHARED_PAGE_SIZES.1 + 1 } else { size }
 }
 
-/// Returns the layout to ask for where `layout` is needed.
-fn layout_apart(layout: Layout) -> Layout {
-    // Sizes are far from the largest one, so rounding up to the alignment does not overflow. If it did, the layout would
-    // stay as it is.
-    Layout::from_size_align(apart(layout.size()), layout.align()).unwrap_or(layout)
+fn padded_layout(layout: Layout) -> Layout {
+    // Padded sizes are far below `isize::MAX`, so rounding up to the alignment cannot overflow. The fallback
+    // is the unpadded layout.
+    Layout::from_size_align(padded_size(layout.size()), layout.align()).unwrap_or(layout)
 }
 
-#[expect(unsafe_code, reason = "an allocator is unsafe by its nature")]
-// SAFETY: mimalloc fulfils the contract. Its blocks are never smaller here than the size that was asked for, and it ignores
-// the size that it is told when it frees or resizes them.
+#[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
+// SAFETY: mimalloc upholds the `GlobalAlloc` contract. Padding never shrinks an allocation, and mimalloc
+// ignores the old size passed to `dealloc` and `realloc`.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise; the size grows at most.
-        unsafe { MiMalloc.alloc(layout_apart(layout)) }
+        // SAFETY: the caller upholds the contract, and padding never reduces the size.
+        unsafe { MiMalloc.alloc(padded_layout(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if apart(layout.size()) == layout.size() {
-            // SAFETY: the caller's promise.
+        if padded_size(layout.size()) == layout.size() {
+            // SAFETY: the caller upholds the contract.
             return unsafe { MiMalloc.alloc_zeroed(layout) };
         }
-        // SAFETY: the caller's promise; the block was allocated just before. Only the part that is used is touched.
+        // SAFETY: the caller upholds the contract, and `ptr` is valid for `layout.size()` bytes. The padding
+        // is not zeroed, so it stays non-resident.
         unsafe {
-            let block = self.alloc(layout);
-            if !block.is_null() {
-                block.write_bytes(0, layout.size());
+            let ptr = self.alloc(layout);
+            if !ptr.is_null() {
+                ptr.write_bytes(0, layout.size());
             }
-            block
+            ptr
         }
     }
 
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise.
-        unsafe { MiMalloc.dealloc(block, layout) }
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: the caller upholds the contract.
+        unsafe { MiMalloc.dealloc(ptr, layout) }
     }
 
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller's promise; the new size grows at most.
-        unsafe { MiMalloc.realloc(block, layout, apart(new_size)) }
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // SAFETY: the caller upholds the contract, and padding never reduces the new size.
+        unsafe { MiMalloc.realloc(ptr, layout, padded_size(new_size)) }
     }
 }
 
@@ -131,16 +154,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_blocks_of_middling_size_are_kept_apart() {
-        for (size, asked) in
+    fn pads_only_medium_allocations() {
+        for (size, expected) in
             [(0, 0), (65_536, 65_536), (65_537, 524_289), (524_288, 524_289), (600_000, 600_000)]
         {
-            assert_eq!(apart(size), asked);
+            assert_eq!(padded_size(size), expected);
         }
     }
 
     #[test]
-    fn blocks_are_zeroed_grow_and_shrink_with_their_content() {
+    fn zeroes_and_preserves_content_on_resize() {
         let mut bytes = vec![0_u8; 100_000];
         assert!(bytes.iter().all(|b| *b == 0));
         bytes.fill(7);

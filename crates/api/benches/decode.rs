@@ -1,6 +1,6 @@
-//! Measures how fast pushes are decoded, in bytes of raw lines per second of CPU time of one core, with the allocator
-//! of the binary.
-#![allow(missing_docs, reason = "the macros of criterion make undocumented items")]
+//! Push decoding benchmark. Reports uncompressed line bytes per CPU second on one core, using the same
+//! allocator as the `skald` binary.
+#![allow(missing_docs, reason = "criterion macros generate undocumented items")]
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use prost::Message;
-use skald_api::push::allowance::Allowance;
+use skald_api::push::decode_budget::DecodeBudget;
 use skald_api::push::{encoding, json, protobuf};
 
 #[derive(Clone, PartialEq, Message)]
@@ -41,9 +41,9 @@ struct Time {
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const LIMIT: usize = 1 << 30;
+const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
-/// Measures the CPU time of this thread, so that other load on the machine does not count.
+/// Measures thread CPU time, so that other load on the machine does not affect the results.
 struct CpuTime;
 
 impl CpuTime {
@@ -76,8 +76,9 @@ impl Measurement for CpuTime {
     }
 }
 
-/// Returns about 1 MB of lines like those of services: words that repeat, ids and numbers that do not.
-fn request() -> (PushRequest, u64) {
+/// Returns a push with about 1 MB of typical service logs (repeated words, random IDs and numbers), and the
+/// total size of its lines in bytes.
+fn sample_request() -> (PushRequest, u64) {
     let mut seed = 7u64;
     let mut random = move || {
         seed ^= seed << 13;
@@ -85,7 +86,7 @@ fn request() -> (PushRequest, u64) {
         seed ^= seed << 17;
         seed
     };
-    let mut raw = 0;
+    let mut line_bytes = 0;
     let streams = (0..10)
         .map(|s| {
             let entries = (0..700)
@@ -102,7 +103,7 @@ fn request() -> (PushRequest, u64) {
                         random() % 10_000,
                         random() % 900
                     );
-                    raw += line.len() as u64;
+                    line_bytes += line.len() as u64;
                     Entry {
                         timestamp: Some(Time {
                             seconds: 1_768_438_800 + i,
@@ -115,10 +116,10 @@ fn request() -> (PushRequest, u64) {
             Stream { labels: format!("{{app=\"shop\", pod=\"shop-{s}\"}}"), entries }
         })
         .collect();
-    (PushRequest { streams }, raw)
+    (PushRequest { streams }, line_bytes)
 }
 
-fn json_of(request: &PushRequest) -> Vec<u8> {
+fn to_json(request: &PushRequest) -> Vec<u8> {
     let streams: Vec<_> = request
         .streams
         .iter()
@@ -138,23 +139,27 @@ fn json_of(request: &PushRequest) -> Vec<u8> {
 }
 
 fn benches(c: &mut Criterion<CpuTime>) {
-    let (request, raw) = request();
+    let (request, line_bytes) = sample_request();
     let message = Bytes::from(request.encode_to_vec());
-    let block = Bytes::from(snap::raw::Encoder::new().compress_vec(&message).expect("fits"));
-    let json = Bytes::from(json_of(&request));
-    let all = Allowance::default();
+    let compressed = Bytes::from(snap::raw::Encoder::new().compress_vec(&message).expect("fits"));
+    let json = Bytes::from(to_json(&request));
+    let allowance = DecodeBudget::default();
 
     let mut group = c.benchmark_group("decode");
-    group.throughput(Throughput::Bytes(raw));
-    group.bench_function("snappy", |b| b.iter(|| encoding::unsnap(&block, LIMIT).expect("valid")));
+    group.throughput(Throughput::Bytes(line_bytes));
+    group.bench_function("snappy", |b| {
+        b.iter(|| encoding::decompress_snappy(&compressed, MAX_DECOMPRESSED_BYTES).expect("valid"))
+    });
     group.bench_function("protobuf", |b| {
-        b.iter(|| protobuf::decode(message.clone(), None, all).expect("valid"));
+        b.iter(|| protobuf::decode(message.clone(), None, allowance).expect("valid"));
     });
     group.bench_function("snappy protobuf", |b| {
-        b.iter(|| protobuf::decode_snappy(&block, LIMIT, all).expect("valid"));
+        b.iter(|| protobuf::decode_snappy(&compressed, MAX_DECOMPRESSED_BYTES, allowance).expect("valid"));
     });
     group.bench_function("prost", |b| b.iter(|| PushRequest::decode(&message[..]).expect("valid")));
-    group.bench_function("json", |b| b.iter(|| json::decode(&json, json::Form::V1, all).expect("valid")));
+    group.bench_function("json", |b| {
+        b.iter(|| json::decode(&json, json::ApiVersion::V1, allowance).expect("valid"))
+    });
     group.bench_function("calibration: utf-8 check", |b| {
         b.iter(|| simdutf8::basic::from_utf8(&json).map(str::len).unwrap_or(0));
     });

@@ -1,9 +1,10 @@
-//! Built-in authentication: bearer tokens and users with passwords from a file, each bound to tenants and rights.
+//! Built-in authentication and authorization: bearer tokens and HTTP basic auth, configured in a users file.
 //!
-//! It is off unless the configuration names a file. Each route says in [`routes`](crate::routes) who may use it, and a
-//! guard stands before it: a request without valid credentials gets 401, an account without the right or the tenant
-//! 403. Other requests go on with their tenant in `X-Scope-OrgID`, as behind any proxy that authenticates. The file is read
-//! again when it changes; a file that is wrong changes nothing.
+//! Disabled unless `auth.file` is set. Each route in [`routes`](crate::routes) declares an [`Access`] level,
+//! which a middleware enforces. A request without valid credentials gets 401. An account that lacks the
+//! permission or access to the tenant gets 403. Authorized requests continue with their tenant in
+//! `X-Scope-OrgID`, as they would behind an authenticating proxy. The file is reloaded when it changes; if
+//! the new version is invalid, the previous one stays in effect.
 
 mod credentials;
 mod secrets;
@@ -24,29 +25,30 @@ use skald_runtime::Tasks;
 use skald_runtime::http::PeerAddress;
 use skald_runtime::reload::FileWatcher;
 
-pub use secrets::{TOKEN_BYTES_MIN, hash_password, hash_token};
-pub use users::FileError;
+pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
+pub use users::UsersFileError;
 
-use credentials::{Credentials, Verifier};
+use credentials::{Credentials, PasswordVerifier};
 use users::{Account, UsersFile};
 
 use crate::error::ApiError;
-use crate::push::IMPORT;
+use crate::push::IMPORT_HEADER;
 
-const TENANT: &str = "x-scope-orgid";
+const TENANT_HEADER: &str = "x-scope-orgid";
 
-/// Settings of the built-in authentication.
+/// Configuration of the built-in authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthConfig {
-    /// The file of users and tokens; empty asks nobody who they are.
+    /// Path of the file with users and tokens. An empty path disables authentication.
     pub file: PathBuf,
-    /// Interval between looks at the file. Changes count sooner if it is shorter.
+    /// Interval at which the file is polled for changes.
     #[serde(with = "skald_runtime::units::duration")]
     pub reload_period: Duration,
-    /// Answers `/metrics` without credentials.
+    /// Serves `/metrics` without authentication.
     pub metrics_open: bool,
-    /// Lets everybody import entries of another store, if there is no file of users but several tenants.
+    /// Allows any client to import entries from another store when multi-tenancy is enabled and `file` is not
+    /// set.
     pub imports_open: bool,
 }
 
@@ -61,74 +63,74 @@ impl Default for AuthConfig {
     }
 }
 
-/// A right of an account.
+/// A permission of an account, listed under `rights` in the users file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Right {
-    /// The right to push.
+pub enum Permission {
+    /// Push entries.
     Write,
-    /// The right to query.
+    /// Run queries.
     Read,
-    /// The right to delete entries, and to see and change the process itself.
+    /// Delete entries, and inspect and control the process.
     Admin,
-    /// The right to push entries of another store, for which most limits do not count. It needs [`Right::Write`], too.
+    /// Import entries from another store, bypassing most limits. Also requires [`Permission::Write`].
     Import,
 }
 
-/// The accounts that may use a route.
+/// The access level that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Everybody, without credentials.
+    /// No authentication.
     Open,
-    /// Everybody if `auth.metrics_open` is set, else accounts with the right `admin`.
+    /// No authentication if `auth.metrics_open` is set, otherwise the `admin` permission.
     Metrics,
-    /// Every account, whatever its rights.
-    Accounts,
-    /// Accounts with the right `write`.
+    /// Any authenticated account, regardless of its permissions.
+    Authenticated,
+    /// The `write` permission.
     Write,
-    /// Accounts with the right `read`.
+    /// The `read` permission.
     Read,
-    /// Accounts with the right `admin`.
+    /// The `admin` permission.
     Admin,
 }
 
-/// Lets accounts in as a file says, which is read again when it changes.
+/// Authenticates requests against the users file.
 pub struct Auth {
     config: AuthConfig,
     users: Arc<FileWatcher<UsersFile>>,
-    verifier: Verifier,
+    verifier: PasswordVerifier,
 }
 
 impl Auth {
-    /// Reads the file for the first time. Returns `None` if the configuration names none.
+    /// Loads the users file. Returns `None` if none is configured.
     ///
     /// # Errors
-    /// Fails if the file cannot be read or is wrong.
-    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, FileError> {
+    /// Fails if the file is unreadable or invalid.
+    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, UsersFileError> {
         if config.file.as_os_str().is_empty() {
             return Ok(None);
         }
         let users = Arc::new(FileWatcher::load(UsersFile(config.file.clone()))?);
-        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: Verifier::new() })))
+        Ok(Some(Arc::new(Self { config: config.clone(), users, verifier: PasswordVerifier::new() })))
     }
 
-    /// Reads the file again when it has changed, as long as `tasks` live.
+    /// Spawns a background task on `tasks` that reloads the file when it changes.
     pub fn watch(&self, tasks: &Tasks) {
         self.users.clone().watch(tasks, self.config.reload_period);
     }
 
-    /// Returns the account whose credentials `headers` have. `peer` is the address that the request came from.
-    async fn account(
+    /// Returns the account that matches the credentials in `headers`. `peer` is the client's address.
+    async fn authenticate(
         &self,
         headers: &HeaderMap,
         peer: Option<PeerAddress>,
     ) -> Result<Arc<Account>, ApiError> {
         let users = self.users.current();
-        let credentials = Credentials::of(headers);
+        let credentials = Credentials::from_headers(headers);
         let account = match credentials {
             Some(Credentials::Token(token)) => users.by_token(&token),
             Some(Credentials::Basic { user, password }) => {
-                self.verifier.password(&users, &user, password, peer).await?
+                self.verifier.verify(&users, &user, password, peer).await?
             }
             None => None,
         };
@@ -136,78 +138,84 @@ impl Auth {
     }
 }
 
-/// Returns the tenant that a request of `account` is about: the one that it names, or the account's only one. `None`
-/// means that it names none and the account has several.
-fn tenant(account: &Account, request: &Request) -> Result<Option<HeaderValue>, ApiError> {
-    let Some(named) = request.headers().get(TENANT) else {
-        let only = account.only_tenant().map(HeaderValue::from_str);
-        return only.transpose().map_err(|_| ApiError::bad_request("a tenant of the account is not valid"));
+/// Returns the request's tenant header after checking that `account` may access its tenants.
+///
+/// Without the header, defaults to the account's sole tenant, or returns `None` if the account has several.
+fn resolve_tenant(account: &Account, request: &Request) -> Result<Option<HeaderValue>, ApiError> {
+    let Some(requested) = request.headers().get(TENANT_HEADER) else {
+        let sole = account.sole_tenant().map(HeaderValue::from_str);
+        return sole.transpose().map_err(|_| ApiError::bad_request("account has an invalid tenant ID"));
     };
-    // A query may name several tenants with bars between.
-    let text = named.to_str().unwrap_or_default();
-    match text.split('|').find(|tenant| !account.may_act_for(tenant)) {
-        None => Ok(Some(named.clone())),
-        Some(other) => Err(ApiError::new(
+    // A multi-tenant query separates tenants with `|`.
+    let tenants = requested.to_str().unwrap_or_default();
+    match tenants.split('|').find(|tenant| !account.can_access_tenant(tenant)) {
+        None => Ok(Some(requested.clone())),
+        Some(forbidden) => Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            format!("{} may not act for tenant {other:?}", account.name()),
+            format!("account {} has no access to tenant {forbidden:?}", account.name()),
         )),
     }
 }
 
-/// Stands before a route.
+/// Per-route state of the [`require_auth`] middleware.
 #[derive(Clone)]
-pub(crate) struct Guard {
+pub(crate) struct AuthGuard {
     pub(crate) auth: Arc<Auth>,
     pub(crate) access: Access,
 }
 
-impl Guard {
-    /// Returns the account of a request with `headers`, or `None` if the route asks for none.
-    async fn admit(
+impl AuthGuard {
+    /// Authenticates a request and checks its permissions. Returns `None` if the route needs no
+    /// authentication.
+    async fn authorize(
         &self,
         headers: &HeaderMap,
         peer: Option<PeerAddress>,
     ) -> Result<Option<Arc<Account>>, ApiError> {
-        let right = match self.access {
+        let permission = match self.access {
             Access::Open => return Ok(None),
             Access::Metrics if self.auth.config.metrics_open => return Ok(None),
-            Access::Accounts => None,
-            Access::Write => Some(Right::Write),
-            Access::Read => Some(Right::Read),
-            Access::Metrics | Access::Admin => Some(Right::Admin),
+            Access::Authenticated => None,
+            Access::Write => Some(Permission::Write),
+            Access::Read => Some(Permission::Read),
+            Access::Metrics | Access::Admin => Some(Permission::Admin),
         };
-        let account = self.auth.account(headers, peer).await?;
-        let import = headers.contains_key(IMPORT).then_some(Right::Import);
-        match right.into_iter().chain(import).find(|right| !account.has(*right)) {
+        let account = self.auth.authenticate(headers, peer).await?;
+        let import = headers.contains_key(IMPORT_HEADER).then_some(Permission::Import);
+        match permission.into_iter().chain(import).find(|permission| !account.has_permission(*permission)) {
             None => Ok(Some(account)),
-            Some(right) => Err(ApiError::new(
+            Some(permission) => Err(ApiError::new(
                 StatusCode::FORBIDDEN,
-                format!("{} has no right to {}", account.name(), right.name()),
+                format!("account {} has no permission to {}", account.name(), permission.verb()),
             )),
         }
     }
 }
 
-/// Lets a request pass, or answers it with 401 or 403.
-pub(crate) async fn check(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
+/// Middleware that forwards authorized requests and rejects others with 401 or 403.
+pub(crate) async fn require_auth(
+    State(guard): State<AuthGuard>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let peer = request.extensions().get().copied();
-    let checked = match guard.admit(request.headers(), peer).await {
+    let result = match guard.authorize(request.headers(), peer).await {
         Ok(None) => return next.run(request).await,
-        Ok(Some(account)) => tenant(&account, &request),
+        Ok(Some(account)) => resolve_tenant(&account, &request),
         Err(e) => Err(e),
     };
-    match checked {
+    match result {
         Ok(tenant) => {
             if let Some(tenant) = tenant {
-                request.headers_mut().insert(TENANT, tenant);
+                request.headers_mut().insert(TENANT_HEADER, tenant);
             }
             request.headers_mut().remove(header::AUTHORIZATION);
             next.run(request).await
         }
         Err(e) => {
-            let asks = e.status == StatusCode::UNAUTHORIZED;
+            let needs_challenge = e.status == StatusCode::UNAUTHORIZED;
             let mut response = e.into_response();
-            if asks {
+            if needs_challenge {
                 let headers = response.headers_mut();
                 for scheme in ["Basic realm=\"skald\", charset=\"UTF-8\"", "Bearer realm=\"skald\""] {
                     headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
@@ -218,8 +226,8 @@ pub(crate) async fn check(State(guard): State<Guard>, mut request: Request, next
     }
 }
 
-impl Right {
-    fn name(self) -> &'static str {
+impl Permission {
+    fn verb(self) -> &'static str {
         match self {
             Self::Write => "write",
             Self::Read => "read",

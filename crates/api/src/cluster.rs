@@ -1,6 +1,6 @@
-//! The cluster over HTTP: its ring, its members, and how the ingester of this process leaves it.
+//! Cluster endpoints: ring and member status, and ingester shutdown.
 
-pub(crate) mod page;
+pub(crate) mod html;
 
 use std::sync::Arc;
 
@@ -15,171 +15,172 @@ use skald_runtime::Clock;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
 use crate::rfc3339;
-use crate::status::json_value;
+use crate::status::json_response;
 
-/// A member of the cluster, as pages show it.
+/// The status of a cluster member, as reported by `/ring` and `/memberlist`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct MemberRow {
-    /// Its name.
+pub struct MemberStatus {
+    /// Member name.
     pub name: String,
-    /// Its roles.
+    /// Names of the roles that the member runs.
     pub roles: Vec<String>,
-    /// Its state, such as `ACTIVE`; `Unhealthy` if others miss it.
+    /// Lifecycle state, such as `ACTIVE`, or `Unhealthy` if its heartbeats have stopped.
     pub state: String,
-    /// True while others hear from it.
+    /// Whether gossip considers the member alive.
     pub is_alive: bool,
-    /// Its availability zone, empty when zones are not used.
+    /// Availability zone. Empty if zones are not used.
     pub zone: String,
-    /// The address of its services.
+    /// gRPC address.
     pub grpc: String,
-    /// The address of its pages.
+    /// HTTP address.
     pub http: String,
-    /// Its tokens on the ring; none if it takes no writes.
+    /// Ring tokens. Empty if the member accepts no writes.
     pub tokens: Vec<u32>,
-    /// The share of all streams, from 0 to 1, for which it is the first on the ring.
+    /// Fraction of streams, from 0 to 1, for which the member is the first replica on the ring.
     pub ownership: f64,
-    /// The time at which others last heard from it; 0 if never.
+    /// Timestamp of the last heartbeat, or 0 if none was received.
     pub last_heartbeat: Timestamp,
-    /// The time at which it was entered in the register of ingesters that may hold entries that no table has; 0 if it
-    /// is not registered.
+    /// When the member was added to the ingester registry, or 0 if it is not registered. The registry lists
+    /// the ingesters that may hold unflushed entries.
     pub registered_at: Timestamp,
 }
 
-/// The members of the cluster.
+/// Cluster membership, as needed by the status endpoints.
 #[async_trait]
 pub trait Members: Send + Sync + 'static {
-    /// Returns all known members by name, also those that failed or left.
-    fn members(&self) -> Vec<MemberRow>;
+    /// Returns all known members sorted by name, including those that failed or left.
+    fn members(&self) -> Vec<MemberStatus>;
 
-    /// Takes a dead ingester out of the register. Entries that only it held are given up.
+    /// Removes a dead ingester from the registry. Entries that only this ingester held are lost.
     ///
-    /// Fails with `Kind::NotFound` if there is no ingester of that name, with `Kind::InvalidArgument` if it is alive.
+    /// # Errors
+    /// `Kind::NotFound` if no ingester has that name, `Kind::InvalidArgument` if it is alive.
     async fn forget(&self, name: &str) -> Result<()>;
 }
 
-/// Ends the ingester of this process.
+/// Controls the shutdown of this process's ingester.
 #[async_trait]
 pub trait Lifecycle: Send + Sync + 'static {
-    /// Returns true if the process will leave for good when it ends next.
+    /// Returns `true` if the next shutdown is marked as permanent.
     fn is_shutdown_prepared(&self) -> bool;
 
-    /// Decides whether the process leaves for good when it ends next. The ingester then writes all that it holds, and
-    /// the cluster forgets it. Restarts do not change the decision.
+    /// Marks or unmarks the next shutdown as permanent. On a permanent shutdown, the ingester flushes all
+    /// entries and is removed from the cluster. The mark survives restarts.
     async fn prepare_shutdown(&self, prepared: bool) -> Result<()>;
 
-    /// Takes the ingester out of service. With `flush` it writes all that it holds first; with `terminate` the process
-    /// ends afterwards.
+    /// Takes the ingester out of service. With `flush`, it first flushes all entries. With `terminate`, the
+    /// process then exits.
     async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()>;
 }
 
-/// State of the handlers for the cluster.
+/// State of the ring and membership handlers.
 #[derive(Clone)]
 pub(crate) struct ClusterState {
     pub(crate) members: Arc<dyn Members>,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// `GET /ring`: the ingesters on the ring. `POST /ring` with `forget=NAME` in its form takes a dead one out.
+/// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form field `forget=NAME` removes a
+/// dead one.
 pub(crate) async fn ring(State(state): State<ClusterState>, request: Request) -> HandlerResult {
     let path = request.uri().path().to_owned();
-    let (parts, params) = Params::read(request).await?;
+    let (parts, params) = Params::from_request(request).await?;
     if parts.method == Method::POST {
         let name = params.first("forget");
         if name.is_empty() {
-            return Err(ApiError::bad_request(
-                "the form has no field \"forget\" with the name of an ingester",
-            ));
+            return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
         }
         state.members.forget(name).await?;
         return Ok((StatusCode::FOUND, [(header::LOCATION, path)]).into_response());
     }
-    let mut rows = state.members.members();
-    rows.retain(|m| m.registered_at != 0 || m.roles.iter().any(|r| r == "ingester"));
+    let mut members = state.members.members();
+    members.retain(|m| m.registered_at != 0 || m.roles.iter().any(|r| r == "ingester"));
     let now = state.clock.now();
-    if !wants_json(&parts.headers) {
-        return Ok(Html(page::ring(&rows, now)).into_response());
+    if !accepts_json(&parts.headers) {
+        return Ok(Html(html::render_ring(&members, now)).into_response());
     }
-    let shards: Vec<Value> = rows.iter().map(shard).collect();
-    Ok(json_value(&json!({ "shards": shards, "now": rfc3339::format(now) })))
+    let shards: Vec<Value> = members.iter().map(shard_json).collect();
+    Ok(json_response(&json!({ "shards": shards, "now": rfc3339::format(now) })))
 }
 
-/// `GET /memberlist`: the processes of the cluster.
+/// `GET /memberlist`: lists all cluster members.
 pub(crate) async fn memberlist(State(state): State<ClusterState>, headers: HeaderMap) -> Response {
-    let rows = state.members.members();
+    let statuses = state.members.members();
     let now = state.clock.now();
-    if !wants_json(&headers) {
-        return Html(page::members(&rows, now)).into_response();
+    if !accepts_json(&headers) {
+        return Html(html::render_members(&statuses, now)).into_response();
     }
-    let members: Vec<Value> = rows.iter().map(member).collect();
-    json_value(&json!({ "members": members, "now": rfc3339::format(now) }))
+    let members: Vec<Value> = statuses.iter().map(member_json).collect();
+    json_response(&json!({ "members": members, "now": rfc3339::format(now) }))
 }
 
-/// State of the handlers that end the ingester.
+/// State of the ingester shutdown handlers.
 #[derive(Clone)]
 pub(crate) struct LifecycleState {
     pub(crate) lifecycle: Arc<dyn Lifecycle>,
 }
 
-/// `/ingester/prepare_shutdown`: `POST` prepares the end, `DELETE` takes that back, `GET` answers `set` or `unset`.
+/// `/ingester/prepare_shutdown`: `POST` marks the next shutdown as permanent, `DELETE` clears the mark, and
+/// `GET` returns `set` or `unset`.
 pub(crate) async fn prepare_shutdown(State(state): State<LifecycleState>, method: Method) -> HandlerResult {
     if method == Method::GET {
-        let told = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
-        return Ok(format!("{told}\n").into_response());
+        let status = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
+        return Ok(format!("{status}\n").into_response());
     }
     state.lifecycle.prepare_shutdown(method == Method::POST).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// `GET` and `POST /ingester/shutdown`: 204 when the ingester is out of service. A place on the ring is a function of the
-/// name, so `delete_ring_tokens` has nothing to delete.
+/// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
+/// derived from the member name, so `delete_ring_tokens` has no effect.
 pub(crate) async fn shutdown(State(state): State<LifecycleState>, request: Request) -> HandlerResult {
-    let (_, params) = Params::read(request).await?;
+    let (_, params) = Params::from_request(request).await?;
     let [flush, _, terminate] = ["flush", "delete_ring_tokens", "terminate"]
-        .map(|name| boolean(&params, name, name != "delete_ring_tokens"));
+        .map(|name| bool_param(&params, name, name != "delete_ring_tokens"));
     state.lifecycle.shutdown(flush?, terminate?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn boolean(params: &Params, name: &str, default: bool) -> std::result::Result<bool, ApiError> {
+fn bool_param(params: &Params, name: &str, default: bool) -> std::result::Result<bool, ApiError> {
     match params.first(name) {
         "" => Ok(default),
         "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
-        other => Err(ApiError::bad_request(format!("{name} is {other:?}; it is true or false"))),
+        other => Err(ApiError::bad_request(format!("invalid {name}: expected true or false, got {other:?}"))),
     }
 }
 
-pub(crate) fn wants_json(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_json(headers: &HeaderMap) -> bool {
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
     accept.is_some_and(|a| a.contains("application/json"))
 }
 
-/// Returns an entry of `/ring` with Loki's names, and with what Loki shows only on its page.
-pub(crate) fn shard(row: &MemberRow) -> Value {
+/// Returns a `/ring` entry with Loki's field names, plus values that Loki shows only in HTML.
+pub(crate) fn shard_json(member: &MemberStatus) -> Value {
     json!({
-        "id": row.name,
-        "state": row.state,
-        "address": row.grpc,
-        "timestamp": rfc3339::format(row.last_heartbeat),
-        "registered_timestamp": rfc3339::format(row.registered_at),
+        "id": member.name,
+        "state": member.state,
+        "address": member.grpc,
+        "timestamp": rfc3339::format(member.last_heartbeat),
+        "registered_timestamp": rfc3339::format(member.registered_at),
         "read_only": false,
-        "zone": row.zone,
-        "tokens": row.tokens,
-        "ownership": row.ownership,
+        "zone": member.zone,
+        "tokens": member.tokens,
+        "ownership": member.ownership,
     })
 }
 
-fn member(row: &MemberRow) -> Value {
+fn member_json(member: &MemberStatus) -> Value {
     json!({
-        "name": row.name,
-        "roles": row.roles,
-        "state": row.state,
-        "alive": row.is_alive,
-        "zone": row.zone,
-        "grpc": row.grpc,
-        "http": row.http,
-        "tokens": row.tokens.len(),
-        "ownership": row.ownership,
-        "last_heartbeat": rfc3339::format(row.last_heartbeat),
+        "name": member.name,
+        "roles": member.roles,
+        "state": member.state,
+        "alive": member.is_alive,
+        "zone": member.zone,
+        "grpc": member.grpc,
+        "http": member.http,
+        "tokens": member.tokens.len(),
+        "ownership": member.ownership,
+        "last_heartbeat": rfc3339::format(member.last_heartbeat),
     })
 }

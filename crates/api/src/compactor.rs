@@ -1,4 +1,4 @@
-//! The compactor over HTTP: the tables that it looks after, and who the compactors are.
+//! Compactor endpoints: per-table compaction status and the list of compactors.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -12,41 +12,42 @@ use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 use skald_runtime::Clock;
 
-use crate::cluster::page::{HEAD, ago, escaped};
-use crate::cluster::{ClusterState, page, shard, wants_json};
+use crate::cluster::html::{HTML_HEAD, escape, format_age};
+use crate::cluster::{ClusterState, accepts_json, html, shard_json};
 use crate::rfc3339;
-use crate::status::json_value;
+use crate::status::json_response;
 
-/// State of the handler for tables.
+/// State of the compaction status handler.
 #[derive(Clone)]
 pub(crate) struct CompactionState {
     pub(crate) compaction: Arc<dyn Compaction>,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// `GET /compactor/status`: the tables that the compactor of this process looks after.
+/// `GET /compactor/status`: lists the tables owned by this process's compactor.
 pub(crate) async fn status(State(state): State<CompactionState>, headers: HeaderMap) -> Response {
-    let (rows, now) = (state.compaction.tables(), state.clock.now());
-    if !wants_json(&headers) {
-        return Html(tables_page(&rows, now)).into_response();
+    let rows = state.compaction.tables();
+    let now = state.clock.now();
+    if !accepts_json(&headers) {
+        return Html(render_tables(&rows, now)).into_response();
     }
-    let tables: Vec<Value> = rows.iter().map(table).collect();
-    json_value(&json!({ "tables": tables, "now": rfc3339::format(now) }))
+    let tables: Vec<Value> = rows.iter().map(table_json).collect();
+    json_response(&json!({ "tables": tables, "now": rfc3339::format(now) }))
 }
 
-/// `GET /compactor/ring`: the compactors of the cluster.
+/// `GET /compactor/ring`: lists the compactors in the cluster.
 pub(crate) async fn ring(State(state): State<ClusterState>, headers: HeaderMap) -> Response {
     let mut rows = state.members.members();
     rows.retain(|m| m.roles.iter().any(|r| r == "compactor"));
     let now = state.clock.now();
-    if !wants_json(&headers) {
-        return Html(page::members(&rows, now)).into_response();
+    if !accepts_json(&headers) {
+        return Html(html::render_members(&rows, now)).into_response();
     }
-    let shards: Vec<Value> = rows.iter().map(shard).collect();
-    json_value(&json!({ "shards": shards, "now": rfc3339::format(now) }))
+    let shards: Vec<Value> = rows.iter().map(shard_json).collect();
+    json_response(&json!({ "shards": shards, "now": rfc3339::format(now) }))
 }
 
-fn table(row: &TableStatus) -> Value {
+fn table_json(row: &TableStatus) -> Value {
     json!({
         "tenant": row.tenant,
         "version": row.version,
@@ -60,36 +61,36 @@ fn table(row: &TableStatus) -> Value {
             "merges": row.pending_merges,
             "bytes": row.pending_bytes,
             "removals": row.pending_removals,
-            "delete_requests": row.open_requests,
+            "delete_requests": row.pending_delete_requests,
         },
         "last_run": row.last_run.map(rfc3339::format),
         "last_error": row.last_error,
         "rewritten": { "bytes_read": row.rewritten_bytes_read, "bytes_written": row.rewritten_bytes_written },
         "rows_removed": row.rows_removed,
         "files_removed": row.files_removed,
-        "files_waiting": row.files_waiting,
+        "files_waiting": row.files_pending_vacuum,
         "files_quarantined": row.files_quarantined,
-        "files_waiting_since": row.waiting_since.map(rfc3339::format),
+        "files_waiting_since": row.vacuum_pending_since.map(rfc3339::format),
     })
 }
 
-fn tables_page(rows: &[TableStatus], now: Timestamp) -> String {
-    let mut page = format!("{HEAD}<title>Skald: compactor</title></head><body>\n<h1>Tables</h1>\n");
+fn render_tables(rows: &[TableStatus], now: Timestamp) -> String {
+    let mut page = format!("{HTML_HEAD}<title>Skald: compactor</title></head><body>\n<h1>Tables</h1>\n");
     page.push_str(
-        "<table><tr><th>Tenant</th><th>Blocks</th><th>Flushed</th><th>MB</th><th>MB of lines</th><th>Rows</th>\
-         <th>Oldest entry</th><th>Merges due</th><th>MB</th><th>Removals due</th><th>Deletes open</th><th>Last run</th>\
-         <th>Last error</th></tr>\n",
+        "<table><tr><th>Tenant</th><th>Blocks</th><th>Uncompacted</th><th>Stored MB</th><th>Raw MB</th><th>Rows</th>\
+         <th>Oldest entry</th><th>Pending merges</th><th>Pending MB</th><th>Pending removals</th>\
+         <th>Pending deletes</th><th>Last run</th><th>Last error</th></tr>\n",
     );
     for row in rows {
         let oldest = row.oldest_entry.map(rfc3339::format).unwrap_or_default();
-        let last_run = row.last_run.map(|t| ago(t, now)).unwrap_or_default();
+        let last_run = row.last_run.map(|t| format_age(t, now)).unwrap_or_default();
         let number = |n: u64| format!("<td class=\"n\">{n}</td>");
         let megabytes = |n: u64| format!("<td class=\"n\">{:.1}</td>", n as f64 / 1e6);
         let _ = writeln!(
             page,
             "<tr{}><td>{}</td>{}{}{}{}{}<td>{oldest}</td>{}{}{}{}<td>{last_run}</td><td>{}</td></tr>",
             if row.last_error.is_some() { " class=\"bad\"" } else { "" },
-            escaped(&row.tenant),
+            escape(&row.tenant),
             number(row.blocks),
             number(row.blocks_flushed),
             megabytes(row.bytes),
@@ -98,12 +99,12 @@ fn tables_page(rows: &[TableStatus], now: Timestamp) -> String {
             number(row.pending_merges),
             megabytes(row.pending_bytes),
             number(row.pending_removals),
-            number(row.open_requests),
-            escaped(row.last_error.as_deref().unwrap_or_default()),
+            number(row.pending_delete_requests),
+            escape(row.last_error.as_deref().unwrap_or_default()),
         );
     }
     page.push_str(
-        "</table>\n<p>Each table is looked after by one compactor; <a href=\"ring\">here</a> they are all.</p>\n\
+        "</table>\n<p>Each table is owned by one compactor. See <a href=\"ring\">all compactors</a>.</p>\n\
          </body></html>\n",
     );
     page
@@ -115,7 +116,7 @@ mod tests {
     use skald_model::time::SECOND;
 
     #[test]
-    fn a_table_is_shown_to_people_and_to_programs() {
+    fn renders_table_status_as_html_and_json() {
         let row = TableStatus {
             tenant: "a<b".into(),
             blocks: 7,
@@ -124,13 +125,13 @@ mod tests {
             pending_merges: 3,
             ..TableStatus::default()
         };
-        let page = tables_page(std::slice::from_ref(&row), 5 * SECOND);
-        for part in
+        let page = render_tables(std::slice::from_ref(&row), 5 * SECOND);
+        for expected in
             ["a&lt;b", "<td class=\"n\">7</td>", "2001-09-09T01:46:40", "it &amp; that", "class=\"bad\""]
         {
-            assert!(page.contains(part), "{part} in {page}");
+            assert!(page.contains(expected), "{expected} in {page}");
         }
-        let value = table(&row);
+        let value = table_json(&row);
         assert_eq!((&value["tenant"], &value["pending"]["merges"]), (&json!("a<b"), &json!(3)));
         assert_eq!(value["last_run"], Value::Null);
     }

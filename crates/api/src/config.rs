@@ -1,54 +1,57 @@
-//! Settings of the HTTP surface.
+//! HTTP API configuration.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Settings of the HTTP surface. The names are Loki's where Loki has them.
+/// HTTP API configuration. Settings that also exist in Loki use Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Requires that requests name their tenant in `X-Scope-OrgID`. If it is off, the header is ignored and all data
-    /// belongs to `no_auth_tenant`.
+    /// Requires a tenant in `X-Scope-OrgID`. If `false`, the header is ignored and all data belongs to
+    /// `no_auth_tenant`.
     pub auth_enabled: bool,
-    /// The tenant of all requests when `auth_enabled` is off.
+    /// The tenant used for all requests when `auth_enabled` is `false`.
     pub no_auth_tenant: String,
-    /// Longest body of a push as it comes over the wire, in bytes. Larger ones are refused with 413; more lets one
-    /// request take more memory.
+    /// Maximum size of a push body on the wire, in bytes. Larger bodies are rejected with 413. Raising it
+    /// increases the memory one request can use.
     pub max_recv_msg_size: usize,
-    /// Longest body of a push after decompression, in bytes, below 4 GiB. A push takes this much memory and some
-    /// more while it is decoded and until it is flushed.
+    /// Maximum size of a push body after decompression, in bytes. Must be below 4 GiB. A push uses its
+    /// decompressed size plus some overhead from decoding until it is flushed.
     pub max_decompressed_size: usize,
-    /// Most memory of pushes on their way over all requests, in bytes, decoded bodies included. Further ones wait for
-    /// `inflight_wait` and are then refused with 429. Less may refuse bursts that memory had room for.
-    pub inflight_bytes_max: usize,
-    /// The longest time for which a push waits for that memory.
+    /// Memory budget for all in-flight pushes, including decoded bodies, in bytes. When it is exhausted, a
+    /// push waits up to `inflight_wait` (backpressure) and is then rejected with 429. A low value rejects
+    /// bursts that would have fit in memory.
+    pub max_inflight_bytes: usize,
+    /// How long a request waits for in-flight memory.
     pub inflight_wait: Duration,
-    /// Answers only requests for a `Host` that no web page elsewhere can have: an address, a name without a dot, or one of
-    /// `allowed_hosts`. This is for servers that only programs on the same machine reach and that ask for no credentials.
+    /// Enables DNS rebinding protection: `Host` must be an IP address, a single-label name, a name under
+    /// `.localhost` or `.internal`, or one of `allowed_hosts`. Intended for loopback-only servers without
+    /// authentication.
     pub check_hosts: bool,
-    /// The further names of this server.
+    /// Additional host names accepted by `check_hosts`.
     pub allowed_hosts: Vec<String>,
-    /// The origins of web pages elsewhere that may ask through a browser, as `https://host:port`; `*` stands for all.
+    /// Origins allowed to make cross-origin browser requests, as `https://host:port`. `*` allows any origin.
     pub allowed_origins: Vec<String>,
-    /// Most memory of the forms of all other requests, in bytes. Less may refuse queries that are sent by `POST`.
-    pub form_bytes_max: usize,
-    /// The longest time for which a client may be late with a body: behind one megabyte per second.
-    pub body_late_max: Duration,
-    /// Lets requests import entries of another store (see [`crate::push::IMPORT`]), for which most limits of the tenant do not
-    /// count. Where users are known, they need the right to do so besides.
+    /// Memory budget for the form bodies of all non-push requests, in bytes. A low value may reject `POST`
+    /// queries.
+    pub max_inflight_form_bytes: usize,
+    /// How far a client may fall behind the minimum upload rate of 1 MB/s while sending a body.
+    pub max_body_lag: Duration,
+    /// Allows importing entries from another store (see [`crate::push::IMPORT`]), which bypasses most tenant
+    /// limits. With built-in authentication, the account also needs the `import` permission.
     pub imports_allowed: bool,
-    /// Allows queries over several tenants, named as `a|b`.
+    /// Allows queries across several tenants, written as `a|b`.
     pub multi_tenant_queries_enabled: bool,
-    /// Lets a request tighten the limits of its query by the header `X-Loki-Query-Limits`.
+    /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub per_request_limits_enabled: bool,
-    /// Compresses answers with gzip if the client accepts that and they are long enough.
+    /// Compresses responses over 1,400 bytes with gzip if the client accepts it.
     pub compress_responses: bool,
-    /// Tells Grafana's Logs Drilldown that patterns of lines can be queried.
+    /// Advertises pattern queries to Grafana's Logs Drilldown.
     pub patterns_enabled: bool,
-    /// Shows the page for people at `/`, where queries are answered.
-    pub page_enabled: bool,
-    /// The beginning of every path, which whoever nests the router adds.
+    /// Serves the web UI at `/` on processes that run a query frontend.
+    pub ui_enabled: bool,
+    /// The path prefix under which the caller nests the router. Empty for none.
     pub path_prefix: String,
 }
 
@@ -59,19 +62,19 @@ impl Default for Config {
             no_auth_tenant: "fake".to_owned(),
             max_recv_msg_size: 100 << 20,
             max_decompressed_size: 256 << 20,
-            inflight_bytes_max: 192 << 20,
+            max_inflight_bytes: 192 << 20,
             inflight_wait: Duration::from_secs(2),
             check_hosts: false,
             allowed_hosts: Vec::new(),
             allowed_origins: Vec::new(),
-            form_bytes_max: 32 << 20,
-            body_late_max: Duration::from_secs(30),
+            max_inflight_form_bytes: 32 << 20,
+            max_body_lag: Duration::from_secs(30),
             imports_allowed: false,
             multi_tenant_queries_enabled: false,
             per_request_limits_enabled: false,
             compress_responses: true,
             patterns_enabled: true,
-            page_enabled: true,
+            ui_enabled: true,
             path_prefix: String::new(),
         }
     }

@@ -1,4 +1,4 @@
-//! `/loki/api/v1/delete` and `/loki/api/v1/cache/generation_numbers`: delete requests, in Loki's words.
+//! Loki-compatible log deletion API: `/loki/api/v1/delete` and `/loki/api/v1/cache/generation_numbers`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,45 +8,45 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use skald_logql::units::{format_go_duration, parse_go_duration};
-use skald_logql::{Expr, ParseOptions, parse_within};
+use skald_logql::{Expr, ParseOptions, parse_with_budget};
 use skald_model::limits::DeletionMode;
 use skald_model::regex::RegexBudget;
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TenantLimits, Timestamp};
 use skald_rpc::DeleteRequests;
-use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDelete};
+use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
 
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
-use crate::query::{answer, json, time};
+use crate::query::{json, response, time};
 use crate::rfc3339;
-use crate::tenant::tenant;
+use crate::tenant::request_tenant;
 
-/// Delete requests as the HTTP surface offers them.
+/// Dependencies of the deletion endpoints.
 #[derive(Clone)]
-pub struct Deletes {
-    /// Takes the requests.
+pub struct DeleteApi {
+    /// The store of delete requests.
     pub requests: Arc<dyn DeleteRequests>,
-    /// The longest `max_interval` that a request may name; zero is no limit.
+    /// Upper bound for the `max_interval` parameter. Zero means unlimited.
     pub max_interval: Duration,
 }
 
-/// State of the handlers for delete requests.
+/// State of the delete request handlers.
 #[derive(Clone)]
 pub(crate) struct DeleteState {
     pub(crate) config: Arc<Config>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) limits: Arc<dyn TenantLimits>,
-    pub(crate) deletes: Deletes,
+    pub(crate) deletes: DeleteApi,
 }
 
 impl DeleteState {
-    /// Returns the tenant of a request, if it may delete entries.
+    /// Returns the request's tenant, or 403 if deletion is disabled for it.
     fn tenant(&self, headers: &HeaderMap) -> Result<TenantId, ApiError> {
-        let tenant = tenant(headers, &self.config)?;
-        match self.limits.of(&tenant).deletion_mode {
+        let tenant = request_tenant(headers, &self.config)?;
+        match self.limits.for_tenant(&tenant).deletion_mode {
             DeletionMode::Disabled => {
                 Err(ApiError::new(StatusCode::FORBIDDEN, "deletion is not available for this tenant"))
             }
@@ -58,9 +58,9 @@ impl DeleteState {
 /// `POST` and `PUT /loki/api/v1/delete`
 pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    let (_, params) = Params::read(request).await?;
+    let (_, params) = Params::from_request(request).await?;
     let max_interval = i64::try_from(state.deletes.max_interval.as_nanos()).unwrap_or(i64::MAX);
-    let request = read(&params, tenant, state.clock.now(), max_interval)?;
+    let request = parse_request(&params, tenant, state.clock.now(), max_interval)?;
     let id = state.deletes.requests.add(request).await?;
     let mut response = no_content();
     if let Ok(id) = HeaderValue::from_str(&id) {
@@ -72,13 +72,13 @@ pub(crate) async fn add(State(state): State<DeleteState>, request: Request) -> H
 /// `GET /loki/api/v1/delete`
 pub(crate) async fn list(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    Ok(write(&state.deletes.requests.list(&tenant).await?))
+    Ok(list_response(&state.deletes.requests.list(&tenant).await?))
 }
 
 /// `DELETE /loki/api/v1/delete`
 pub(crate) async fn cancel(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    let params = Params::of_url(request.uri())?;
+    let params = Params::from_uri(request.uri())?;
     let force = params.first("force") == "true";
     state.deletes.requests.cancel(&tenant, params.first("request_id"), force).await?;
     Ok(no_content())
@@ -88,11 +88,17 @@ pub(crate) async fn cancel(State(state): State<DeleteState>, request: Request) -
 pub(crate) async fn generation(State(state): State<DeleteState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
     let generation = state.deletes.requests.generation(&tenant).await?;
-    Ok(answer::json_response(format!("\"{generation}\"\n").into_bytes()))
+    Ok(response::json_response(format!("\"{generation}\"\n").into_bytes()))
 }
 
-/// Reads a request. The order of the checks is Loki's: the first complaint is the one that clients see.
-fn read(params: &Params, tenant: TenantId, now: Timestamp, max_interval: i64) -> Result<NewDelete, ApiError> {
+/// Parses and validates a delete request. The checks run in Loki's order, because clients see only the first
+/// error.
+fn parse_request(
+    params: &Params,
+    tenant: TenantId,
+    now: Timestamp,
+    max_interval: i64,
+) -> Result<NewDeleteRequest, ApiError> {
     let bad = |text: &str| ApiError::bad_request(text);
     let query = params.first("query");
     if query.is_empty() {
@@ -101,13 +107,14 @@ fn read(params: &Params, tenant: TenantId, now: Timestamp, max_interval: i64) ->
     let has_filter = has_filter(query)?;
     let start = match params.first("start") {
         "" => return Err(bad("start time not set")),
-        text => {
-            point(text).ok_or_else(|| bad("invalid start time: require unix seconds or RFC3339 format"))?
-        }
+        text => parse_time(text)
+            .ok_or_else(|| bad("invalid start time: require unix seconds or RFC3339 format"))?,
     };
     let end = match params.first("end") {
         "" => now,
-        text => point(text).ok_or_else(|| bad("invalid end time: require unix seconds or RFC3339 format"))?,
+        text => {
+            parse_time(text).ok_or_else(|| bad("invalid end time: require unix seconds or RFC3339 format"))?
+        }
     };
     if end > now {
         return Err(bad("deletes in the future are not allowed"));
@@ -115,39 +122,40 @@ fn read(params: &Params, tenant: TenantId, now: Timestamp, max_interval: i64) ->
     if start > end {
         return Err(bad("start time can't be greater than end time"));
     }
-    // Without a filter nothing is cut into intervals.
+    // Loki splits only requests with a filter into intervals.
     if has_filter {
         check_interval(params.first("max_interval"), end.saturating_sub(start), max_interval)?;
     }
-    Ok(NewDelete { tenant, query: query.to_owned(), start, end })
+    Ok(NewDeleteRequest { tenant, query: query.to_owned(), start, end })
 }
 
-/// Returns true if a query has stages behind its selector.
+/// Returns `true` if the query has pipeline stages after its selector.
 fn has_filter(query: &str) -> Result<bool, ApiError> {
     let invalid = |e: &str| ApiError::bad_request(format!("invalid query expression: {e}"));
-    match parse_within(query, ParseOptions { loki_strict: false }, &mut RegexBudget::quick()) {
+    match parse_with_budget(query, ParseOptions { loki_strict: false }, &mut RegexBudget::quick()) {
         Ok(Expr::Log(log)) => Ok(!log.stages.is_empty()),
         Ok(Expr::Metric(_)) => Err(invalid("only log selector is supported")),
         Err(e) => Err(invalid(&e.to_string())),
     }
 }
 
-/// Reads a time as RFC 3339, or as ten digits of seconds.
-fn point(text: &str) -> Option<Timestamp> {
+/// Parses an RFC 3339 timestamp or a ten-digit Unix timestamp in seconds.
+fn parse_time(text: &str) -> Option<Timestamp> {
     rfc3339::parse(text).or_else(|| match text.len() {
-        10 => Some(time::integer(text, "ParseInt").ok()?.saturating_mul(SECOND)),
+        10 => Some(time::parse_int(text, "ParseInt").ok()?.saturating_mul(SECOND)),
         _ => None,
     })
 }
 
-/// Refuses the intervals that Loki refuses. Loki cuts requests with filters into intervals; here a request stays whole.
+/// Validates `max_interval` as Loki does. This is only for compatibility: Skald does not split delete
+/// requests into intervals.
 fn check_interval(text: &str, length: i64, max: i64) -> Result<(), ApiError> {
     let bad = |text: String| Err(ApiError::bad_request(text));
     if text.is_empty() {
-        return match length < SECOND {
-            true => bad("difference between start time and end time must be at least one second".to_owned()),
-            false => Ok(()),
-        };
+        if length < SECOND {
+            return bad("difference between start time and end time must be at least one second".to_owned());
+        }
+        return Ok(());
     }
     match parse_go_duration(text) {
         Ok(interval) if interval >= SECOND => {
@@ -166,32 +174,32 @@ fn check_interval(text: &str, length: i64, max: i64) -> Result<(), ApiError> {
     }
 }
 
-fn write(requests: &[DeleteStatus]) -> Response {
+fn list_response(requests: &[DeleteStatus]) -> Response {
     let mut out = b"[".to_vec();
     for (i, r) in requests.iter().enumerate() {
         out.extend_from_slice(if i > 0 { b",{\"request_id\":" } else { b"{\"request_id\":" });
-        json::string(&mut out, &r.id);
+        json::write_string(&mut out, &r.id);
         out.extend_from_slice(b",\"start_time\":");
-        json::seconds(&mut out, r.start);
+        json::write_seconds(&mut out, r.start);
         out.extend_from_slice(b",\"end_time\":");
-        json::seconds(&mut out, r.end);
+        json::write_seconds(&mut out, r.end);
         out.extend_from_slice(b",\"query\":");
-        json::string(&mut out, &r.query);
+        json::write_string(&mut out, &r.query);
         out.extend_from_slice(b",\"status\":");
         match r.progress {
-            DeleteProgress::Received => json::string(&mut out, "received"),
-            DeleteProgress::Percent(n) => json::string(&mut out, &format!("{n}% Complete")),
-            DeleteProgress::Processed => json::string(&mut out, "processed"),
+            DeleteProgress::Received => json::write_string(&mut out, "received"),
+            DeleteProgress::Percent(n) => json::write_string(&mut out, &format!("{n}% Complete")),
+            DeleteProgress::Processed => json::write_string(&mut out, "processed"),
         }
         out.extend_from_slice(b",\"created_at\":");
-        json::seconds(&mut out, r.created);
+        json::write_seconds(&mut out, r.created);
         if r.is_in_archive {
             out.extend_from_slice(br#","warning":"the archive may still hold matching entries""#);
         }
         out.push(b'}');
     }
     out.extend_from_slice(b"]\n");
-    let mut response = answer::json_response(out);
+    let mut response = response::json_response(out);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
@@ -206,19 +214,19 @@ fn no_content() -> Response {
 mod tests {
     use super::*;
 
-    /// Clients delete days of their own time zone.
+    /// Clients delete calendar days in their local time zone.
     #[test]
-    fn points_are_seconds_or_times_of_any_zone() {
-        let midnight = point("2026-03-01T00:00:00Z");
+    fn parses_unix_seconds_and_rfc3339_with_offset() {
+        let midnight = parse_time("2026-03-01T00:00:00Z");
         assert_eq!(midnight, Some(1_772_323_200 * SECOND));
-        assert_eq!(point("1772323200"), midnight);
-        assert_eq!(point("2026-03-01T02:00:00+02:00"), midnight);
-        assert_eq!(point("2026-02-28T18:30:00-05:30"), midnight);
-        assert_eq!(point("2026-03-01T00:00:00.000000001+00:00"), midnight.map(|t| t + 1));
-        for nonsense in
+        assert_eq!(parse_time("1772323200"), midnight);
+        assert_eq!(parse_time("2026-03-01T02:00:00+02:00"), midnight);
+        assert_eq!(parse_time("2026-02-28T18:30:00-05:30"), midnight);
+        assert_eq!(parse_time("2026-03-01T00:00:00.000000001+00:00"), midnight.map(|t| t + 1));
+        for invalid in
             ["", "177232320", "17723232000", "2026-03-01", "2026-03-01T00:00:00", "2026-02-30T00:00:00Z"]
         {
-            assert_eq!(point(nonsense), None, "{nonsense}");
+            assert_eq!(parse_time(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,43 +1,42 @@
-//! `GET /loki/api/v1/drilldown-limits`: Grafana's Logs Drilldown asks for this before it shows anything.
+//! `GET /loki/api/v1/drilldown-limits`, which Grafana's Logs Drilldown requests on startup.
 
 use axum::extract::{Request, State};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
 use crate::error::{ApiError, HandlerResult};
-use crate::status::{LOKI_VERSION, StatusState, json_value};
-use crate::tenant::tenant;
+use crate::status::{LOKI_VERSION, StatusState, json_response};
+use crate::tenant::request_tenant;
 
-/// Answers with the tenant's limits that `tenant_limits_allow_publish` names, durations as text, and with the features
-/// that are on.
+/// Returns the tenant limits listed in `tenant_limits_allow_publish`, and the enabled features.
 pub(crate) async fn limits(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = tenant(request.headers(), &state.config)?;
-    let limits = state.limits.of(&tenant);
+    let tenant = request_tenant(request.headers(), &state.config)?;
+    let limits = state.limits.for_tenant(&tenant);
     let all = serde_json::to_value(&*limits).map_err(|e| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to write limits: {e}"))
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to serialize limits: {e}"))
     })?;
     let published: Map<String, Value> = limits
         .tenant_limits_allow_publish
         .iter()
-        .filter_map(|name| Some((name.clone(), shown(name, all.get(name)?))))
+        .filter_map(|name| Some((name.clone(), format_limit(name, all.get(name)?))))
         .collect();
-    Ok(json_value(&json!({
+    Ok(json_response(&json!({
         "limits": published,
         "pattern_ingester_enabled": state.config.patterns_enabled,
         "version": LOKI_VERSION,
     })))
 }
 
-/// Returns a limit as Grafana reads it: durations are nanoseconds in Skald and text outside.
-fn shown(name: &str, value: &Value) -> Value {
+/// Converts a duration limit from nanoseconds to a Prometheus duration string. Other limits are unchanged.
+fn format_limit(name: &str, value: &Value) -> Value {
     match value.as_i64() {
-        Some(nanos) if DURATIONS.contains(&name) => {
+        Some(nanos) if DURATION_LIMITS.contains(&name) => {
             Value::from(skald_logql::units::format_prometheus_duration(nanos))
         }
         _ => value.clone(),
     }
 }
 
-/// Limits that Grafana reads as durations.
-const DURATIONS: [&str; 5] =
+/// Limits that Grafana expects as duration strings.
+const DURATION_LIMITS: [&str; 5] =
     ["max_query_length", "max_query_lookback", "max_query_range", "query_timeout", "retention_period"];

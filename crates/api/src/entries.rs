@@ -1,9 +1,10 @@
-//! `/api/v1/entries`: the entries of a log query, a page of them or all, streamed as JSON lines, text, CSV or Parquet.
+//! `/api/v1/entries`: exports the entries of a log query as JSON Lines, text, CSV or Parquet.
 //!
-//! However many there are, memory holds one page.
+//! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
+//! page in memory at a time.
 
 pub(crate) mod format;
-mod pages;
+mod pagination;
 
 use std::sync::Arc;
 
@@ -16,221 +17,245 @@ use http::{HeaderName, HeaderValue, header};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::regex::RegexBudget;
-use skald_model::{AnswerRows, Error, LogEntry, Result};
-use skald_rpc::frontend::PARTIAL_RESULT;
+use skald_model::{Error, LogEntry, Result, ResultRows};
+use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use skald_rpc::frontend::QueryData;
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 
-use self::format::{Format, table};
-use self::pages::{Pages, Place};
-use crate::active::Listed;
+use self::format::{Format, to_rows};
+use self::pagination::{Cursor, Paginator};
+use crate::active_queries::ActiveQueryGuard;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::limits::RequestLimits;
-use crate::query::{QueryState, request, tags_in, tags_of};
+use crate::query::{QueryState, request, sanitize_tags, tags_from_headers};
 
-/// Most entries that a request can limit its answer to.
-const LIMIT_MAX: usize = 10_000;
-/// Without a limit, the first page has so many entries, so that the client soon has something.
-const FIRST_PAGE: usize = 500;
-/// Further pages have about so many bytes of lines, and no more entries than this.
-const PAGE_BYTES: usize = 8 << 20;
-const PAGE_ENTRIES_MAX: usize = 50_000;
-/// An answer is sent in pieces of about this size.
-const PIECE_BYTES: usize = 64 << 10;
+/// Maximum value of the `limit` parameter.
+const MAX_LIMIT: usize = 10_000;
+/// Size of the first page when there is no limit. It is small to reduce the time to first byte.
+const FIRST_PAGE_ENTRIES: usize = 500;
+/// Later pages are sized to about this many bytes, up to [`MAX_PAGE_ENTRIES`] entries.
+const TARGET_PAGE_BYTES: usize = 8 << 20;
+const MAX_PAGE_ENTRIES: usize = 50_000;
+/// Approximate size of each chunk of the response body.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// The cursor with which the next request goes on.
-const NEXT_CURSOR: HeaderName = HeaderName::from_static("x-next-cursor");
+/// Carries the cursor for the next page.
+const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 
-/// Makes Parquet files of answers.
-pub trait TableFiles: Send + Sync + 'static {
-    /// Begins a file whose third column has lines, or values.
+/// Creates encoders that write query results as Parquet files.
+pub trait ResultEncoderFactory: Send + Sync + 'static {
+    /// Starts a new file. Its third column holds log lines if `has_lines` is set, and sample values
+    /// otherwise.
     ///
     /// # Errors
-    /// If the file cannot be written.
-    fn begin(&self, has_lines: bool) -> Result<Box<dyn TableFile>>;
+    /// Fails if the Parquet writer cannot be created.
+    fn create(&self, has_lines: bool) -> Result<Box<dyn ResultEncoder>>;
 }
 
-/// A Parquet file that is being written.
-pub trait TableFile: Send {
-    /// Adds rows and returns the next bytes of the file.
+/// Incrementally encodes one query result as a Parquet file.
+pub trait ResultEncoder: Send {
+    /// Appends rows and returns the bytes produced since the previous call.
     ///
     /// # Errors
-    /// If the rows cannot be written.
-    fn add(&mut self, rows: &AnswerRows) -> Result<Vec<u8>>;
+    /// Fails if the rows cannot be encoded.
+    fn encode(&mut self, rows: &ResultRows) -> Result<Vec<u8>>;
 
-    /// Ends the file and returns its last bytes.
+    /// Finishes the file and returns the remaining bytes, including the footer.
     ///
     /// # Errors
-    /// If the file cannot be written.
+    /// Fails if the remaining data cannot be encoded.
     fn finish(self: Box<Self>) -> Result<Vec<u8>>;
 }
 
 /// `GET` and `POST /api/v1/entries`
 pub(crate) async fn entries(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.open(request).await?;
+    let (tenant, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
-    let format = Format::of(&params, &parts.headers)?;
+    let format = Format::negotiate(&params, &parts.headers)?;
     let mut query = request::range_query(&params, tenant, now)?;
     if query.interval > 0 {
-        return Err(ApiError::bad_request("interval is not supported here"));
+        return Err(ApiError::bad_request("interval is not supported by this endpoint"));
     }
     let has_limit = !params.first("limit").is_empty();
     if !has_limit {
-        query.limit = FIRST_PAGE;
-    } else if query.limit > LIMIT_MAX {
+        query.limit = FIRST_PAGE_ENTRIES;
+    } else if query.limit > MAX_LIMIT {
         return Err(ApiError::bad_request(format!(
-            "limit is at most {LIMIT_MAX}; leave it out to get all entries, or go on with the cursor"
+            "limit must not exceed {MAX_LIMIT}; omit it to stream all entries, or paginate with the cursor"
         )));
     }
-    // A link can set no header.
+    // Download links cannot set headers, so tags may also be passed as a parameter.
     query.tags = match params.first("tags") {
-        "" => tags_of(&parts.headers),
-        text => tags_in(text),
+        "" => tags_from_headers(&parts.headers),
+        text => sanitize_tags(text),
     };
     if let Some(trailing) = trailing_range(&query.query) {
         query.start = query.start.max(query.end.saturating_sub(trailing));
     }
-    let limits = RequestLimits::of(&parts.headers, &state.config)?;
-    limits.check_range(&mut query, now)?;
+    let limits = RequestLimits::from_headers(&parts.headers, &state.config)?;
+    limits.apply_to_range(&mut query, now)?;
 
-    let listed = state.active.list_range("entries", &query, now);
-    let mut pages = Pages::new(query);
+    let active_query = state.active.register_range("entries", &query, now);
+    let mut paginator = Paginator::new(query);
     let cursor = params.first("cursor");
     if !cursor.is_empty() {
-        pages.go_to(cursor.parse().map_err(ApiError::bad_request)?);
+        paginator.seek(cursor.parse().map_err(ApiError::bad_request)?);
     }
-    let file = match format {
-        Format::Parquet => Some(state.table_file(true)?),
+    let encoder = match format {
+        Format::Parquet => Some(state.parquet_encoder(true)?),
         _ => None,
     };
-    let mut answer = Answer { state, limits, pages, format, listed, file, page: Page::default(), at: 0 };
-    // What is wrong with the query shows now, while the answer can still be a refusal.
-    answer.turn_page().await?;
-    let next = answer.pages.place().filter(|_| has_limit);
+    let mut entry_stream = EntryStream {
+        state,
+        limits,
+        paginator,
+        format,
+        active_query,
+        encoder,
+        page: Page::default(),
+        next_index: 0,
+    };
+    // Fetch the first page before sending headers, so that query errors still produce an error status.
+    entry_stream.fetch_page().await?;
+    let next_cursor = entry_stream.paginator.cursor().filter(|_| has_limit);
     if has_limit {
-        answer.pages.end();
+        entry_stream.paginator.finish();
     }
-    Ok(respond(answer, next))
+    Ok(respond(entry_stream, next_cursor))
 }
 
-/// Streams an answer. `next` is the place at which the next request goes on.
-fn respond(answer: Answer, next: Option<Place>) -> Response {
-    let format = answer.format;
-    let mut first = Vec::new();
-    format.begin(&mut first);
-    let rest = stream::try_unfold(Some(answer), |answer| async move {
-        let Some(mut answer) = answer else { return Ok(None) };
-        let (piece, is_last) = answer.next_piece().await?;
-        Ok::<_, ApiError>(Some((Bytes::from(piece), (!is_last).then_some(answer))))
+/// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
+fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
+    let format = entry_stream.format;
+    let mut preamble = Vec::new();
+    format.write_header(&mut preamble);
+    let chunks = stream::try_unfold(Some(entry_stream), |entry_stream| async move {
+        let Some(mut entry_stream) = entry_stream else { return Ok(None) };
+        let (chunk, is_last) = entry_stream.next_chunk().await?;
+        Ok::<_, ApiError>(Some((Bytes::from(chunk), (!is_last).then_some(entry_stream))))
     });
-    let rest = rest.map(|piece| piece.map_err(|e| std::io::Error::other(e.message)));
-    let mut response = Response::new(Body::from_stream(stream::iter([Ok(Bytes::from(first))]).chain(rest)));
+    let chunks = chunks.map(|chunk| chunk.map_err(|e| std::io::Error::other(e.message)));
+    let mut response =
+        Response::new(Body::from_stream(stream::iter([Ok(Bytes::from(preamble))]).chain(chunks)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
-    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(format.disposition()));
-    let next = next.and_then(|place| HeaderValue::from_str(&place.to_string()).ok());
-    headers.extend(next.map(|value| (NEXT_CURSOR, value)));
+    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(format.content_disposition()));
+    let next_cursor = next_cursor.and_then(|cursor| HeaderValue::from_str(&cursor.to_string()).ok());
+    headers.extend(next_cursor.map(|value| (NEXT_CURSOR_HEADER, value)));
     response
 }
 
-/// Returns the range at the end of a log query, such as `{app="a"} [5m]`, which asks for the last five minutes.
+/// Returns the trailing range of a log query in nanoseconds. For example, `{app="a"} [5m]` selects the last
+/// five minutes.
 fn trailing_range(query: &str) -> Option<i64> {
     if !query.trim_end().ends_with(']') {
         return None;
     }
-    match skald_logql::parse_within(query, ParseOptions::default(), &mut RegexBudget::quick()) {
+    match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::quick()) {
         Ok(Expr::Log(log)) => log.range,
-        // The frontend says what is wrong.
+        // The frontend reports parse errors.
         _ => None,
     }
 }
 
-/// An answer on its way.
-struct Answer {
+/// The state of a streaming response.
+struct EntryStream {
     state: QueryState,
     limits: RequestLimits,
-    pages: Pages,
+    paginator: Paginator,
     format: Format,
-    listed: Listed,
-    /// The file that is being written, if the format is Parquet.
-    file: Option<Box<dyn TableFile>>,
+    active_query: ActiveQueryGuard,
+    /// Set if the format is Parquet.
+    encoder: Option<Box<dyn ResultEncoder>>,
     page: Page,
-    /// The next entry of the page.
-    at: usize,
+    /// Index of the next entry to send from `page`.
+    next_index: usize,
 }
 
-/// Entries in memory.
+/// A page of buffered entries.
 #[derive(Default)]
 struct Page {
     entries: Vec<LogEntry>,
-    /// The part of the memory for queries that they take.
-    _memory: Option<Arc<QueryShare>>,
+    /// Holds the entries' query memory until the page is dropped.
+    _reservation: Option<Arc<QueryReservation>>,
 }
 
-impl Answer {
-    /// Fetches the next entries. There are none only at the end.
-    async fn turn_page(&mut self) -> std::result::Result<(), ApiError> {
-        // Its memory is free for the next one.
-        (self.page, self.at) = (Page::default(), 0);
-        while let Some(query) = self.pages.next() {
-            let answer = self.limits.timed(self.state.frontend.query_range(query.clone()));
-            let answer = self.listed.run(answer).await?;
-            // This response has no place for warnings, and its end promises completeness.
-            if let Some(warning) = answer.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT))
+impl EntryStream {
+    /// Fetches the next non-empty page. Leaves the page empty when no entries remain.
+    async fn fetch_page(&mut self) -> std::result::Result<(), ApiError> {
+        // Release the current page's memory before fetching the next one.
+        self.page = Page::default();
+        self.next_index = 0;
+        while let Some(query) = self.paginator.next_query() {
+            let request = self.limits.with_timeout(self.state.frontend.query_range(query.clone()));
+            let response = self.active_query.run(request).await?;
+            // The output formats cannot carry warnings, and a finished response must be complete.
+            if let Some(warning) =
+                response.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING))
             {
                 return Err(skald_model::Error::unavailable(warning.clone()).into());
             }
-            let QueryData::Streams(entries) = answer.data else {
+            let QueryData::Streams(entries) = response.data else {
                 return Err(ApiError::bad_request(
-                    "this query has numbers, not entries; ask /loki/api/v1/query_range",
+                    "metric queries are not supported by this endpoint; use /loki/api/v1/query_range",
                 ));
             };
-            let entries = self.pages.take(entries);
+            let entries = self.paginator.advance(entries);
             if !entries.is_empty() {
                 let bytes: usize = entries.iter().map(LogEntry::memory_bytes).sum();
-                self.pages
-                    .set_limit((PAGE_BYTES / (bytes / entries.len()).max(1)).clamp(1, PAGE_ENTRIES_MAX));
-                self.listed.add_entries(entries.len());
-                self.page = Page { entries, _memory: answer.memory };
+                self.paginator.set_limit(
+                    (TARGET_PAGE_BYTES / (bytes / entries.len()).max(1)).clamp(1, MAX_PAGE_ENTRIES),
+                );
+                self.active_query.add_entries(entries.len());
+                self.page = Page { entries, _reservation: response.memory };
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Returns the next bytes, and true if they are the last ones.
-    async fn next_piece(&mut self) -> std::result::Result<(Vec<u8>, bool), ApiError> {
-        self.listed.check()?;
-        if self.at == self.page.entries.len() {
-            self.turn_page().await?;
+    /// Returns the next chunk of the body, and whether it is the last one.
+    async fn next_chunk(&mut self) -> std::result::Result<(Vec<u8>, bool), ApiError> {
+        self.active_query.check_cancelled()?;
+        if self.next_index == self.page.entries.len() {
+            self.fetch_page().await?;
         }
         let is_last = self.page.entries.is_empty();
-        if let Some(mut file) = self.file.take() {
+        if let Some(mut encoder) = self.encoder.take() {
             let page = std::mem::take(&mut self.page);
-            let write = move |_: &_| match is_last {
-                true => file.finish().map(|bytes| (bytes, None)),
-                false => file.add(&table(&page.entries)).map(|bytes| (bytes, Some(file))),
+            let write = move |_: &_| {
+                if is_last {
+                    encoder.finish().map(|bytes| (bytes, None))
+                } else {
+                    encoder.encode(&to_rows(&page.entries)).map(|bytes| (bytes, Some(encoder)))
+                }
             };
-            let ((piece, file), _) = self.state.pool.run(write).await?;
-            self.file = file;
-            return Ok((piece, is_last));
+            let ((chunk, encoder), _) = self.state.pool.run(write).await?;
+            self.encoder = encoder;
+            return Ok((chunk, is_last));
         }
-        let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
-        for entry in &self.page.entries[self.at..] {
-            self.format.write(&mut piece, entry);
-            self.at += 1;
-            if piece.len() >= PIECE_BYTES {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
+        for entry in &self.page.entries[self.next_index..] {
+            self.format.write_entry(&mut chunk, entry);
+            self.next_index += 1;
+            if chunk.len() >= CHUNK_BYTES {
                 break;
             }
         }
-        Ok((piece, is_last))
+        Ok((chunk, is_last))
     }
 }
 
 impl QueryState {
-    /// Begins a Parquet file of an answer.
-    pub(crate) fn table_file(&self, has_lines: bool) -> std::result::Result<Box<dyn TableFile>, Error> {
-        let files = self.files.as_ref().ok_or_else(|| Error::invalid("this server writes no Parquet"))?;
-        files.begin(has_lines)
+    /// Creates a Parquet encoder for a query result.
+    pub(crate) fn parquet_encoder(
+        &self,
+        has_lines: bool,
+    ) -> std::result::Result<Box<dyn ResultEncoder>, Error> {
+        let factory = self
+            .parquet_encoders
+            .as_ref()
+            .ok_or_else(|| Error::invalid("this server does not support Parquet output"))?;
+        factory.create(has_lines)
     }
 }

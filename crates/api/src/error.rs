@@ -1,4 +1,4 @@
-//! Errors as Loki's clients see them: a status code and plain text.
+//! HTTP errors in Loki's format: a status code and a plain-text message.
 
 use std::time::Duration;
 
@@ -10,31 +10,31 @@ use skald_model::{Error, Kind};
 /// The result of a handler.
 pub(crate) type HandlerResult = Result<Response, ApiError>;
 
-/// A refusal of a request. It becomes a response with the bare message, as Go's `http.Error` writes it.
+/// An error response. The body is the bare message, as written by Go's `http.Error`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
     /// The status code.
     pub status: StatusCode,
-    /// The reason, in Loki's words where Loki has some.
+    /// The error message. Matches Loki's where Loki has the same error.
     pub message: String,
-    /// The pause that the client should make before it tries again; sent as `Retry-After`.
+    /// How long the client should back off before retrying. Sent as `Retry-After`.
     pub retry_after: Option<Duration>,
 }
 
 impl ApiError {
-    /// An error with `status`.
+    /// Creates an error with the given status code.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), retry_after: None }
     }
 
-    /// 400: the request is wrong.
+    /// Creates a 400 Bad Request error.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 }
 
-/// Returns the status code of a kind of error. No other place chooses one.
-pub fn status_of(kind: Kind) -> StatusCode {
+/// Maps an error kind to its HTTP status code. This is the only such mapping.
+pub fn http_status(kind: Kind) -> StatusCode {
     match kind {
         Kind::InvalidArgument => StatusCode::BAD_REQUEST,
         Kind::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -43,7 +43,7 @@ pub fn status_of(kind: Kind) -> StatusCode {
         Kind::Unprocessable => StatusCode::UNPROCESSABLE_ENTITY,
         Kind::Blocked(status) => StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST),
         Kind::LimitExceeded => StatusCode::TOO_MANY_REQUESTS,
-        // nginx' code for a client that has gone away; `http` has no name for it.
+        // 499 is nginx's "client closed request". The `http` crate has no constant for it.
         Kind::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
         Kind::Unavailable | Kind::SnapshotTooOld => StatusCode::SERVICE_UNAVAILABLE,
         Kind::Timeout => StatusCode::GATEWAY_TIMEOUT,
@@ -53,7 +53,7 @@ pub fn status_of(kind: Kind) -> StatusCode {
 
 impl From<Error> for ApiError {
     fn from(e: Error) -> Self {
-        Self { status: status_of(e.kind), message: e.message, retry_after: e.retry_after }
+        Self { status: http_status(e.kind), message: e.message, retry_after: e.retry_after }
     }
 }
 
@@ -68,18 +68,18 @@ impl IntoResponse for ApiError {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        let retryable =
+        let is_retryable =
             matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-        if retryable || self.retry_after.is_some() {
-            headers.insert(header::RETRY_AFTER, retry_after(self.retry_after));
+        if is_retryable || self.retry_after.is_some() {
+            headers.insert(header::RETRY_AFTER, retry_after_header(self.retry_after));
         }
         response
     }
 }
 
-/// Returns whole seconds, rounded up, and at least one, because a client that reads 0 comes back at once.
-fn retry_after(after: Option<Duration>) -> HeaderValue {
-    let seconds = after.map_or(1, |d| d.as_millis().div_ceil(1000).max(1));
+/// Formats `delay` as whole seconds, rounded up. The minimum is 1, because 0 makes clients retry immediately.
+fn retry_after_header(delay: Option<Duration>) -> HeaderValue {
+    let seconds = delay.map_or(1, |d| d.as_millis().div_ceil(1000).max(1));
     HeaderValue::from_str(&seconds.to_string()).unwrap_or(HeaderValue::from_static("1"))
 }
 
@@ -88,20 +88,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_after_is_rounded_up() {
-        assert_eq!(retry_after(None), "1");
-        assert_eq!(retry_after(Some(Duration::ZERO)), "1");
-        assert_eq!(retry_after(Some(Duration::from_millis(1001))), "2");
+    fn rounds_up_retry_after() {
+        assert_eq!(retry_after_header(None), "1");
+        assert_eq!(retry_after_header(Some(Duration::ZERO)), "1");
+        assert_eq!(retry_after_header(Some(Duration::from_millis(1001))), "2");
     }
 
     #[test]
-    fn refusals_are_plain_text_with_retry_after() {
-        let r = ApiError::from(Error::limit("slow down", Duration::from_secs(3))).into_response();
-        assert_eq!(r.status(), 429);
-        assert_eq!(r.headers()["content-type"], "text/plain; charset=utf-8");
-        assert_eq!(r.headers()["x-content-type-options"], "nosniff");
-        assert_eq!(r.headers()["retry-after"], "3");
-        let r = ApiError::bad_request("no").into_response();
-        assert!(!r.headers().contains_key("retry-after"));
+    fn responds_with_plain_text_and_retry_after() {
+        let response = ApiError::from(Error::limit("slow down", Duration::from_secs(3))).into_response();
+        assert_eq!(response.status(), 429);
+        assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
+        assert_eq!(response.headers()["x-content-type-options"], "nosniff");
+        assert_eq!(response.headers()["retry-after"], "3");
+        let response = ApiError::bad_request("no").into_response();
+        assert!(!response.headers().contains_key("retry-after"));
     }
 }

@@ -1,17 +1,29 @@
-//! The HTTP surface of Loki: routes, codecs, wording of errors.
+//! Loki-compatible HTTP API: routing, authentication, push decoding and response encoding.
 //!
-//! This crate owns what goes over HTTP: it decodes pushes without copying lines, reads the parameters of queries,
-//! writes answers in Loki's shapes, and gives every error the status code and the words that Loki's clients expect.
-//! It calls the services behind it through the traits of `skald-rpc` only. [`routes`] lists every route with its handler and
-//! the accounts that may use it.
+//! This crate decodes pushes without copying lines, parses query parameters, and encodes responses in Loki's
+//! formats. Errors use the status codes and messages that Loki clients expect.
 //!
-//! It never keeps an entry, never evaluates a query, and never opens a socket: a server shell is given the
-//! [`router`](router::router).
+//! It does not store entries, evaluate queries or open sockets. Handlers call the services through traits,
+//! most of them defined in `skald-rpc`.
+//!
+//! The entry point is [`router`](router::router), which builds an axum router from [`ApiDeps`]. [`routes`]
+//! lists every route with its handler and the permission it requires.
+//!
+//! ```no_run
+//! use axum::body::Body;
+//! use tower::ServiceExt as _;
+//!
+//! async fn is_ready(deps: skald_api::ApiDeps) -> Result<bool, Box<dyn std::error::Error>> {
+//!     let request = http::Request::get("/ready").body(Body::empty())?;
+//!     let response = skald_api::router(deps)?.oneshot(request).await?;
+//!     Ok(response.status().is_success())
+//! }
+//! ```
 
-mod active;
+mod active_queries;
 pub mod auth;
 mod body;
-mod browsers;
+mod browser_guard;
 pub mod cluster;
 mod compactor;
 pub mod config;
@@ -32,7 +44,7 @@ mod tenant;
 mod ui;
 
 pub use config::Config;
-pub use deletes::Deletes;
-pub use entries::{TableFile, TableFiles};
+pub use deletes::DeleteApi;
+pub use entries::{ResultEncoder, ResultEncoderFactory};
 pub use router::{ApiDeps, router};
 pub use status::{Flush, Node};

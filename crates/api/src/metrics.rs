@@ -1,4 +1,4 @@
-//! Metrics of requests, under the names that Loki's dashboards and alerts read.
+//! HTTP request metrics and tracing spans. Metric names match Loki's, so that its dashboards and alerts work.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use prometheus::{HistogramVec, IntGaugeVec, Registry};
-use skald_runtime::Instruments;
-use skald_runtime::http::AnswerBytes;
+use skald_runtime::MetricFactory;
+use skald_runtime::http::UncompressedSize;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -16,10 +16,11 @@ use crate::config::Config;
 use crate::routes::Route;
 use crate::tenant::tenant_name;
 
-/// Bounds of the durations of requests, in seconds.
-const BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0];
+/// Histogram buckets for request durations, in seconds.
+const DURATION_BUCKETS: &[f64] =
+    &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0];
 
-/// The instruments of this crate.
+/// Request metrics shared by all routes.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     duration: HistogramVec,
@@ -28,29 +29,29 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let factory = MetricFactory(registry);
         Ok(Self {
-            duration: r.histograms(
+            duration: factory.histogram_vec(
                 "loki_request_duration_seconds",
-                "Time until the response of a request began, in seconds.",
+                "Time until the response headers were ready, in seconds.",
                 &["method", "route", "status_code", "ws"],
-                BUCKETS,
+                DURATION_BUCKETS,
             )?,
-            inflight: r.gauges(
+            inflight: factory.gauge_vec(
                 "loki_inflight_requests",
-                "Requests that are being worked on.",
+                "Number of requests in flight.",
                 &["method", "route"],
             )?,
         })
     }
 }
 
-/// Observes the requests of one route.
+/// Middleware state for instrumenting one route.
 #[derive(Clone)]
 pub(crate) struct RouteObserver {
     metrics: Metrics,
     config: Arc<Config>,
-    /// The name of the route in metrics.
+    /// Value of the `route` metric label.
     label: Arc<str>,
 }
 
@@ -60,10 +61,10 @@ impl RouteObserver {
     }
 }
 
-/// Measures a request and gives it a span with its route, tenant and trace.
+/// Middleware that records request metrics and opens a span with the route, tenant and trace ID.
 pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request, next: Next) -> Response {
-    let method = method_name(request.method());
-    let inflight = Inflight::new(route.metrics.inflight.with_label_values(&[method, &*route.label]));
+    let method = method_label(request.method());
+    let inflight = InflightGuard::new(route.metrics.inflight.with_label_values(&[method, &*route.label]));
     let span = tracing::info_span!(
         "request",
         method,
@@ -75,9 +76,9 @@ pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request
     let start = Instant::now();
     let mut response = next.run(request).instrument(span.clone()).await;
     drop(inflight);
-    // Later the answer may be compressed, and nobody knows its size any more.
+    // Record the body size now, because it is unknown after compression.
     if let Some(size) = response.body().size_hint().exact() {
-        response.extensions_mut().insert(AnswerBytes(size as usize));
+        response.extensions_mut().insert(UncompressedSize(size as usize));
     }
     let status = response.status();
     span.record("status", status.as_u16());
@@ -87,24 +88,24 @@ pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request
     response
 }
 
-/// Counts a request as long as it lives. It is dropped, too, when the client goes away.
-struct Inflight(prometheus::IntGauge);
+/// Counts a request as in flight until dropped, which also covers client disconnects.
+struct InflightGuard(prometheus::IntGauge);
 
-impl Inflight {
+impl InflightGuard {
     fn new(gauge: prometheus::IntGauge) -> Self {
         gauge.inc();
         Self(gauge)
     }
 }
 
-impl Drop for Inflight {
+impl Drop for InflightGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-/// Returns the method as a label value. Clients may send any method, so unknown ones share a value.
-fn method_name(method: &http::Method) -> &'static str {
+/// Returns the `method` label value. Unknown methods map to `other` to bound the cardinality.
+fn method_label(method: &http::Method) -> &'static str {
     match method.as_str() {
         "GET" => "GET",
         "POST" => "POST",
@@ -116,7 +117,8 @@ fn method_name(method: &http::Method) -> &'static str {
     }
 }
 
-/// Returns the trace id of a W3C `traceparent` header, `00-<trace>-<span>-<flags>`, or an empty text without one.
+/// Returns the trace ID from the W3C `traceparent` header (`00-<trace>-<span>-<flags>`), or an empty string
+/// if it is missing or malformed.
 fn trace_id(request: &Request) -> &str {
     let parent = request.headers().get("traceparent").and_then(|v| v.to_str().ok()).unwrap_or("");
     let trace = parent.split('-').nth(1).unwrap_or("");

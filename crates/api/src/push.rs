@@ -1,13 +1,13 @@
-//! Pushes: from a request to [`Distributor::push`].
+//! Push handlers: decode an HTTP request and pass it to [`Distributor::push`].
 //!
-//! Every format takes the same way: the body is read, decompressed and decoded. Each of these
-//! takes memory from `distributor.inflight_bytes_max` before it uses it, and works on a thread of its own if there is much
-//! to do.
+//! All formats go through the same steps: read, decompress, decode. Each step reserves memory from
+//! `distributor.max_inflight_bytes` before allocating it. Large bodies are decompressed and decoded on a work
+//! pool.
 
-pub mod allowance;
+pub mod decode_budget;
+pub(crate) mod decompress;
 pub(crate) mod documents;
 pub mod encoding;
-pub(crate) mod inflate;
 pub mod json;
 mod metadata;
 pub mod otlp;
@@ -25,23 +25,23 @@ use skald_model::{EntryRef, Error, Kind, Push, PushStream, TenantLimits, Timesta
 use skald_rpc::Distributor;
 use skald_runtime::Clock;
 
-use self::allowance::{Allowance, Stop};
+use self::decode_budget::{DecodeBudget, DecodeError};
+use self::decompress::decompress;
 use self::encoding::{Compression, Format};
-use self::inflate::inflate;
 use crate::body::BodyLimit;
-use crate::body::budget::{BodyBudget, BodyMemory};
+use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
-use crate::tenant::tenant;
+use crate::tenant::request_tenant;
 
-/// The timestamp that Loki gives an entry without a time: Go's zero time, 0001-01-01, which wraps around in 64 bits of
-/// nanoseconds to some day of 1754.
+/// The timestamp that Loki assigns to an entry without one: Go's zero time, 0001-01-01, which as 64-bit
+/// nanoseconds wraps around to a date in 1754.
 pub const NO_TIMESTAMP: Timestamp = -6_795_364_578_871_345_152;
 
-/// The header of pushes whose entries come from another store: `X-Skald-Import: true`.
-pub const IMPORT: &str = "x-skald-import";
+/// Header that marks a push as an import from another store: `X-Skald-Import: true`.
+pub const IMPORT_HEADER: &str = "x-skald-import";
 
-/// State of the handlers for pushes.
+/// Shared state of the push handlers.
 #[derive(Clone)]
 pub(crate) struct PushState {
     pub(crate) config: Arc<Config>,
@@ -53,110 +53,114 @@ pub(crate) struct PushState {
 }
 
 impl PushState {
-    /// Reads a body, as it came, and returns it with its memory.
-    async fn read(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, BodyMemory), Error> {
-        let mut memory = self.budget.reserve_none();
+    /// Reads the raw body and returns it with its memory reservation.
+    async fn read_body(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, BodyReservation), Error> {
+        let mut reservation = self.budget.empty_reservation();
         let limit =
             BodyLimit { bytes: self.config.max_recv_msg_size, setting: "distributor.max_recv_msg_size" };
-        let body = memory.read(headers, body, limit).await?;
-        Ok((body, memory))
+        let body = reservation.read_body(headers, body, limit).await?;
+        Ok((body, reservation))
     }
 
-    /// Decompresses a body.
-    async fn inflate(
+    async fn decompress(
         &self,
-        memory: &mut BodyMemory,
+        reservation: &mut BodyReservation,
         body: Bytes,
         compression: Compression,
     ) -> Result<Bytes, Error> {
-        inflate(memory, body, compression, self.config.max_decompressed_size).await
+        decompress(reservation, body, compression, self.config.max_decompressed_size).await
     }
 }
 
 /// `POST /loki/api/v1/push`
 pub(crate) async fn push_v1(state: State<PushState>, request: Request) -> HandlerResult {
-    push(state, request, json::Form::V1).await
+    push(state, request, json::ApiVersion::V1).await
 }
 
 /// `POST /api/prom/push`
 pub(crate) async fn push_legacy(state: State<PushState>, request: Request) -> HandlerResult {
-    push(state, request, json::Form::Legacy).await
+    push(state, request, json::ApiVersion::Legacy).await
 }
 
-async fn push(State(state): State<PushState>, request: Request, form: json::Form) -> HandlerResult {
+async fn push(State(state): State<PushState>, request: Request, version: json::ApiVersion) -> HandlerResult {
     let (parts, body) = request.into_parts();
-    let tenant = tenant(&parts.headers, &state.config)?;
-    let imported = parts.headers.get(IMPORT).is_some_and(|value| value == "true");
+    let tenant = request_tenant(&parts.headers, &state.config)?;
+    let imported = parts.headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
     if imported && !state.config.imports_allowed {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            "imports are not allowed, as this server does not know its users; set auth.file, or auth.imports_open",
+            "imports are disabled because authentication is not configured; set auth.file or auth.imports_open",
         ));
     }
-    let (body, mut memory) = state.read(&parts.headers, body).await?;
-    let (format, compression) = encoding::of_headers(&parts.headers)?;
-    let message = state.inflate(&mut memory, body, compression).await?;
-    let (limit, allowance) = (state.config.max_decompressed_size, Allowance::of(&state.limits.of(&tenant)));
+    let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
+    let (format, compression) = encoding::parse_headers(&parts.headers)?;
+    let message = state.decompress(&mut reservation, body, compression).await?;
+    let limit = state.config.max_decompressed_size;
+    let budget = DecodeBudget::from_limits(&state.limits.for_tenant(&tenant));
     let push = match format {
         Format::Json => {
-            let usual = json::usual_bytes(message.len());
-            let work = move |allowance| json::decode(&message, form, allowance);
-            decode(&mut memory, usual, allowance, work).await?
+            let estimate = json::estimate_decode_bytes(message.len());
+            let work = move |budget| json::decode(&message, version, budget);
+            decode_with_budget(&mut reservation, estimate, budget, work).await?
         }
         Format::SnappyProtobuf => {
-            let usual = protobuf::usual_bytes(encoding::unsnapped_len(&message).min(limit));
-            let work = move |allowance| protobuf::decode_snappy(&message, limit, allowance);
-            decode(&mut memory, usual, allowance, work).await?
+            let estimate =
+                protobuf::estimate_decode_bytes(encoding::snappy_decompressed_len(&message).min(limit));
+            let work = move |budget| protobuf::decode_snappy(&message, limit, budget);
+            decode_with_budget(&mut reservation, estimate, budget, work).await?
         }
     };
-    memory.set_to(memory_bytes(&push)).await?;
+    reservation.resize(memory_bytes(&push)).await?;
     if push.streams.is_empty() {
-        return Err(no_streams().into());
+        return Err(no_streams_error().into());
     }
     state.distributor.push(&tenant, Push { imported, ..push }).await?;
     Ok(no_content())
 }
 
-/// Decodes a body that `memory` has. `decode` may take the `usual` bytes of memory. If it needs more, it begins anew with more.
-async fn decode<T: Send + 'static>(
-    memory: &mut BodyMemory,
-    usual: usize,
-    allowance: Allowance,
-    mut decode: impl Fn(Allowance) -> Result<T, Stop> + Send + 'static,
+/// Runs `decode` with a budget of `estimate` bytes, added to `reservation`. If the decoder exceeds its
+/// budget, grows the reservation and retries from scratch.
+async fn decode_with_budget<T: Send + 'static>(
+    reservation: &mut BodyReservation,
+    estimate: usize,
+    budget: DecodeBudget,
+    mut decode: impl Fn(DecodeBudget) -> Result<T, DecodeError> + Send + 'static,
 ) -> Result<T, Error> {
-    let (before, mut bytes) = (memory.bytes(), usual);
+    let base = reservation.bytes();
+    let mut bytes = estimate;
     loop {
-        memory.grow_to(before + bytes).await?;
-        let allowance = Allowance { bytes, ..allowance };
-        let (result, again) = memory.work(move || (decode(allowance), decode)).await?;
+        reservation.grow_to(base + bytes).await?;
+        let budget = DecodeBudget { remaining_bytes: bytes, ..budget };
+        let (result, decoder) = reservation.run_cpu_bound(move || (decode(budget), decode)).await?;
         match result {
             Ok(decoded) => return Ok(decoded),
-            Err(Stop::Invalid(error)) => return Err(*error),
-            Err(Stop::NoRoom) => bytes = memory.more_than(before, bytes)?,
+            Err(DecodeError::Invalid(error)) => return Err(*error),
+            Err(DecodeError::BudgetExceeded) => bytes = reservation.next_retry_size(base, bytes)?,
         }
-        decode = again;
+        decode = decoder;
     }
 }
 
-/// Returns the memory that a decoded push takes, in bytes.
+/// Returns the memory usage of a decoded push, in bytes.
 fn memory_bytes(push: &Push) -> usize {
     push.entries.memory_bytes() + push.streams.len() * size_of::<PushStream>()
 }
 
-/// Returns the memory that so many entries and streams take besides the body of their push, in bytes.
+/// Returns the memory that entry and stream descriptors use in addition to the body, in bytes.
 fn overhead_bytes(entries: usize, streams: usize) -> usize {
     entries * size_of::<EntryRef>() + streams * size_of::<PushStream>()
 }
 
-/// Returns the most [`overhead_bytes`] that a push may have for a body of this size. Pushes from real clients stay far
-/// below, since a timestamp alone takes twelve bytes. Without a bound, a body of empty entries would take a dozen times
-/// its size.
-fn overhead_bytes_max(body_bytes: usize) -> usize {
+/// Returns the maximum [`overhead_bytes`] allowed for a body of `body_bytes`.
+///
+/// Real pushes stay far below it, since a timestamp alone takes 12 bytes. Without this limit, a body of empty
+/// entries would expand to 12 times its size.
+fn max_overhead_bytes(body_bytes: usize) -> usize {
     body_bytes * 4 + (1 << 20)
 }
 
-/// Returns the refusal of a push without streams.
-pub(crate) fn no_streams() -> Error {
+/// Returns Loki's error for a push without streams.
+pub(crate) fn no_streams_error() -> Error {
     Error::new(Kind::Unprocessable, "error at least one valid stream is required for ingestion")
 }
 

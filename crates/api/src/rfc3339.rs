@@ -1,47 +1,54 @@
-//! Reads and writes times in RFC 3339, as Go's `time` package does.
+//! RFC 3339 parsing and formatting, compatible with Go's `time` package.
 
 use skald_model::Timestamp;
 
-/// Reads a text like `2026-01-15T01:00:00.5+01:00` and returns nanoseconds since the Unix epoch. Further digits are cut
-/// off. A time that 64 bits of nanoseconds cannot hold becomes the nearest one that they can.
+/// Parses a string like `2026-01-15T01:00:00.5+01:00` into nanoseconds since the Unix epoch. Digits beyond
+/// nanosecond precision are truncated, and timestamps outside the `i64` range saturate. Returns `None` for
+/// invalid input.
 pub fn parse(text: &str) -> Option<Timestamp> {
     let bytes = text.as_bytes();
     let (date, rest) = bytes.split_at_checked(10)?;
     let (year, month, day) = match date {
-        [y @ .., b'-', m1, m2, b'-', d1, d2] => (number(y)?, number(&[*m1, *m2])?, number(&[*d1, *d2])?),
-        _ => return None,
-    };
-    let (clock, rest) = rest.split_at_checked(9)?;
-    let (hour, minute, second) = match clock {
-        [b'T', h1, h2, b':', m1, m2, b':', s1, s2] => {
-            (number(&[*h1, *h2])?, number(&[*m1, *m2])?, number(&[*s1, *s2])?)
+        [y @ .., b'-', m1, m2, b'-', d1, d2] => {
+            (parse_digits(y)?, parse_digits(&[*m1, *m2])?, parse_digits(&[*d1, *d2])?)
         }
         _ => return None,
     };
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days = match month {
-        2 => 28 + i64::from(leap),
+    let (time_of_day, rest) = rest.split_at_checked(9)?;
+    let (hour, minute, second) = match time_of_day {
+        [b'T', h1, h2, b':', m1, m2, b':', s1, s2] => {
+            (parse_digits(&[*h1, *h2])?, parse_digits(&[*m1, *m2])?, parse_digits(&[*s1, *s2])?)
+        }
+        _ => return None,
+    };
+    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    let days_in_month = match month {
+        2 => 28 + i64::from(is_leap_year),
         4 | 6 | 9 | 11 => 30,
         1..=12 => 31,
         _ => return None,
     };
-    if !(1..=days).contains(&day) || hour > 23 || minute > 59 || second > 59 {
+    if !(1..=days_in_month).contains(&day) || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
-    let (nanos, rest) = fraction(rest)?;
-    let offset = zone(rest)?;
+    let (nanos, rest) = parse_fraction(rest)?;
+    let offset = parse_offset(rest)?;
     let seconds = days_since_epoch(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - offset;
     let total = i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     Some(total.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
 }
 
-/// Returns a time as text in UTC, without a fraction if that is 0, as Go's `RFC3339Nano`.
+/// Formats a timestamp in UTC like Go's `RFC3339Nano`, omitting trailing zeros in the fraction.
 pub fn format(t: Timestamp) -> String {
     let (seconds, nanos) = (t.div_euclid(1_000_000_000), t.rem_euclid(1_000_000_000));
-    let (days, clock) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-    let (year, month, day) = date_of(days);
-    let mut out =
-        format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", clock / 3600, clock / 60 % 60, clock % 60);
+    let (days, time_of_day) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let (year, month, day) = date_from_days(days);
+    let mut out = format!(
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}",
+        time_of_day / 3600,
+        time_of_day / 60 % 60,
+        time_of_day % 60
+    );
     if nanos > 0 {
         out.push_str(format!(".{nanos:09}").trim_end_matches('0'));
     }
@@ -49,12 +56,12 @@ pub fn format(t: Timestamp) -> String {
     out
 }
 
-fn number(digits: &[u8]) -> Option<i64> {
+fn parse_digits(digits: &[u8]) -> Option<i64> {
     digits.iter().try_fold(0, |n, d| d.is_ascii_digit().then(|| n * 10 + i64::from(d - b'0')))
 }
 
-/// Reads a fraction, `.5` or `,5`. Returns nanoseconds and the rest of the text.
-fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
+/// Parses an optional fraction (`.5` or `,5`). Returns nanoseconds and the remaining input.
+fn parse_fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     if !matches!(rest.first(), Some(b'.' | b',')) {
         return Some((0, rest));
     }
@@ -67,12 +74,12 @@ fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     Some((nanos, rest))
 }
 
-/// Reads a time zone and returns its seconds east of Greenwich.
-fn zone(rest: &[u8]) -> Option<i64> {
+/// Parses a UTC offset into seconds east of UTC.
+fn parse_offset(rest: &[u8]) -> Option<i64> {
     match rest {
         b"Z" => Some(0),
         [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
-            let (hours, minutes) = (number(&[*h1, *h2])?, number(&[*m1, *m2])?);
+            let (hours, minutes) = (parse_digits(&[*h1, *h2])?, parse_digits(&[*m1, *m2])?);
             let seconds = hours * 3600 + minutes * 60;
             (hours <= 24 && minutes < 60).then_some(if *sign == b'-' { -seconds } else { seconds })
         }
@@ -80,8 +87,9 @@ fn zone(rest: &[u8]) -> Option<i64> {
     }
 }
 
-/// Returns the days from 1970-01-01 to a date of the proleptic Gregorian calendar. Years begin in March here, so that
-/// the leap day is the last of its year; 400 years have 146,097 days.
+/// Returns the number of days from 1970-01-01 to a date in the proleptic Gregorian calendar (Howard Hinnant's
+/// `days_from_civil`). Years start in March here, so that the leap day comes last. A 400-year era has 146,097
+/// days.
 fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -91,15 +99,15 @@ fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
 }
 
 /// The inverse of [`days_since_epoch`].
-fn date_of(days: i64) -> (i64, i64, i64) {
+fn date_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
     let day_of_era = days.rem_euclid(146_097);
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
+    let month_from_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
     (era * 400 + year_of_era + i64::from(month <= 2), month, day)
 }
 
@@ -114,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn times() {
+    fn parses_valid_and_rejects_invalid() {
         const BASE: i64 = 1_768_438_800_000_000_000;
         check("2026-01-15T01:00:00Z", Some(BASE));
         check("2026-01-15T02:00:00+01:00", Some(BASE));
@@ -125,7 +133,7 @@ mod tests {
         check("2024-02-29T00:00:00Z", Some(1_709_164_800_000_000_000));
         check("9999-12-31T23:59:59Z", Some(i64::MAX));
         check("0001-01-01T00:00:00Z", Some(i64::MIN));
-        for bad in [
+        for invalid in [
             "",
             "2026-13-45",
             "2026-01-15 01:00:00Z",
@@ -138,20 +146,20 @@ mod tests {
             "2026-01-15t01:00:00z",
             "ü026-01-15T01:00:00Z",
         ] {
-            check(bad, None);
+            check(invalid, None);
         }
     }
 
     proptest! {
         #[test]
-        fn text_round_trips(t in any::<i64>()) {
+        fn format_round_trips(t in any::<i64>()) {
             prop_assert_eq!(parse(&format(t)), Some(t));
         }
 
         #[test]
         fn agrees_with_chrono(t in any::<i64>()) {
-            let theirs = chrono::DateTime::from_timestamp_nanos(t).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true);
-            prop_assert_eq!(parse(&theirs), Some(t));
+            let chrono_text = chrono::DateTime::from_timestamp_nanos(t).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true);
+            prop_assert_eq!(parse(&chrono_text), Some(t));
         }
     }
 }

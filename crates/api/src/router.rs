@@ -1,4 +1,5 @@
-//! Serves the [`routes`] of the roles that run in this process: observed, and behind their rights.
+//! Builds the router from the [`routes`] of the roles in this process, and adds metrics and authorization
+//! middleware.
 
 use std::sync::Arc;
 
@@ -16,86 +17,87 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
-use crate::auth::{self, Access, Auth, Guard};
-use crate::body::budget::{BodyBounds, BodyBudget, FORMS, PUSHES};
-use crate::browsers::{self, BrowserGuard};
+use crate::auth::{self, Access, Auth, AuthGuard};
+use crate::body::budget::{BodyBudget, BodyBudgetConfig, FORMS, PUSHES};
+use crate::browser_guard::{self, BrowserGuard};
 use crate::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
 use crate::compactor::CompactionState;
 use crate::config::Config;
-use crate::deletes::{DeleteState, Deletes};
-use crate::entries::TableFiles;
-use crate::entries::format::PARQUET;
+use crate::deletes::{DeleteApi, DeleteState};
+use crate::entries::ResultEncoderFactory;
+use crate::entries::format::PARQUET_MEDIA_TYPE;
 use crate::error::ApiError;
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::PushState;
 use crate::query::QueryState;
-use crate::query::params::Forms;
-use crate::routes::{self, Route, Served};
+use crate::query::params::FormBudget;
+use crate::routes::{self, Route, RouteEntry};
 use crate::rules::RuleState;
 use crate::status::{Flush, FlushState, Node, StatusState};
 use crate::tail::TailState;
-use crate::ui::PageState;
+use crate::ui::UiState;
 
-/// The parts that the HTTP surface needs. If a role does not run here, its part is `None`, and its routes answer 404.
+/// Dependencies of the HTTP API. A service is `None` if its role does not run in this process, and its routes
+/// then return 404.
 pub struct ApiDeps {
-    /// Settings.
+    /// API configuration.
     pub config: Config,
-    /// The clock, for requests that do not name a time.
+    /// Provides the current time for requests that omit time parameters.
     pub clock: Arc<dyn Clock>,
-    /// The registry that `/metrics` shows. The metrics of this crate are added to it.
+    /// The registry exposed at `/metrics`. This crate registers its own metrics in it.
     pub registry: Registry,
-    /// Answers questions about the process.
+    /// Reports the status and configuration of this process.
     pub node: Arc<dyn Node>,
-    /// The limits of tenants.
+    /// Per-tenant limits.
     pub limits: Arc<dyn TenantLimits>,
-    /// Takes pushes.
+    /// Handles pushes.
     pub distributor: Option<Arc<dyn Distributor>>,
-    /// Answers queries.
+    /// Executes queries.
     pub frontend: Option<Arc<dyn QueryFrontend>>,
-    /// Makes Parquet files of answers.
-    pub files: Option<Arc<dyn TableFiles>>,
-    /// Takes delete requests.
-    pub deletes: Option<Deletes>,
-    /// Writes memory to tables on request.
+    /// Encodes query results as Parquet. If `None`, requests for Parquet are rejected with 400.
+    pub parquet_encoders: Option<Arc<dyn ResultEncoderFactory>>,
+    /// Handles delete requests.
+    pub deletes: Option<DeleteApi>,
+    /// Flushes in-memory entries on request.
     pub flush: Option<Arc<dyn Flush>>,
-    /// The members of the cluster.
+    /// Reports cluster membership.
     pub members: Option<Arc<dyn Members>>,
-    /// Ends the ingester of this process.
+    /// Shuts down this process's ingester.
     pub lifecycle: Option<Arc<dyn Lifecycle>>,
-    /// The compactor of this process.
+    /// Reports the status of this process's compactor.
     pub compaction: Option<Arc<dyn Compaction>>,
-    /// The ruler of this process.
+    /// Manages alerting and recording rules.
     pub rules: Option<Arc<dyn Rules>>,
-    /// The accounts; `None` lets everybody in.
+    /// Built-in authentication. `None` disables it.
     pub auth: Option<Arc<Auth>>,
-    /// Owns what outlives its request: live tails, and flushes that nobody waits for.
+    /// Runs work that outlives its request: live tails and asynchronous flushes.
     pub tasks: Tasks,
 }
 
-/// Shorter answers are not compressed, in bytes. Loki has the same threshold.
-const COMPRESS_ABOVE: u16 = 1400;
+/// Smaller responses are not compressed. Loki uses the same threshold.
+const COMPRESSION_THRESHOLD_BYTES: u16 = 1400;
 
-/// The HTTP surface of a process.
-pub struct Surface {
-    /// Answers requests.
+/// A router together with its route table.
+pub struct Api {
+    /// The router that serves all routes.
     pub router: Router,
-    /// Every route that the router has.
+    /// The routes registered in `router`.
     pub routes: Vec<Route>,
 }
 
-/// Returns the router over `deps`.
+/// Builds the router.
 ///
 /// # Errors
-/// Fails if the registry holds metrics of the same names already.
+/// Fails if this crate's metrics are already registered in `deps.registry`.
 pub fn router(deps: ApiDeps) -> prometheus::Result<Router> {
-    Ok(surface(deps)?.router)
+    Ok(build_api(deps)?.router)
 }
 
-/// Returns the router over `deps` together with the table of its routes.
+/// Like [`router()`], but also returns the route table.
 ///
 /// # Errors
-/// Fails if the registry holds metrics of the same names already.
-pub fn surface(deps: ApiDeps) -> prometheus::Result<Surface> {
+/// Fails if this crate's metrics are already registered in `deps.registry`.
+pub fn build_api(deps: ApiDeps) -> prometheus::Result<Api> {
     let ApiDeps {
         config,
         clock,
@@ -104,7 +106,7 @@ pub fn surface(deps: ApiDeps) -> prometheus::Result<Surface> {
         limits,
         distributor,
         frontend,
-        files,
+        parquet_encoders,
         deletes,
         flush,
         members,
@@ -116,19 +118,19 @@ pub fn surface(deps: ApiDeps) -> prometheus::Result<Surface> {
     } = deps;
     let config = Arc::new(config);
     let metrics = Metrics::new(&registry)?;
-    let (wait, late_max) = (config.inflight_wait, config.body_late_max);
-    let pushes = BodyBounds { bytes: config.inflight_bytes_max, wait, late_max };
-    let budget = BodyBudget::new(PUSHES, pushes, &registry)?;
-    let forms = BodyBounds { bytes: config.form_bytes_max, wait, late_max };
-    let forms = Forms(BodyBudget::new(FORMS, forms, &registry)?);
+    let (wait, max_lag) = (config.inflight_wait, config.max_body_lag);
+    let push_bounds = BodyBudgetConfig { capacity: config.max_inflight_bytes, max_wait: wait, max_lag };
+    let budget = BodyBudget::new(PUSHES, push_bounds, &registry)?;
+    let form_bounds = BodyBudgetConfig { capacity: config.max_inflight_form_bytes, max_wait: wait, max_lag };
+    let forms = FormBudget(BodyBudget::new(FORMS, form_bounds, &registry)?);
     let mut builder =
         Builder { router: Router::new(), routes: vec![], metrics, config: config.clone(), forms, auth };
 
     let status = StatusState { config: config.clone(), node, limits: limits.clone(), registry };
-    builder.serve(routes::of_process(), &status);
-    if config.page_enabled && frontend.is_some() {
-        let page = PageState::new(&config.path_prefix)?;
-        builder.serve(routes::of_page(), &page);
+    builder.add_routes(routes::process_routes(), &status);
+    if config.ui_enabled && frontend.is_some() {
+        let ui = UiState::new(&config.path_prefix)?;
+        builder.add_routes(routes::ui_routes(), &ui);
     }
     if let Some(distributor) = distributor {
         let push = PushState {
@@ -139,11 +141,11 @@ pub fn surface(deps: ApiDeps) -> prometheus::Result<Surface> {
             budget,
             otlp_rules: Arc::default(),
         };
-        builder.serve(routes::of_distributor(), &push);
+        builder.add_routes(routes::distributor_routes(), &push);
     }
     if let Some(deletes) = deletes {
         let (config, clock, limits) = (config.clone(), clock.clone(), limits.clone());
-        builder.serve(routes::of_delete_requests(), &DeleteState { config, clock, limits, deletes });
+        builder.add_routes(routes::delete_request_routes(), &DeleteState { config, clock, limits, deletes });
     }
     if let Some(frontend) = frontend {
         let (config, clock) = (config.clone(), clock.clone());
@@ -151,83 +153,88 @@ pub fn surface(deps: ApiDeps) -> prometheus::Result<Surface> {
             config: config.clone(),
             clock: clock.clone(),
             frontend: frontend.clone(),
-            files,
+            parquet_encoders,
             pool: Arc::new(WorkPool::new(0)),
             active: Arc::default(),
         };
-        builder.serve(routes::of_query_frontend(), &query);
-        builder
-            .serve(routes::of_tails(), &TailState { config, clock, limits, frontend, tasks: tasks.clone() });
+        builder.add_routes(routes::query_frontend_routes(), &query);
+        builder.add_routes(
+            routes::tail_routes(),
+            &TailState { config, clock, limits, frontend, tasks: tasks.clone() },
+        );
     }
     if let Some(flush) = flush {
         let config = config.clone();
-        builder.serve(routes::of_flushes(), &FlushState { config, flush, tasks });
+        builder.add_routes(routes::flush_routes(), &FlushState { config, flush, tasks });
     }
     if let Some(lifecycle) = lifecycle {
-        builder.serve(routes::of_ingester(), &LifecycleState { lifecycle });
+        builder.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
     }
     if let Some(compaction) = compaction {
-        builder.serve(routes::of_compactor(), &CompactionState { compaction, clock: clock.clone() });
+        builder.add_routes(routes::compactor_routes(), &CompactionState { compaction, clock: clock.clone() });
     }
     if let Some(rules) = rules {
-        builder.serve(routes::of_ruler(), &RuleState { config, rules });
+        builder.add_routes(routes::ruler_routes(), &RuleState { config, rules });
     }
     if let Some(members) = members {
-        builder.serve(routes::of_cluster(), &ClusterState { members, clock });
+        builder.add_routes(routes::cluster_routes(), &ClusterState { members, clock });
     }
     Ok(builder.finish())
 }
 
-/// Puts the observer and the guard before each route.
+/// Collects routes and wraps each in its middleware.
 struct Builder {
     router: Router,
     routes: Vec<Route>,
     metrics: Metrics,
     config: Arc<Config>,
-    forms: Forms,
+    forms: FormBudget,
     auth: Option<Arc<Auth>>,
 }
 
 impl Builder {
-    fn serve<S: Clone + Send + Sync + 'static>(&mut self, routes: Vec<Served<S>>, state: &S) {
+    fn add_routes<S: Clone + Send + Sync + 'static>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
         for (route, methods) in routes {
             let observer = RouteObserver::new(&self.metrics, &self.config, &route);
             let mut methods = methods.with_state(state.clone()).layer(from_fn_with_state(observer, observe));
-            if route.changes {
-                methods = methods.layer(from_fn(browsers::refuse_get));
+            if route.has_mutating_get {
+                methods = methods.layer(from_fn(browser_guard::reject_browser_get));
             }
             methods = methods.layer(Extension(self.forms.clone()));
             if let Some(auth) = &self.auth {
-                let guard = Guard { auth: auth.clone(), access: route.access };
-                methods = methods.layer(from_fn_with_state(guard, auth::check));
+                let guard = AuthGuard { auth: auth.clone(), access: route.access };
+                methods = methods.layer(from_fn_with_state(guard, auth::require_auth));
             }
             self.router = std::mem::take(&mut self.router).route(route.path, methods);
             self.routes.push(route);
         }
     }
 
-    /// Strangers do not learn which routes there are: without credentials the answer is 401, whatever the path.
-    fn finish(self) -> Surface {
+    /// Adds fallbacks and global middleware. The fallbacks require authentication too, so that
+    /// unauthenticated clients get 401 for any path and cannot enumerate routes.
+    fn finish(self) -> Api {
         let mut router = match self.auth {
             None => self.router.fallback(not_found).method_not_allowed_fallback(method_not_allowed),
             Some(auth) => {
-                let guard = from_fn_with_state(Guard { auth, access: Access::Accounts }, auth::check);
+                let guard =
+                    from_fn_with_state(AuthGuard { auth, access: Access::Authenticated }, auth::require_auth);
                 self.router
                     .fallback(not_found.layer(guard.clone()))
                     .method_not_allowed_fallback(method_not_allowed.layer(guard))
             }
         };
-        if let Some(cors) = browsers::cors(&self.config) {
+        if let Some(cors) = browser_guard::cors(&self.config) {
             router = router.layer(cors);
         }
-        router = router.layer(from_fn_with_state(BrowserGuard::new(&self.config), browsers::check));
+        router = router.layer(from_fn_with_state(BrowserGuard::new(&self.config), browser_guard::check));
         if self.config.compress_responses {
-            let compression = CompressionLayer::new()
-                .quality(CompressionLevel::Fastest)
-                .compress_when(SizeAbove::new(COMPRESS_ABOVE).and(NotForContentType::const_new(PARQUET)));
+            let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(
+                SizeAbove::new(COMPRESSION_THRESHOLD_BYTES)
+                    .and(NotForContentType::const_new(PARQUET_MEDIA_TYPE)),
+            );
             router = router.layer(compression);
         }
-        Surface { router, routes: self.routes }
+        Api { router, routes: self.routes }
     }
 }
 

@@ -1,13 +1,14 @@
-//! Lists every route: who may use it, its methods, its path, its handler.
+//! Route tables: the required permission, methods, path and handler of every route.
 //!
-//! To add a route, write its handler in the module of its subject and add a line here. Each function lists the routes of
-//! one part of the process; [`surface`](crate::router::surface) serves those whose part runs.
+//! To add a route, write its handler in the relevant module and add a line here. Each `*_routes` function
+//! covers one component. [`build_api`](crate::router::build_api) registers the tables of the components that
+//! run in this process.
 
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
-use crate::active;
-use crate::auth::Access::{self, Accounts, Admin, Metrics, Open, Read, Write};
+use crate::active_queries;
+use crate::auth::Access::{self, Admin, Authenticated, Metrics, Open, Read, Write};
 use crate::cluster::{self, ClusterState, LifecycleState};
 use crate::compactor::{self, CompactionState};
 use crate::deletes::{self, DeleteState};
@@ -18,14 +19,14 @@ use crate::query::{self, QueryState, detected, patterns, volume};
 use crate::rules::{self, RuleState};
 use crate::status::{self, FlushState, StatusState};
 use crate::tail::{self, TailState};
-use crate::ui::{self, PageState};
+use crate::ui::{self, UiState};
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
 const PUT: MethodFilter = MethodFilter::PUT;
 const DELETE: MethodFilter = MethodFilter::DELETE;
 
-pub(crate) fn of_process() -> Vec<Served<StatusState>> {
+pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
     vec![
         route(Open, GET, "/ready", status::ready),
         route(Metrics, GET, "/metrics", status::metrics),
@@ -40,7 +41,7 @@ pub(crate) fn of_process() -> Vec<Served<StatusState>> {
     ]
 }
 
-pub(crate) fn of_distributor() -> Vec<Served<PushState>> {
+pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
     vec![
         route(Write, POST, "/loki/api/v1/push", push::push_v1),
         route(Write, POST, "/api/prom/push", push::push_legacy),
@@ -49,12 +50,12 @@ pub(crate) fn of_distributor() -> Vec<Served<PushState>> {
         route(Write, POST, "/insert/lines", push::documents::plain_lines),
         route(Write, POST, "/elasticsearch/_bulk", push::documents::bulk),
         route(Write, POST, "/_bulk", push::documents::bulk),
-        route(Write, GET, "/elasticsearch", push::documents::about),
-        route(Write, GET, "/elasticsearch/", push::documents::about),
+        route(Write, GET, "/elasticsearch", push::documents::cluster_info),
+        route(Write, GET, "/elasticsearch/", push::documents::cluster_info),
     ]
 }
 
-pub(crate) fn of_query_frontend() -> Vec<Served<QueryState>> {
+pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
     vec![
         route(Read, GET.or(POST), "/loki/api/v1/query_range", query::query_range),
         route(Read, GET.or(POST), "/loki/api/v1/query", query::query),
@@ -72,9 +73,9 @@ pub(crate) fn of_query_frontend() -> Vec<Served<QueryState>> {
         route(Read, GET.or(POST), "/loki/api/v1/detected_field/{name}/values", detected::field_values),
         route(Read, GET.or(POST), "/api/v1/entries", entries::entries),
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
-        route(Read, GET, "/api/v1/active-queries", active::of_tenant),
-        route(Admin, GET, "/api/v1/active-queries/all", active::of_all),
-        route(Admin, DELETE, "/api/v1/active-queries/{id}", active::end),
+        route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),
+        route(Admin, GET, "/api/v1/active-queries/all", active_queries::list_all),
+        route(Admin, DELETE, "/api/v1/active-queries/{id}", active_queries::cancel),
         route(Read, GET.or(POST), "/api/prom/query", query::legacy_query),
         route(Read, GET.or(POST), "/api/prom/label", query::legacy_labels),
         route(Read, GET.or(POST), "/api/prom/label/{name}/values", query::legacy_label_values),
@@ -82,14 +83,14 @@ pub(crate) fn of_query_frontend() -> Vec<Served<QueryState>> {
     ]
 }
 
-pub(crate) fn of_tails() -> Vec<Served<TailState>> {
+pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
     vec![
         route(Read, GET, "/loki/api/v1/tail", tail::tail),
         route(Read, GET, "/api/prom/tail", tail::legacy_tail),
     ]
 }
 
-pub(crate) fn of_delete_requests() -> Vec<Served<DeleteState>> {
+pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteState>> {
     vec![
         route(Admin, GET, "/loki/api/v1/delete", deletes::list),
         route(Admin, POST.or(PUT), "/loki/api/v1/delete", deletes::add),
@@ -98,25 +99,25 @@ pub(crate) fn of_delete_requests() -> Vec<Served<DeleteState>> {
     ]
 }
 
-pub(crate) fn of_flushes() -> Vec<Served<FlushState>> {
+pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
     vec![
-        changing_route(Admin, GET.or(POST), "/flush", status::flush),
+        mutating_get_route(Admin, GET.or(POST), "/flush", status::flush),
         route(Admin, POST, "/flush/tenant", status::flush_tenant),
     ]
 }
 
-pub(crate) fn of_ingester() -> Vec<Served<LifecycleState>> {
+pub(crate) fn ingester_routes() -> Vec<RouteEntry<LifecycleState>> {
     vec![
         route(Admin, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
-        changing_route(Admin, GET.or(POST), "/ingester/shutdown", cluster::shutdown),
+        mutating_get_route(Admin, GET.or(POST), "/ingester/shutdown", cluster::shutdown),
     ]
 }
 
-pub(crate) fn of_compactor() -> Vec<Served<CompactionState>> {
+pub(crate) fn compactor_routes() -> Vec<RouteEntry<CompactionState>> {
     vec![route(Admin, GET, "/compactor/status", compactor::status)]
 }
 
-pub(crate) fn of_ruler() -> Vec<Served<RuleState>> {
+pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
     vec![
         route(Read, GET, "/loki/api/v1/rules", rules::list),
         route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list_namespace),
@@ -130,12 +131,12 @@ pub(crate) fn of_ruler() -> Vec<Served<RuleState>> {
         route(Admin, DELETE, "/api/prom/rules/{namespace}", rules::delete_namespace),
         route(Read, GET, "/api/prom/rules/{namespace}/{group}", rules::get),
         route(Admin, DELETE, "/api/prom/rules/{namespace}/{group}", rules::delete),
-        route(Read, GET, "/prometheus/api/v1/rules", rules::evaluated),
+        route(Read, GET, "/prometheus/api/v1/rules", rules::group_states),
         route(Read, GET, "/prometheus/api/v1/alerts", rules::alerts),
     ]
 }
 
-pub(crate) fn of_cluster() -> Vec<Served<ClusterState>> {
+pub(crate) fn cluster_routes() -> Vec<RouteEntry<ClusterState>> {
     vec![
         route(Admin, GET.or(POST), "/ring", cluster::ring),
         route(Admin, GET, "/compactor/ring", compactor::ring),
@@ -143,52 +144,54 @@ pub(crate) fn of_cluster() -> Vec<Served<ClusterState>> {
     ]
 }
 
-pub(crate) fn of_page() -> Vec<Served<PageState>> {
+pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
     vec![
-        route(Accounts, GET.or(POST), "/", ui::root),
-        route(Accounts, GET, "/explore", ui::explore),
-        route(Accounts, GET, "/ui/{name}", ui::file),
+        route(Authenticated, GET.or(POST), "/", ui::root),
+        route(Authenticated, GET, "/explore", ui::explore),
+        route(Authenticated, GET, "/ui/{name}", ui::asset),
     ]
 }
 
-/// A path with the methods that one handler answers.
+/// A path and the methods that one handler serves on it.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
-    /// The accounts that may use it. A path whose methods need different rights has a route for each.
+    /// The required permission. A path whose methods need different permissions has one route per permission.
     pub access: Access,
-    /// The methods. `HEAD` goes with `GET`.
+    /// The HTTP methods. `GET` implies `HEAD`.
     pub methods: MethodFilter,
-    /// The path, with names in braces for parts that vary.
+    /// The path, with parameters in braces.
     pub path: &'static str,
-    /// True if its `GET` changes something, because Loki's tools need that. Browsers may not use it.
-    pub changes: bool,
+    /// Whether `GET` has side effects, for compatibility with Loki tooling. Browsers must use `POST` on such
+    /// routes.
+    pub has_mutating_get: bool,
 }
 
-/// A route and its handler, which works with the state `S`.
-pub(crate) type Served<S> = (Route, MethodRouter<S>);
+/// A route and its handler, which takes the state `S`.
+pub(crate) type RouteEntry<S> = (Route, MethodRouter<S>);
 
 fn route<S: Clone + Send + Sync + 'static, T: 'static>(
     access: Access,
     methods: MethodFilter,
     path: &'static str,
     handler: impl Handler<T, S>,
-) -> Served<S> {
-    (Route { access, methods, path, changes: false }, on(methods, handler))
+) -> RouteEntry<S> {
+    (Route { access, methods, path, has_mutating_get: false }, on(methods, handler))
 }
 
-/// Returns a route whose `GET` changes something.
-fn changing_route<S: Clone + Send + Sync + 'static, T: 'static>(
+/// Creates a route whose `GET` has side effects.
+fn mutating_get_route<S: Clone + Send + Sync + 'static, T: 'static>(
     access: Access,
     methods: MethodFilter,
     path: &'static str,
     handler: impl Handler<T, S>,
-) -> Served<S> {
+) -> RouteEntry<S> {
     let (route, methods) = route(access, methods, path, handler);
-    (Route { changes: true, ..route }, methods)
+    (Route { has_mutating_get: true, ..route }, methods)
 }
 
 impl Route {
-    /// Returns the name of the route in metrics, which Loki makes of its path: `loki_api_v1_label_name_values`.
+    /// Derives the `route` metric label from the path as Loki does, for example
+    /// `loki_api_v1_label_name_values`.
     pub(crate) fn metric_label(&self) -> String {
         let words = self.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
         match words.collect::<Vec<_>>().join("_") {
@@ -202,7 +205,8 @@ impl Route {
 mod tests {
     use super::*;
 
-    /// Returns the upstream of the gateway's longest matching prefix; `None` if that location refuses requests.
+    /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
+    /// that location rejects requests.
     fn upstream(path: &str) -> Option<&'static str> {
         let locations = include_str!("../../../deploy/helm/files/nginx.conf").split("location ").skip(1);
         let matching = locations
@@ -212,47 +216,50 @@ mod tests {
         Some(body.split_once("://")?.1.split_once([';', '/'])?.0)
     }
 
-    fn paths<S>(routes: &[Served<S>]) -> Vec<&'static str> {
+    fn paths<S>(routes: &[RouteEntry<S>]) -> Vec<&'static str> {
         routes.iter().map(|(route, _)| route.path).collect()
     }
 
     #[test]
-    fn the_gateway_sends_each_route_to_a_component_that_serves_it() {
+    fn gateway_forwards_each_route_to_its_component() {
         let tables = [
-            (paths(&of_process()), Some("query-frontend")),
-            (paths(&of_distributor()), Some("distributor")),
-            (paths(&of_query_frontend()), Some("query-frontend")),
-            (paths(&of_tails()), Some("query-frontend")),
-            (paths(&of_delete_requests()), Some("query-frontend")),
-            (paths(&of_flushes()), Some("query-frontend")),
-            (paths(&of_ingester()), None),
-            (paths(&of_compactor()), Some("compactor")),
-            (paths(&of_ruler()), Some("ruler")),
-            (paths(&of_cluster()), Some("query-frontend")),
-            (paths(&of_page()), Some("query-frontend")),
+            (paths(&process_routes()), Some("query-frontend")),
+            (paths(&distributor_routes()), Some("distributor")),
+            (paths(&query_frontend_routes()), Some("query-frontend")),
+            (paths(&tail_routes()), Some("query-frontend")),
+            (paths(&delete_request_routes()), Some("query-frontend")),
+            (paths(&flush_routes()), Some("query-frontend")),
+            (paths(&ingester_routes()), None),
+            (paths(&compactor_routes()), Some("compactor")),
+            (paths(&ruler_routes()), Some("ruler")),
+            (paths(&cluster_routes()), Some("query-frontend")),
+            (paths(&ui_routes()), Some("query-frontend")),
         ];
         assert_eq!(
-            include_str!("routes.rs").matches("() -> Vec<Served<").count(),
+            include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(),
             tables.len() + 1,
-            "a table is not checked"
+            "a route table is missing from this test"
         );
         for (paths, expected) in tables {
             for path in paths {
-                let concerns_one_process = ["/metrics", "/log_level"].contains(&path);
-                assert_eq!(upstream(path), expected.filter(|_| !concerns_one_process), "{path}");
+                let is_per_process = ["/metrics", "/log_level"].contains(&path);
+                assert_eq!(upstream(path), expected.filter(|_| !is_per_process), "{path}");
             }
         }
     }
 
     #[test]
-    fn metrics_call_routes_as_loki_does() {
+    fn metric_labels_match_loki() {
         for (path, name) in [
             ("/loki/api/v1/label/{name}/values", "loki_api_v1_label_name_values"),
             ("/loki/api/v1/drilldown-limits", "loki_api_v1_drilldown_limits"),
             ("/elasticsearch/_bulk", "elasticsearch_bulk"),
             ("/", "root"),
         ] {
-            assert_eq!(Route { access: Open, methods: GET, path, changes: false }.metric_label(), name);
+            assert_eq!(
+                Route { access: Open, methods: GET, path, has_mutating_get: false }.metric_label(),
+                name
+            );
         }
     }
 }

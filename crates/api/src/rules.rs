@@ -1,4 +1,5 @@
-//! `/loki/api/v1/rules` and `/prometheus/api/v1/rules` with `/alerts`: the rules of a tenant, and what they found.
+//! Ruler API: rule group management at `/loki/api/v1/rules`, and evaluation state at
+//! `/prometheus/api/v1/rules` and `/prometheus/api/v1/alerts`.
 
 use std::sync::Arc;
 
@@ -14,15 +15,16 @@ use skald_rpc::rules::{GroupFilter, RuleFilter, RuleKind};
 
 use crate::body::BodyLimit;
 use crate::config::Config;
-use crate::error::{ApiError, HandlerResult, status_of};
+use crate::error::{ApiError, HandlerResult, http_status};
 use crate::query::json;
-use crate::query::params::{Forms, Params};
-use crate::tenant::tenant;
+use crate::query::params::{FormBudget, Params};
+use crate::tenant::request_tenant;
 
-/// Longest group that is read.
-const GROUP: BodyLimit = BodyLimit { bytes: 10 << 20, setting: "of rule groups, 10 MiB" };
+/// Maximum size of a rule group definition.
+const RULE_GROUP_LIMIT: BodyLimit =
+    BodyLimit { bytes: 10 << 20, setting: "for rule group size (fixed at 10 MiB)" };
 
-/// State of the handlers for rules.
+/// State of the ruler handlers.
 #[derive(Clone)]
 pub(crate) struct RuleState {
     pub(crate) config: Arc<Config>,
@@ -31,7 +33,7 @@ pub(crate) struct RuleState {
 
 impl RuleState {
     fn tenant(&self, headers: &HeaderMap) -> Result<TenantId, Error> {
-        tenant(headers, &self.config)
+        request_tenant(headers, &self.config)
     }
 }
 
@@ -46,12 +48,12 @@ pub(crate) async fn list_namespace(
     Path(namespace): Path<String>,
     request: Request,
 ) -> HandlerResult {
-    list_groups(&state, request.into_parts().0, Some(decoded(&namespace))).await
+    list_groups(&state, request.into_parts().0, Some(decode_segment(&namespace))).await
 }
 
 async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String>) -> HandlerResult {
     let tenant = state.tenant(&request.headers)?;
-    let params = Params::of_url(&request.uri)?;
+    let params = Params::from_uri(&request.uri)?;
     let labels = params.first("labels").split(',').map(str::trim).filter(|pair| !pair.is_empty());
     let labels = labels.map(|pair| {
         let (name, value) = pair.split_once(':').ok_or_else(|| {
@@ -60,7 +62,7 @@ async fn list_groups(state: &RuleState, request: Parts, namespace: Option<String
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     let labels = labels.collect::<Result<Vec<_>, ApiError>>()?;
-    Ok(yaml(state.rules.groups(&tenant, &GroupFilter { namespace, labels }).await?))
+    Ok(yaml_response(state.rules.groups(&tenant, &GroupFilter { namespace, labels }).await?))
 }
 
 /// `GET /loki/api/v1/rules/{namespace}/{group}`
@@ -70,7 +72,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> HandlerResult {
     let tenant = state.tenant(&headers)?;
-    Ok(yaml(state.rules.group(&tenant, &decoded(&namespace), &decoded(&group)).await?))
+    Ok(yaml_response(state.rules.group(&tenant, &decode_segment(&namespace), &decode_segment(&group)).await?))
 }
 
 /// `POST /loki/api/v1/rules/{namespace}`
@@ -81,12 +83,15 @@ pub(crate) async fn set(
 ) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
     let (parts, body) = request.into_parts();
-    let forms = parts.extensions.get::<Forms>().ok_or_else(|| Error::internal("forms have no budget"))?;
-    let mut memory = forms.0.reserve_none();
-    let text = memory.read(&parts.headers, body, GROUP).await?;
-    // The text, and the group that is made of it.
-    memory.grow_to(3 * text.len()).await?;
-    state.rules.set_group(&tenant, &decoded(&namespace), &String::from_utf8_lossy(&text)).await?;
+    let budget = parts
+        .extensions
+        .get::<FormBudget>()
+        .ok_or_else(|| Error::internal("missing form budget request extension"))?;
+    let mut reservation = budget.0.empty_reservation();
+    let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
+    // Reserve memory for both the YAML source and the parsed group.
+    reservation.grow_to(3 * text.len()).await?;
+    state.rules.set_group(&tenant, &decode_segment(&namespace), &String::from_utf8_lossy(&text)).await?;
     Ok(accepted())
 }
 
@@ -97,7 +102,7 @@ pub(crate) async fn delete_namespace(
     headers: HeaderMap,
 ) -> HandlerResult {
     let tenant = state.tenant(&headers)?;
-    deleted(state.rules.delete(&tenant, &decoded(&namespace), None).await)
+    delete_response(state.rules.delete(&tenant, &decode_segment(&namespace), None).await)
 }
 
 /// `DELETE /loki/api/v1/rules/{namespace}/{group}`
@@ -107,29 +112,31 @@ pub(crate) async fn delete(
     headers: HeaderMap,
 ) -> HandlerResult {
     let tenant = state.tenant(&headers)?;
-    deleted(state.rules.delete(&tenant, &decoded(&namespace), Some(&decoded(&group))).await)
+    delete_response(
+        state.rules.delete(&tenant, &decode_segment(&namespace), Some(&decode_segment(&group))).await,
+    )
 }
 
 /// `GET /prometheus/api/v1/rules`
-pub(crate) async fn evaluated(State(state): State<RuleState>, request: Request) -> HandlerResult {
+pub(crate) async fn group_states(State(state): State<RuleState>, request: Request) -> HandlerResult {
     let tenant = state.tenant(request.headers())?;
-    let filter = match filter(&Params::of_url(request.uri())?) {
+    let filter = match parse_filter(&Params::from_uri(request.uri())?) {
         Ok(filter) => filter,
-        Err(error) => return Ok(envelope(StatusCode::BAD_REQUEST, "null", "bad_data", &error)),
+        Err(error) => return Ok(prometheus_response(StatusCode::BAD_REQUEST, "null", "bad_data", &error)),
     };
-    let groups = state.rules.evaluated(&tenant, &filter).await?;
-    Ok(envelope(StatusCode::OK, &format!("{{\"groups\":{groups}}}"), "", ""))
+    let groups = state.rules.group_states(&tenant, &filter).await?;
+    Ok(prometheus_response(StatusCode::OK, &format!("{{\"groups\":{groups}}}"), "", ""))
 }
 
 /// `GET /prometheus/api/v1/alerts`
 pub(crate) async fn alerts(State(state): State<RuleState>, headers: HeaderMap) -> HandlerResult {
     let tenant = state.tenant(&headers)?;
     let alerts = state.rules.alerts(&tenant).await?;
-    Ok(envelope(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}"), "", ""))
+    Ok(prometheus_response(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}"), "", ""))
 }
 
-/// Reads the parameters by which rules are chosen. Newer clients write lists with brackets.
-fn filter(params: &Params) -> Result<RuleFilter, String> {
+/// Parses the rule filter parameters. Lists are accepted as `name` or, from newer clients, as `name[]`.
+fn parse_filter(params: &Params) -> Result<RuleFilter, String> {
     let kind = match params.first("type").to_lowercase().as_str() {
         "" => None,
         "alert" => Some(RuleKind::Alerting),
@@ -147,43 +154,43 @@ fn filter(params: &Params) -> Result<RuleFilter, String> {
         groups: all("rule_group"),
         namespaces: all("file"),
         selectors: all("match"),
-        without_alerts: params.first("exclude_alerts") == "true",
+        exclude_alerts: params.first("exclude_alerts") == "true",
     })
 }
 
-/// Decodes a part of a path once more: clients of Loki write a slash as `%252F`.
-fn decoded(part: &str) -> String {
-    percent_decode_str(part).decode_utf8().map_or_else(|_| part.to_owned(), Into::into)
+/// Percent-decodes a path segment a second time, because Loki clients encode a slash as `%252F`.
+fn decode_segment(segment: &str) -> String {
+    percent_decode_str(segment).decode_utf8().map_or_else(|_| segment.to_owned(), Into::into)
 }
 
-fn yaml(text: String) -> Response {
+fn yaml_response(text: String) -> Response {
     let mut response = Response::new(Body::from(text));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/yaml"));
     response
 }
 
 fn accepted() -> Response {
-    envelope(StatusCode::ACCEPTED, "null", "", "")
+    prometheus_response(StatusCode::ACCEPTED, "null", "", "")
 }
 
-/// Returns the answer to a deletion. Failures of the store are JSON here, as Loki's are.
-fn deleted(outcome: Result<(), Error>) -> Result<Response, ApiError> {
-    match outcome {
+/// Builds the response to a deletion. As in Loki, storage errors are returned as JSON.
+fn delete_response(result: Result<(), Error>) -> Result<Response, ApiError> {
+    match result {
         Ok(()) => Ok(accepted()),
         Err(error) if error.kind == Kind::Internal => {
-            Ok(envelope(status_of(error.kind), "null", "server_error", &error.message))
+            Ok(prometheus_response(http_status(error.kind), "null", "server_error", &error.message))
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns an answer in the form of Prometheus' API, around data that is JSON already.
-fn envelope(status: StatusCode, data: &str, error_type: &str, error: &str) -> Response {
-    let word = if status.is_success() { "success" } else { "error" };
+/// Wraps `data`, which must be encoded JSON, in the Prometheus API response envelope.
+fn prometheus_response(status: StatusCode, data: &str, error_type: &str, error: &str) -> Response {
+    let status_text = if status.is_success() { "success" } else { "error" };
     let mut body =
-        format!("{{\"status\":\"{word}\",\"data\":{data},\"errorType\":\"{error_type}\",\"error\":");
+        format!("{{\"status\":\"{status_text}\",\"data\":{data},\"errorType\":\"{error_type}\",\"error\":");
     let mut quoted = vec![];
-    json::string(&mut quoted, error);
+    json::write_string(&mut quoted, error);
     body.push_str(&String::from_utf8_lossy(&quoted));
     body.push('}');
     let mut response = Response::new(Body::from(body));
@@ -197,23 +204,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_chosen_by_repeated_parameters() {
-        let filter_of = |query: &str| {
+    fn parses_filter_with_repeated_parameters() {
+        let parse = |query: &str| {
             let uri = format!("/x?{query}").parse().unwrap();
-            filter(&Params::of_url(&uri).unwrap())
+            parse_filter(&Params::from_uri(&uri).unwrap())
         };
-        let found = filter_of("type=ALERT&rule_name=a&rule_name[]=b&file=n&exclude_alerts=true").unwrap();
-        assert_eq!(found.kind, Some(RuleKind::Alerting));
-        assert_eq!((found.names, found.namespaces), (vec!["a".into(), "b".into()], vec!["n".into()]));
-        assert!(found.without_alerts && found.groups.is_empty());
-        assert_eq!(filter_of("type=recording").unwrap_err(), "not supported value \"recording\"");
-        assert_eq!(filter_of("type=").unwrap(), RuleFilter::default());
+        let filter = parse("type=ALERT&rule_name=a&rule_name[]=b&file=n&exclude_alerts=true").unwrap();
+        assert_eq!(filter.kind, Some(RuleKind::Alerting));
+        assert_eq!((filter.names, filter.namespaces), (vec!["a".into(), "b".into()], vec!["n".into()]));
+        assert!(filter.exclude_alerts && filter.groups.is_empty());
+        assert_eq!(parse("type=recording").unwrap_err(), "not supported value \"recording\"");
+        assert_eq!(parse("type=").unwrap(), RuleFilter::default());
     }
 
     #[test]
-    fn names_in_paths_are_decoded_once_more() {
-        for (part, name) in [("a%2Fb", "a/b"), ("100%", "100%"), ("a+b", "a+b"), ("ü", "ü")] {
-            assert_eq!(decoded(part), name);
+    fn decodes_double_encoded_path_segments() {
+        for (segment, name) in [("a%2Fb", "a/b"), ("100%", "100%"), ("a+b", "a+b"), ("ü", "ü")] {
+            assert_eq!(decode_segment(segment), name);
         }
     }
 }

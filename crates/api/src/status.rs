@@ -1,4 +1,4 @@
-//! Status and administration: readiness, build, configuration, metrics, log level, flush.
+//! Status and admin endpoints: readiness, build info, configuration, metrics, log level and flush.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ use skald_runtime::metrics::BuildInfo;
 use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
-use crate::tenant::tenant;
+use crate::tenant::request_tenant;
 
-/// The version of Loki whose API this is. Grafana turns features on by it.
+/// The Loki API version that Skald reports. Grafana enables features based on it.
 pub const LOKI_VERSION: &str = "3.5.0";
 
-/// Answers questions about the process.
+/// Exposes the status and configuration of this process.
 pub trait Node: Send + Sync + 'static {
-    /// Returns the reason why the process is not ready, or `None` if it is.
-    fn unready(&self) -> Option<String>;
+    /// Returns why the process is not ready, or `None` if it is ready.
+    fn not_ready_reason(&self) -> Option<String>;
 
-    /// Returns the parts that run in the process, with their states, such as `("ingester", "Running")`.
+    /// Returns the name and state of each service in the process, such as `("ingester", "Running")`.
     fn services(&self) -> Vec<(String, String)>;
 
     /// Returns the configuration as YAML.
@@ -38,21 +38,21 @@ pub trait Node: Send + Sync + 'static {
     /// Returns the limits of a tenant as YAML.
     fn tenant_limits(&self, tenant: &TenantId) -> String;
 
-    /// Returns the tenants that have limits of their own as YAML, each with all of its limits, or with `own` only with
-    /// those that are its own.
-    fn runtime_config(&self, own: bool) -> String;
+    /// Returns the limits of all tenants that have overrides, as YAML. With `overrides_only`, inherited
+    /// limits are omitted.
+    fn runtime_config(&self, overrides_only: bool) -> String;
 
-    /// Returns the level of the log: debug, info, warn or error.
+    /// Returns the current log level: `debug`, `info`, `warn` or `error`.
     fn log_level(&self) -> String;
 
-    /// Sets the level of the log.
+    /// Sets the log level.
     ///
     /// # Errors
-    /// Fails if there is no such level. The text goes to the client.
+    /// Fails if `level` is unknown. The message is returned to the client.
     fn set_log_level(&self, level: &str) -> Result<(), String>;
 
-    /// Returns the source and the time of the build.
-    fn build(&self) -> BuildInfo;
+    /// Returns the version, revision and date of the build.
+    fn build_info(&self) -> BuildInfo;
 }
 
 /// Selects a view of the configuration.
@@ -66,7 +66,7 @@ pub enum ConfigView {
     Diff,
 }
 
-/// State of the handlers for the process.
+/// State of the status handlers.
 #[derive(Clone)]
 pub(crate) struct StatusState {
     pub(crate) config: Arc<Config>,
@@ -77,8 +77,8 @@ pub(crate) struct StatusState {
 
 /// `GET /ready`
 pub(crate) async fn ready(State(state): State<StatusState>) -> Response {
-    match state.node.unready() {
-        None => text("ready\n".to_owned()),
+    match state.node.not_ready_reason() {
+        None => text_response("ready\n".to_owned()),
         Some(reason) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
     }
 }
@@ -88,46 +88,49 @@ pub(crate) async fn metrics(State(state): State<StatusState>) -> HandlerResult {
     let encoder = TextEncoder::new();
     let mut out = Vec::new();
     encoder.encode(&state.registry.gather(), &mut out).map_err(|e| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to write metrics: {e}"))
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to encode metrics: {e}"))
     })?;
     let mut response = Response::new(Body::from(out));
-    let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     Ok(response)
 }
 
 /// `GET /services`
 pub(crate) async fn services(State(state): State<StatusState>) -> Response {
-    text(state.node.services().iter().map(|(name, now)| format!("{name} => {now}\n")).collect())
+    text_response(
+        state.node.services().iter().map(|(name, status)| format!("{name} => {status}\n")).collect(),
+    )
 }
 
 /// `GET /config`
 pub(crate) async fn config(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (_, params) = Params::read(request).await?;
+    let (_, params) = Params::from_request(request).await?;
     let view = match params.first("mode") {
         "diff" => ConfigView::Diff,
         "defaults" => ConfigView::Defaults,
         _ => ConfigView::Effective,
     };
-    Ok(yaml(state.node.config(view)))
+    Ok(yaml_response(state.node.config(view)))
 }
 
 /// `GET /config/tenant/v1/limits`
 pub(crate) async fn tenant_limits(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = tenant(request.headers(), &state.config)?;
-    Ok(yaml(state.node.tenant_limits(&tenant)))
+    let tenant = request_tenant(request.headers(), &state.config)?;
+    Ok(yaml_response(state.node.tenant_limits(&tenant)))
 }
 
-/// `GET /runtime_config`: the tenants that have limits of their own. With `mode=diff` the other limits are left out.
+/// `GET /runtime_config`: returns the limits of tenants that have overrides. With `mode=diff`, returns only
+/// the overrides.
 pub(crate) async fn runtime_config(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (_, params) = Params::read(request).await?;
-    Ok(yaml(state.node.runtime_config(params.first("mode") == "diff")))
+    let (_, params) = Params::from_request(request).await?;
+    Ok(yaml_response(state.node.runtime_config(params.first("mode") == "diff")))
 }
 
 /// `GET /loki/api/v1/status/buildinfo`
 pub(crate) async fn build_info(State(state): State<StatusState>) -> Response {
-    let build = state.node.build();
-    json_value(&json!({
+    let build = state.node.build_info();
+    json_response(&json!({
         "version": LOKI_VERSION,
         "revision": build.revision,
         "branch": build.branch,
@@ -138,15 +141,17 @@ pub(crate) async fn build_info(State(state): State<StatusState>) -> Response {
     }))
 }
 
-/// `GET` and `POST /loki/api/v1/format_query`: the query as Loki prints it.
+/// `GET` and `POST /loki/api/v1/format_query`: pretty-prints a query as Loki does.
 pub(crate) async fn format_query(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let tenant = tenant(request.headers(), &state.config)?;
-    let (_, params) = Params::read(request).await?;
-    let options = ParseOptions { loki_strict: state.limits.of(&tenant).loki_strict };
-    Ok(match skald_logql::parse_within(params.first("query"), options, &mut RegexBudget::quick()) {
-        Ok(query) => json_value(&json!({ "status": "success", "data": skald_logql::format_query(&query) })),
+    let tenant = request_tenant(request.headers(), &state.config)?;
+    let (_, params) = Params::from_request(request).await?;
+    let options = ParseOptions { loki_strict: state.limits.for_tenant(&tenant).loki_strict };
+    Ok(match skald_logql::parse_with_budget(params.first("query"), options, &mut RegexBudget::quick()) {
+        Ok(query) => {
+            json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
+        }
         Err(e) => {
-            let mut response = json_value(&json!({ "status": "invalid-query", "error": e.to_string() }));
+            let mut response = json_response(&json!({ "status": "invalid-query", "error": e.to_string() }));
             *response.status_mut() = StatusCode::BAD_REQUEST;
             response
         }
@@ -155,26 +160,29 @@ pub(crate) async fn format_query(State(state): State<StatusState>, request: Requ
 
 /// `GET` and `POST /log_level`
 pub(crate) async fn log_level(State(state): State<StatusState>, request: Request) -> HandlerResult {
-    let (parts, params) = Params::read(request).await?;
+    let (parts, params) = Params::from_request(request).await?;
     if parts.method != Method::POST {
         let message = format!("Current log level is {}", state.node.log_level());
-        return Ok(json_value(&json!({ "message": message })));
+        return Ok(json_response(&json!({ "message": message })));
     }
     let level = params.first("log_level");
     Ok(match state.node.set_log_level(level) {
-        Ok(()) => json_value(&json!({ "message": format!("Log level set to {level}"), "status": "success" })),
+        Ok(()) => {
+            json_response(&json!({ "message": format!("Log level set to {level}"), "status": "success" }))
+        }
         Err(reason) => {
-            let mut response = json_value(&json!({ "message": reason, "status": "failed" }));
+            let mut response = json_response(&json!({ "message": reason, "status": "failed" }));
             *response.status_mut() = StatusCode::BAD_REQUEST;
             response
         }
     })
 }
 
-/// Writes memory to tables, of one ingester or of all.
+/// Flushes in-memory entries to tables, on one ingester or on all of them.
 #[async_trait]
 pub trait Flush: Send + Sync + 'static {
-    /// Writes all entries that are in memory now, of one tenant or of all, and returns when they are committed.
+    /// Flushes the entries currently in memory for `tenant`, or for all tenants if `None`. Returns once they
+    /// are committed.
     async fn flush(&self, tenant: Option<TenantId>) -> skald_model::Result<()>;
 }
 
@@ -185,7 +193,7 @@ impl<T: Ingester> Flush for T {
     }
 }
 
-/// State of the handlers for flushes.
+/// State of the flush handlers.
 #[derive(Clone)]
 pub(crate) struct FlushState {
     pub(crate) config: Arc<Config>,
@@ -193,15 +201,15 @@ pub(crate) struct FlushState {
     pub(crate) tasks: Tasks,
 }
 
-/// `GET` and `POST /flush`: writes memory to the tables and answers 204 when it is committed. With `wait=false` the
-/// answer comes at once, as Loki's does.
+/// `GET` and `POST /flush`: flushes all tenants and returns 204 once the entries are committed. With
+/// `wait=false` it returns immediately, as Loki does.
 pub(crate) async fn flush(state: State<FlushState>, request: Request) -> HandlerResult {
     run_flush(state, None, request).await
 }
 
-/// `POST /flush/tenant`: flushes the tenant of the request only.
+/// `POST /flush/tenant`: flushes only the request's tenant.
 pub(crate) async fn flush_tenant(state: State<FlushState>, request: Request) -> HandlerResult {
-    let tenant = tenant(request.headers(), &state.config)?;
+    let tenant = request_tenant(request.headers(), &state.config)?;
     run_flush(state, Some(tenant), request).await
 }
 
@@ -210,18 +218,18 @@ async fn run_flush(
     tenant: Option<TenantId>,
     request: Request,
 ) -> HandlerResult {
-    let (_, params) = Params::read(request).await?;
+    let (_, params) = Params::from_request(request).await?;
     let flush = state.flush;
     if matches!(params.first("wait"), "false" | "0") {
-        // Nobody waits for the result, so a failure is logged. A shutdown may cut the flush off: entries that it did
-        // not write are still in the write-ahead log.
+        // The client does not wait for the result, so failures are logged. Cancellation on shutdown is safe,
+        // because unflushed entries remain in the WAL.
         state.tasks.spawn("flush-by-request", |token| async move {
-            let outcome = tokio::select! {
+            let result = tokio::select! {
                 () = token.cancelled() => return,
-                outcome = flush.flush(tenant) => outcome,
+                result = flush.flush(tenant) => result,
             };
-            if let Err(error) = outcome {
-                tracing::warn!(%error, "flush by request failed");
+            if let Err(error) = result {
+                tracing::warn!(%error, "requested flush failed");
             }
         });
     } else {
@@ -230,20 +238,20 @@ async fn run_flush(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn text(body: String) -> Response {
-    with_type(body, "text/plain; charset=utf-8")
+fn text_response(body: String) -> Response {
+    with_content_type(body, "text/plain; charset=utf-8")
 }
 
-fn yaml(body: String) -> Response {
-    with_type(body, "text/yaml; charset=utf-8")
+fn yaml_response(body: String) -> Response {
+    with_content_type(body, "text/yaml; charset=utf-8")
 }
 
-pub(crate) fn json_value(value: &Value) -> Response {
-    with_type(value.to_string(), "application/json")
+pub(crate) fn json_response(value: &Value) -> Response {
+    with_content_type(value.to_string(), "application/json")
 }
 
-fn with_type(body: String, kind: &'static str) -> Response {
+fn with_content_type(body: String, content_type: &'static str) -> Response {
     let mut response = Response::new(Body::from(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -1,37 +1,39 @@
-//! Finds the tenant of a request.
+//! Resolves the tenant of a request from the `X-Scope-OrgID` header.
 
 use http::HeaderMap;
 use skald_model::{Error, Kind, TenantId};
 
 use crate::config::Config;
 
-const HEADER: &str = "x-scope-orgid";
+const TENANT_HEADER: &str = "x-scope-orgid";
 
-/// Returns the tenant that a request names, or the tenant of all requests if authentication is off.
-pub(crate) fn tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {
+/// Returns the single tenant in the header, or `no_auth_tenant` if `auth_enabled` is off.
+pub(crate) fn request_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {
     if !config.auth_enabled {
         return TenantId::new(&config.no_auth_tenant);
     }
-    let id = headers.get(HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
+    let id = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
     let id = id.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?;
-    if config.multi_tenant_queries_enabled && TenantId::of_query(id).is_ok_and(|t| t.is_joined()) {
+    if config.multi_tenant_queries_enabled && TenantId::parse_multi(id).is_ok_and(|t| t.is_multi_tenant()) {
         return Err(Error::invalid("multiple org IDs present"));
     }
     TenantId::new(id)
 }
 
-/// Returns the tenant of a query, or several (`a|b`) if the configuration allows that.
+/// Like [`request_tenant`], but accepts several tenants (`a|b`) if `multi_tenant_queries_enabled` is set.
 pub(crate) fn query_tenant(headers: &HeaderMap, config: &Config) -> Result<TenantId, Error> {
     if !config.auth_enabled || !config.multi_tenant_queries_enabled {
-        return tenant(headers, config);
+        return request_tenant(headers, config);
     }
-    let ids = headers.get(HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
-    TenantId::of_query(ids.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?)
+    let ids = headers.get(TENANT_HEADER).ok_or_else(|| Error::new(Kind::Unauthenticated, "no org id"))?;
+    TenantId::parse_multi(
+        ids.to_str().map_err(|_| Error::invalid("tenant ID contains unsupported characters"))?,
+    )
 }
 
-/// Returns the name of the tenant for logs and spans. It is empty if the name is missing or malformed.
+/// Returns the tenant name for logs and spans, or an empty string if it is missing or malformed.
 pub(crate) fn tenant_name(headers: &HeaderMap, config: &Config) -> String {
-    tenant(headers, config).map_or_else(|_| String::new(), |t| t.to_string())
+    request_tenant(headers, config).map_or_else(|_| String::new(), |t| t.to_string())
 }
 
 #[cfg(test)]
@@ -43,27 +45,27 @@ mod tests {
         let config = Config { auth_enabled, ..Config::default() };
         let mut headers = HeaderMap::new();
         if let Some(id) = header {
-            headers.insert(HEADER, id.parse().unwrap());
+            headers.insert(TENANT_HEADER, id.parse().unwrap());
         }
-        let got = tenant(&headers, &config).map(|t| t.to_string()).map_err(|e| e.message);
-        assert_eq!(got, expected.map(str::to_owned).map_err(str::to_owned));
+        let actual = request_tenant(&headers, &config).map(|t| t.to_string()).map_err(|e| e.message);
+        assert_eq!(actual, expected.map(str::to_owned).map_err(str::to_owned));
     }
 
     #[test]
-    fn queries_may_name_several_tenants_where_that_is_allowed() {
+    fn allows_multi_tenant_queries_when_enabled() {
         let mut headers = HeaderMap::new();
-        headers.insert(HEADER, "b|a".parse().unwrap());
-        let many = Config { multi_tenant_queries_enabled: true, ..Config::default() };
-        assert_eq!(query_tenant(&headers, &many).unwrap().as_str(), "a|b");
-        assert_eq!(tenant(&headers, &many).unwrap_err().message, "multiple org IDs present");
-        let one = Config::default();
-        assert_eq!(query_tenant(&headers, &one).unwrap_err().kind, Kind::InvalidArgument);
-        let open = Config { auth_enabled: false, ..many };
-        assert_eq!(query_tenant(&headers, &open).unwrap().as_str(), "fake");
+        headers.insert(TENANT_HEADER, "b|a".parse().unwrap());
+        let multi_tenant = Config { multi_tenant_queries_enabled: true, ..Config::default() };
+        assert_eq!(query_tenant(&headers, &multi_tenant).unwrap().as_str(), "a|b");
+        assert_eq!(request_tenant(&headers, &multi_tenant).unwrap_err().message, "multiple org IDs present");
+        let single_tenant = Config::default();
+        assert_eq!(query_tenant(&headers, &single_tenant).unwrap_err().kind, Kind::InvalidArgument);
+        let no_auth = Config { auth_enabled: false, ..multi_tenant };
+        assert_eq!(query_tenant(&headers, &no_auth).unwrap().as_str(), "fake");
     }
 
     #[test]
-    fn the_header_counts_only_with_authentication() {
+    fn uses_header_only_when_auth_enabled() {
         check(true, Some("team-a"), Ok("team-a"));
         check(true, None, Err("no org id"));
         check(true, Some(""), Err("no org id"));

@@ -1,7 +1,7 @@
-//! Serves the page for people: static files, built from the sources in `ui/` and embedded in the binary.
+//! Serves the web UI: static assets built from `ui/` and embedded in the binary.
 //!
-//! The page uses the API as any client does, so nothing here knows about logs. `GET /` shows it to browsers; a client that
-//! does not ask for HTML gets the answer of a path that does not exist, as from Loki.
+//! The web UI is an ordinary API client, so this module has no query logic. `GET /` serves it only to clients
+//! that accept HTML. Other clients get 404, as they do from Loki.
 
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
@@ -20,77 +20,77 @@ use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
 use crate::router::not_found;
 
-/// The page asks this server alone, runs no script but its own, and cannot be shown inside of another page.
+/// Restricts the web UI to same-origin requests and scripts, and forbids embedding it in frames.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                                        connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The document, as it is served below a prefix.
+/// Holds `index.html`, rewritten for the configured path prefix.
 #[derive(Clone)]
-pub(crate) struct PageState(Arc<File>);
+pub(crate) struct UiState(Arc<Asset>);
 
-impl PageState {
-    /// The document names its files relative to its own path, which works behind proxies that cut a prefix off. Below a prefix of
-    /// this server, it has no slash at its end, so there the names begin with the prefix.
+impl UiState {
+    /// `index.html` uses relative asset URLs, which work behind proxies that strip a prefix. Under the
+    /// server's own `prefix`, its path has no trailing slash, so the URLs are rewritten to absolute paths.
     pub(crate) fn new(prefix: &str) -> std::io::Result<Self> {
-        let [document, ..] = &FILES;
-        let zipped = match prefix {
-            "" => document.zipped.clone(),
+        let [index, ..] = &ASSETS;
+        let gzipped = match prefix {
+            "" => index.gzipped.clone(),
             prefix => {
-                let text = String::from_utf8_lossy(&document.content()).into_owned();
+                let html = String::from_utf8_lossy(&index.decompress()).into_owned();
                 let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-                encoder.write_all(text.replace("=\"ui/", &format!("=\"{prefix}/ui/")).as_bytes())?;
+                encoder.write_all(html.replace("=\"ui/", &format!("=\"{prefix}/ui/")).as_bytes())?;
                 encoder.finish()?.into()
             }
         };
-        Ok(Self(Arc::new(File { zipped, ..*document })))
+        Ok(Self(Arc::new(Asset { gzipped, ..*index })))
     }
 }
 
-/// An embedded file.
-struct File {
+/// A static file embedded in the binary.
+struct Asset {
     name: &'static str,
     content_type: &'static str,
-    /// The content, compressed by gzip.
-    zipped: Cow<'static, [u8]>,
+    gzipped: Cow<'static, [u8]>,
 }
 
-macro_rules! file {
+macro_rules! asset {
     ($name:literal, $content_type:literal) => {
-        File {
+        Asset {
             name: $name,
             content_type: $content_type,
-            zipped: Cow::Borrowed(include_bytes!(concat!("../../../ui/dist/", $name, ".gz"))),
+            gzipped: Cow::Borrowed(include_bytes!(concat!("../../../ui/dist/", $name, ".gz"))),
         }
     };
 }
 
-/// The files, the document itself first.
-static FILES: [File; 6] = [
-    file!("index.html", "text/html; charset=utf-8"),
-    file!("app.js", "text/javascript; charset=utf-8"),
-    file!("common.js", "text/javascript; charset=utf-8"),
-    file!("editor.js", "text/javascript; charset=utf-8"),
-    file!("app.css", "text/css; charset=utf-8"),
-    file!("icon.svg", "image/svg+xml"),
+/// All assets. `index.html` must come first.
+static ASSETS: [Asset; 6] = [
+    asset!("index.html", "text/html; charset=utf-8"),
+    asset!("app.js", "text/javascript; charset=utf-8"),
+    asset!("common.js", "text/javascript; charset=utf-8"),
+    asset!("editor.js", "text/javascript; charset=utf-8"),
+    asset!("app.css", "text/css; charset=utf-8"),
+    asset!("icon.svg", "image/svg+xml"),
 ];
 
-/// `/`: the page for browsers, and nothing for others.
+/// `/`: serves the web UI to browsers, and 404 to other clients.
 pub(crate) async fn root(
-    State(PageState(document)): State<PageState>,
+    State(UiState(index)): State<UiState>,
     method: Method,
     headers: HeaderMap,
 ) -> HandlerResult {
     let accepts_html = |value: &HeaderValue| value.to_str().is_ok_and(|text| text.contains("text/html"));
     let is_browser = headers.get_all(header::ACCEPT).iter().any(accepts_html);
-    match is_browser && matches!(method, Method::GET | Method::HEAD) {
-        true => document.answer(&headers),
-        false => Ok(not_found().await.into_response()),
+    if is_browser && matches!(method, Method::GET | Method::HEAD) {
+        index.respond(&headers)
+    } else {
+        Ok(not_found().await.into_response())
     }
 }
 
-/// `/explore`: the address of Grafana's page for queries, which links of alerts have. It leads to the same query on this page.
+/// `/explore`: redirects Grafana Explore URLs, which alerts link to, to the same query in the web UI.
 pub(crate) async fn explore(request: Request) -> HandlerResult {
-    let left = Params::of_url(request.uri())?.first("left").to_owned();
+    let left = Params::from_uri(request.uri())?.first("left").to_owned();
     let left: serde_json::Value = serde_json::from_str(&left).unwrap_or_default();
     let query = left["queries"][0]["expr"].as_str().unwrap_or_default();
     let encoded = percent_encoding::utf8_percent_encode(query, percent_encoding::NON_ALPHANUMERIC);
@@ -99,23 +99,23 @@ pub(crate) async fn explore(request: Request) -> HandlerResult {
     *response.status_mut() = StatusCode::SEE_OTHER;
     response.headers_mut().insert(
         header::LOCATION,
-        location.map_err(|_| ApiError::bad_request("the query cannot stand in an address"))?,
+        location.map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?,
     );
     Ok(response)
 }
 
-/// `/ui/{name}`: a file that the page needs.
-pub(crate) async fn file(Path(name): Path<String>, headers: HeaderMap) -> HandlerResult {
-    match FILES[1..].iter().find(|file| file.name == name) {
-        Some(file) => file.answer(&headers),
+/// `/ui/{name}`: serves a static asset.
+pub(crate) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> HandlerResult {
+    match ASSETS[1..].iter().find(|asset| asset.name == name) {
+        Some(asset) => asset.respond(&headers),
         None => Ok(not_found().await.into_response()),
     }
 }
 
-impl File {
-    /// Browsers keep the file, and ask each time whether it is still the same.
-    fn answer(&self, request: &HeaderMap) -> HandlerResult {
-        let tag = self.tag();
+impl Asset {
+    /// Serves the asset with an `ETag`. Browsers cache it, but revalidate it on every use.
+    fn respond(&self, headers: &HeaderMap) -> HandlerResult {
+        let etag = self.etag();
         let mut response = Response::new(Body::empty());
         let mut set = |name, value: &str| {
             let value =
@@ -124,36 +124,38 @@ impl File {
             Ok::<_, ApiError>(())
         };
         set(header::CONTENT_TYPE, self.content_type)?;
-        set(header::ETAG, &tag)?;
+        set(header::ETAG, &etag)?;
         set(header::CACHE_CONTROL, "no-cache")?;
         set(header::VARY, "accept, accept-encoding")?;
         set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)?;
         set(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
         set(header::REFERRER_POLICY, "no-referrer")?;
-        let lists = |name, text: &str| {
-            request.get_all(name).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
+        let header_contains = |name, needle: &str| {
+            headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(needle)))
         };
-        if lists(header::IF_NONE_MATCH, &tag) {
+        if header_contains(header::IF_NONE_MATCH, &etag) {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-        } else if lists(header::ACCEPT_ENCODING, "gzip") {
+        } else if header_contains(header::ACCEPT_ENCODING, "gzip") {
             set(header::CONTENT_ENCODING, "gzip")?;
-            *response.body_mut() = Bytes::copy_from_slice(&self.zipped).into();
+            *response.body_mut() = Bytes::copy_from_slice(&self.gzipped).into();
         } else {
-            *response.body_mut() = self.content().into();
+            *response.body_mut() = self.decompress().into();
         }
         Ok(response)
     }
 
-    /// Returns the checksum and the length of the content, with which each gzip file ends.
-    fn tag(&self) -> String {
-        let end = &self.zipped[self.zipped.len().saturating_sub(8)..];
-        let digits: String = end.iter().map(|byte| format!("{byte:02x}")).collect();
+    /// Derives the `ETag` from the gzip trailer, which holds the CRC-32 and length of the content (RFC 1952).
+    fn etag(&self) -> String {
+        let trailer = &self.gzipped[self.gzipped.len().saturating_sub(8)..];
+        let digits: String = trailer.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("\"{digits}\"")
     }
 
-    fn content(&self) -> Vec<u8> {
+    fn decompress(&self) -> Vec<u8> {
         let mut content = Vec::new();
-        GzDecoder::new(&*self.zipped).read_to_end(&mut content).expect("the embedded files are whole");
+        GzDecoder::new(&*self.gzipped)
+            .read_to_end(&mut content)
+            .expect("embedded assets should be valid gzip");
         content
     }
 }
@@ -163,11 +165,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_embedded_files_are_whole_and_small() {
-        for file in &FILES {
-            assert!(!file.content().is_empty(), "{}", file.name);
+    fn embedded_assets_are_valid_and_small() {
+        for asset in &ASSETS {
+            assert!(!asset.decompress().is_empty(), "{}", asset.name);
         }
-        let bytes: usize = FILES.iter().map(|file| file.zipped.len()).sum();
+        let bytes: usize = ASSETS.iter().map(|asset| asset.gzipped.len()).sum();
         assert!(bytes < 250_000, "{bytes}");
     }
 }

@@ -1,4 +1,5 @@
-//! The server and the credentials: from flags first, then from the environment.
+//! Connection settings: server address, tenant and credentials. Flags take precedence over environment
+//! variables.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,43 +12,45 @@ use url::Url;
 
 use crate::tls::TlsFlags;
 
-/// The address where Skald and Loki listen by default.
+/// The default listen address of Skald and Loki.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:3100";
 
-/// Flags that every command takes. Each can stand in the environment as `SKALD_…` or, as for logcli, `LOKI_…`.
+/// Connection flags shared by all subcommands. Most fall back to `SKALD_…` variables, then to logcli's
+/// `LOKI_…`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub struct Connection {
-    /// The server, with its path prefix if it has one [env: SKALD_ADDR, LOKI_ADDR] [default: http://127.0.0.1:3100]
+    /// Server URL, including any path prefix [env: SKALD_ADDR, LOKI_ADDR] [default: http://127.0.0.1:3100]
     #[arg(long, value_name = "URL")]
     pub(crate) addr: Option<String>,
-    /// The tenant [env: SKALD_ORG_ID, LOKI_ORG_ID]
+    /// Tenant ID [env: SKALD_ORG_ID, LOKI_ORG_ID]
     #[arg(long, visible_alias = "org-id", value_name = "NAME")]
     pub(crate) tenant: Option<String>,
-    /// User for basic authentication [env: SKALD_USERNAME, LOKI_USERNAME]
+    /// Username for basic authentication [env: SKALD_USERNAME, LOKI_USERNAME]
     #[arg(long, value_name = "NAME")]
     pub(crate) username: Option<String>,
-    /// Password for basic authentication; better in the environment [env: SKALD_PASSWORD, LOKI_PASSWORD]
+    /// Password for basic authentication; prefer the environment variable [env: SKALD_PASSWORD,
+    /// LOKI_PASSWORD]
     #[arg(long)]
     pub(crate) password: Option<String>,
-    /// Bearer token; better in the environment [env: SKALD_BEARER_TOKEN, LOKI_BEARER_TOKEN]
+    /// Bearer token; prefer the environment variable [env: SKALD_BEARER_TOKEN, LOKI_BEARER_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     pub(crate) bearer_token: Option<String>,
-    /// File with the bearer token [env: SKALD_BEARER_TOKEN_FILE, LOKI_BEARER_TOKEN_FILE]
+    /// File containing the bearer token [env: SKALD_BEARER_TOKEN_FILE, LOKI_BEARER_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     pub(crate) bearer_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
-    /// A further request header; may be repeated
+    /// Additional request header; may be repeated
     #[arg(long = "header", value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
-    /// Ask the server to compress its answers
+    /// Request gzip-compressed responses
     #[arg(long)]
     pub(crate) compress: bool,
-    /// Repeat a request up to this often after 429, 5xx or a broken connection
+    /// Maximum number of retries after a 429, a 5xx or a broken connection
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) retries: u32,
-    /// Give up if an answer, or its next part, takes longer
+    /// Timeout for the response and for each chunk of its body
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     /// Print only results and errors
@@ -55,75 +58,78 @@ pub struct Connection {
     pub(crate) quiet: bool,
 }
 
-/// The connection as flags and environment define it.
+/// Connection settings resolved from flags and environment variables.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// The server.
+    /// Base URL of the server.
     pub(crate) address: Url,
-    /// Headers of every request: tenant, authorisation, the caller's own.
+    /// Headers sent with every request: tenant, authorization and any `--header` values.
     pub(crate) headers: HeaderMap,
-    /// The flags about TLS.
     pub(crate) tls: TlsFlags,
-    /// Asks the server to compress its answers.
+    /// Whether to request gzip-compressed responses.
     pub(crate) compress: bool,
-    /// The most repetitions of one request.
+    /// Maximum number of retries per request.
     pub(crate) retries: u32,
-    /// The longest wait for an answer, or for its next part.
+    /// Timeout for the response and for each chunk of its body.
     pub(crate) timeout: Duration,
 }
 
 impl Connection {
-    /// Returns the connection to a server of this machine that was started just now.
-    pub fn to(address: std::net::SocketAddr) -> Self {
+    /// Returns quiet, plain-HTTP connection flags without retries, for a server that the caller started
+    /// locally.
+    pub fn for_local_server(address: std::net::SocketAddr) -> Self {
         let timeout = Duration::from_secs(60);
         Self { addr: Some(format!("http://{address}")), timeout, quiet: true, ..Self::default() }
     }
 
-    /// Joins flags and environment.
-    pub(crate) fn settings(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Settings> {
-        let or = |flag: &Option<String>, name: &str| flag.clone().or_else(|| of_family(&variable, name));
+    /// Merges the flags with the environment variables that `env` looks up.
+    pub(crate) fn resolve(&self, env: impl Fn(&str) -> Option<String>) -> Result<Settings> {
+        let flag_or_env =
+            |flag: &Option<String>, name: &str| flag.clone().or_else(|| prefixed_env_var(&env, name));
 
         let mut headers = HeaderMap::new();
-        if let Some(tenant) = or(&self.tenant, "ORG_ID") {
-            headers.insert("x-scope-orgid", value("the tenant", &tenant)?);
+        if let Some(tenant) = flag_or_env(&self.tenant, "ORG_ID") {
+            headers.insert("x-scope-orgid", header_value("tenant", &tenant)?);
         }
-        let token = match or(&self.bearer_token, "BEARER_TOKEN") {
+        let token = match flag_or_env(&self.bearer_token, "BEARER_TOKEN") {
             Some(token) => Some(token),
             None => self
                 .bearer_token_file
                 .clone()
-                .or_else(|| of_family(&variable, "BEARER_TOKEN_FILE").map(PathBuf::from))
+                .or_else(|| prefixed_env_var(&env, "BEARER_TOKEN_FILE").map(PathBuf::from))
                 .map(|path| {
                     std::fs::read_to_string(&path)
                         .with_context(|| format!("failed to read the bearer token from {}", path.display()))
                 })
                 .transpose()?,
         };
-        let user = or(&self.username, "USERNAME");
+        let user = flag_or_env(&self.username, "USERNAME");
         let credentials = match (user, token) {
-            (Some(_), Some(_)) => bail!("give a user and a password or a bearer token, not both"),
+            (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
             (Some(username), None) => {
-                let password = or(&self.password, "PASSWORD").unwrap_or_default();
+                let password = flag_or_env(&self.password, "PASSWORD").unwrap_or_default();
                 Some(Credentials::Basic { username, password })
             }
             (None, Some(token)) => Some(Credentials::Bearer(token)),
             (None, None) => None,
         };
         if let Some(credentials) = credentials {
-            let value = credentials.header().with_context(|| unfit("the authorisation"))?;
+            let value = credentials.header().with_context(|| invalid_header_message("credentials"))?;
             headers.insert(AUTHORIZATION, value);
         }
         for header in &self.headers {
             let (name, text) =
                 header.split_once(':').with_context(|| format!("--header {header}: expected NAME: VALUE"))?;
             let name: HeaderName =
-                name.trim().parse().with_context(|| format!("--header {header}: not a header name"))?;
-            headers.append(name, value("--header", text.trim())?);
+                name.trim().parse().with_context(|| format!("--header {header}: invalid header name"))?;
+            headers.append(name, header_value("--header", text.trim())?);
         }
         Ok(Settings {
-            address: address(&or(&self.addr, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into()))?,
+            address: parse_address(
+                &flag_or_env(&self.addr, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into()),
+            )?,
             headers,
-            tls: self.tls.or(&variable),
+            tls: self.tls.with_env_fallback(&env),
             compress: self.compress,
             retries: self.retries,
             timeout: self.timeout,
@@ -131,50 +137,49 @@ impl Connection {
     }
 }
 
-/// Returns the variable `SKALD_name` or `LOKI_name` of an environment, unless it is empty.
-pub(crate) fn of_family(environment: impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
-    let mut families = ["SKALD", "LOKI"].iter();
-    families.find_map(|family| environment(&format!("{family}_{name}")).filter(|text| !text.is_empty()))
+/// Returns the first non-empty value of the variables `SKALD_<name>` and `LOKI_<name>`.
+pub(crate) fn prefixed_env_var(env: impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
+    let mut prefixes = ["SKALD", "LOKI"].iter();
+    prefixes.find_map(|prefix| env(&format!("{prefix}_{name}")).filter(|text| !text.is_empty()))
 }
 
-fn value(what: &str, text: &str) -> Result<HeaderValue> {
-    HeaderValue::from_str(text).with_context(|| unfit(what))
+fn header_value(source: &str, text: &str) -> Result<HeaderValue> {
+    HeaderValue::from_str(text).with_context(|| invalid_header_message(source))
 }
 
-fn unfit(what: &str) -> String {
-    format!("{what} has characters that no header can carry")
+fn invalid_header_message(source: &str) -> String {
+    format!("invalid {source}: contains characters that are not allowed in an HTTP header")
 }
 
-fn address(text: &str) -> Result<Url> {
+fn parse_address(text: &str) -> Result<Url> {
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-    url.with_context(|| format!("{text} is not an address; expected for example {DEFAULT_ADDRESS}"))
+    url.with_context(|| format!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn settings(args: &Connection, environment: &[(&str, &str)]) -> Result<Settings> {
-        args.settings(|name| environment.iter().find(|(n, _)| *n == name).map(|(_, v)| (*v).to_owned()))
+    fn settings(args: &Connection, env: &[(&str, &str)]) -> Result<Settings> {
+        args.resolve(|name| env.iter().find(|(n, _)| *n == name).map(|(_, v)| (*v).to_owned()))
     }
 
     #[test]
-    fn flags_come_before_skald_before_loki_before_the_default() {
+    fn flags_override_skald_env_over_loki_env() {
         let loki = ("LOKI_ADDR", "http://loki:1");
         let skald = ("SKALD_ADDR", "http://skald:2");
         let flag = Connection { addr: Some("http://flag:3/prefix".into()), ..Connection::default() };
-        let address = |args: &Connection, environment: &[(&str, &str)]| {
-            settings(args, environment).unwrap().address.to_string()
-        };
-        let none = Connection::default();
-        assert_eq!(address(&none, &[]), "http://127.0.0.1:3100/");
-        assert_eq!(address(&none, &[loki]), "http://loki:1/");
-        assert_eq!(address(&none, &[loki, skald]), "http://skald:2/");
+        let address =
+            |args: &Connection, env: &[(&str, &str)]| settings(args, env).unwrap().address.to_string();
+        let defaults = Connection::default();
+        assert_eq!(address(&defaults, &[]), "http://127.0.0.1:3100/");
+        assert_eq!(address(&defaults, &[loki]), "http://loki:1/");
+        assert_eq!(address(&defaults, &[loki, skald]), "http://skald:2/");
         assert_eq!(address(&flag, &[loki, skald]), "http://flag:3/prefix");
     }
 
     #[test]
-    fn who_asks_goes_into_headers() {
+    fn sets_tenant_and_auth_headers() {
         let basic = settings(
             &Connection::default(),
             &[("LOKI_ORG_ID", "team"), ("LOKI_USERNAME", "me"), ("LOKI_PASSWORD", "secret")],
@@ -182,7 +187,7 @@ mod tests {
         .unwrap();
         assert_eq!(basic.headers["x-scope-orgid"], "team");
         assert_eq!(basic.headers["authorization"], "Basic bWU6c2VjcmV0");
-        assert!(!format!("{basic:?}").contains("bWU6"), "shown in debug output");
+        assert!(!format!("{basic:?}").contains("bWU6"), "credentials leaked into debug output");
         let args = Connection { headers: vec!["X-Query-Tags: a=b".into()], ..Connection::default() };
         let bearer = settings(&args, &[("LOKI_BEARER_TOKEN", "abc\n")]).unwrap();
         assert_eq!(bearer.headers["authorization"], "Bearer abc");
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_settings() {
         let address = |text: &str| Connection { addr: Some(text.into()), ..Connection::default() };
         assert!(settings(&address("localhost:3100"), &[]).is_err());
         assert!(settings(&address("ftp://x"), &[]).is_err());

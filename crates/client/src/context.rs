@@ -1,4 +1,5 @@
-//! Shows the lines around each hit of a query, as `grep -C` does: those of the same stream, the oldest first.
+//! Context lines (`-A`, `-B`, `-C`). Like `grep -C`, prints the neighboring entries of each match from the
+//! same stream, oldest first.
 
 use std::io::Write as _;
 
@@ -6,153 +7,173 @@ use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use skald_model::time::{Direction, SECOND};
 
-use crate::answer::{self, Data, Entry, QueryAnswer};
-use crate::common::OutputFormat;
-use crate::http::{Client, Patience};
-use crate::output::{Printer, label_text};
-use crate::paging::Pager;
-use crate::query::next_page;
+use crate::flags::OutputFormat;
+use crate::http::{Client, RetryMode};
+use crate::output::{Printer, format_label_map};
+use crate::pagination::Pager;
+use crate::query::fetch_next_page;
+use crate::response::{self, Entry, QueryResponse, QueryResult};
 use crate::session::Session;
 
-/// Lines further away than this do not belong to a hit.
-const REACH: i64 = 6 * 3600 * SECOND;
-/// The hits whose surroundings are fetched at a time.
-const AT_ONCE: usize = 8;
+/// How far before and after a match to search for context lines.
+const MAX_CONTEXT_NANOS: i64 = 6 * 3600 * SECOND;
+/// Maximum number of matches whose context is fetched concurrently.
+const FETCH_CONCURRENCY: usize = 8;
 
-/// The numbers of lines to show around a hit.
+/// Flags that select how many context lines to print.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct ContextFlags {
-    /// Show so many lines of the same stream after each hit
+    /// Print N lines from the same stream after each match
     #[arg(short = 'A', long, value_name = "N")]
     after_context: Option<u64>,
-    /// Show so many lines of the same stream before each hit
+    /// Print N lines from the same stream before each match
     #[arg(short = 'B', long, value_name = "N")]
     before_context: Option<u64>,
-    /// Show so many lines before and after each hit
+    /// Print N lines from the same stream before and after each match
     #[arg(short = 'C', long, value_name = "N")]
     context: Option<u64>,
 }
 
 impl ContextFlags {
-    /// Returns the numbers of lines before and after a hit; `None` if none are wanted.
-    fn lines(self) -> Option<(u64, u64)> {
-        let of = |own: Option<u64>| own.or(self.context).unwrap_or_default();
-        let lines = (of(self.before_context), of(self.after_context));
-        (lines != (0, 0)).then_some(lines)
+    /// Returns the line counts `(before, after)`, or `None` if both are zero.
+    fn line_counts(self) -> Option<(u64, u64)> {
+        let resolve = |flag: Option<u64>| flag.or(self.context).unwrap_or_default();
+        let counts = (resolve(self.before_context), resolve(self.after_context));
+        (counts != (0, 0)).then_some(counts)
     }
 
-    pub(crate) fn is_wanted(self) -> bool {
-        self.lines().is_some()
+    pub(crate) fn is_enabled(self) -> bool {
+        self.line_counts().is_some()
     }
 }
 
-/// Lines of one stream that follow each other, and whether each is a hit.
-type Block = Vec<(Entry, bool)>;
+/// Consecutive entries of one stream. The flag is `true` for matches and `false` for context lines.
+type Window = Vec<(Entry, bool)>;
 
-/// Writes the hits with their surroundings.
+/// Fetches the context of each match and prints both.
 pub(crate) async fn write(
     session: &mut Session,
     printer: &mut Printer,
     format: OutputFormat,
     flags: ContextFlags,
-    mut hits: Vec<Entry>,
+    mut matches: Vec<Entry>,
 ) -> Result<()> {
     ensure!(
-        hits.iter().all(|hit| !hit.labels.is_empty()),
-        "the query removes the labels of streams, so the lines around a hit are not known"
+        matches.iter().all(|matched| !matched.labels.is_empty()),
+        "cannot fetch context lines: the query drops the stream labels"
     );
-    let (before, after) = flags.lines().unwrap_or_default();
-    hits.sort_by_key(|hit| hit.timestamp);
+    let (before, after) = flags.line_counts().unwrap_or_default();
+    matches.sort_by_key(|matched| matched.timestamp);
     let client = &session.client;
-    let windows: Vec<Block> = stream::iter(hits)
-        .map(|hit| async move { window(client, hit, before, after).await })
-        .buffered(AT_ONCE)
+    let windows: Vec<Window> = stream::iter(matches)
+        .map(|matched| async move { fetch_window(client, matched, before, after).await })
+        .buffered(FETCH_CONCURRENCY)
         .try_collect()
         .await?;
-    let separates = matches!(format, OutputFormat::Default | OutputFormat::Raw);
-    for (index, block) in merged(windows).into_iter().enumerate() {
-        if index > 0 && separates {
+    let use_separator = matches!(format, OutputFormat::Default | OutputFormat::Raw);
+    for (index, window) in merge_overlapping(windows).into_iter().enumerate() {
+        if index > 0 && use_separator {
             session.out.write_all(b"--\n").context("failed to write")?;
         }
-        for (entry, is_hit) in block {
-            printer.write_one(&mut session.out, &entry, is_hit).context("failed to write")?;
+        for (entry, is_match) in window {
+            printer.write_entry(&mut session.out, &entry, is_match).context("failed to write")?;
         }
     }
     session.out.flush().context("failed to write")
 }
 
-/// Fetches the surroundings of a hit.
-async fn window(client: &Client, hit: Entry, before: u64, after: u64) -> Result<Block> {
-    let time = hit.timestamp;
-    let mut block: Block = Vec::new();
+/// Returns `matched` with up to `before` preceding and `after` following entries.
+async fn fetch_window(client: &Client, matched: Entry, before: u64, after: u64) -> Result<Window> {
+    let time = matched.timestamp;
+    let mut window: Window = Vec::new();
     if before > 0 {
-        let mut entries = lines(client, &hit, Direction::Backward, time - REACH, time, before).await?;
+        let mut entries = fetch_stream_entries(
+            client,
+            &matched,
+            Direction::Backward,
+            time - MAX_CONTEXT_NANOS,
+            time,
+            before,
+        )
+        .await?;
         entries.reverse();
-        block.extend(entries.into_iter().map(|entry| (entry, false)));
+        window.extend(entries.into_iter().map(|entry| (entry, false)));
     }
-    // The hit itself comes, too, perhaps after others of the same time.
+    // The result includes the match itself, possibly after other entries with the same timestamp.
     let mut rest = match after {
         0 => Vec::new(),
-        after => lines(client, &hit, Direction::Forward, time, time + REACH, after + 1).await?,
+        after => {
+            fetch_stream_entries(
+                client,
+                &matched,
+                Direction::Forward,
+                time,
+                time + MAX_CONTEXT_NANOS,
+                after + 1,
+            )
+            .await?
+        }
     };
-    if let Some(at) = rest.iter().position(|entry| entry.timestamp == time && entry.line == hit.line) {
-        rest.remove(at);
+    if let Some(index) = rest.iter().position(|entry| entry.timestamp == time && entry.line == matched.line) {
+        rest.remove(index);
     }
     rest.truncate(after as usize);
-    let same_time = rest.iter().take_while(|entry| entry.timestamp == time).count();
-    let later = rest.split_off(same_time);
-    block.push((hit, true));
-    block.extend(rest.into_iter().chain(later).map(|entry| (entry, false)));
-    Ok(block)
+    let same_timestamp = rest.iter().take_while(|entry| entry.timestamp == time).count();
+    let later = rest.split_off(same_timestamp);
+    window.push((matched, true));
+    window.extend(rest.into_iter().chain(later).map(|entry| (entry, false)));
+    Ok(window)
 }
 
-/// Fetches lines of the stream of a hit.
-async fn lines(
+/// Fetches up to `limit` entries from the stream of `matched`.
+async fn fetch_stream_entries(
     client: &Client,
-    hit: &Entry,
+    matched: &Entry,
     direction: Direction,
     start: i64,
     end: i64,
     limit: u64,
 ) -> Result<Vec<Entry>> {
-    let stream = label_text(hit.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    let stream = format_label_map(&matched.labels);
     let mut pager = Pager::new(direction, start, end, limit, limit);
-    let Some((page, body)) = next_page(client, &mut pager, &stream, None, Patience::Short).await? else {
+    let Some((page, body)) = fetch_next_page(client, &mut pager, &stream, None, RetryMode::FailFast).await?
+    else {
         return Ok(Vec::new());
     };
-    let answer: QueryAnswer =
-        serde_json::from_slice(&body).context("the server did not answer as Loki answers a query")?;
-    let Data::Streams(streams) = answer.data else { return Ok(Vec::new()) };
-    let mut entries = pager.accept(page, answer::entries(streams));
-    // Other streams may have these labels and more.
-    entries.retain(|entry| entry.labels == hit.labels);
+    let response: QueryResponse =
+        serde_json::from_slice(&body).context("unexpected response: expected a Loki query response")?;
+    let QueryResult::Streams(streams) = response.data else { return Ok(Vec::new()) };
+    let mut entries = pager.accept(page, response::flatten_streams(streams));
+    // The selector also matches streams that have additional labels.
+    entries.retain(|entry| entry.labels == matched.labels);
     Ok(entries)
 }
 
-/// Joins windows of the same stream that overlap. They come in the order of their hits.
-fn merged(windows: Vec<Block>) -> Vec<Block> {
-    let mut blocks: Vec<Block> = Vec::new();
+/// Merges overlapping windows of the same stream. `windows` must be sorted by the timestamp of their match.
+fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
+    let mut merged: Vec<Window> = Vec::new();
     for window in windows {
         let Some((first, _)) = window.first() else { continue };
-        let last_of_stream = blocks.iter_mut().rev().find(|block| block[0].0.labels == first.labels);
-        match last_of_stream.filter(|block| block.last().is_some_and(|(e, _)| e.timestamp >= first.timestamp))
+        let last_of_stream = merged.iter_mut().rev().find(|existing| existing[0].0.labels == first.labels);
+        match last_of_stream
+            .filter(|existing| existing.last().is_some_and(|(e, _)| e.timestamp >= first.timestamp))
         {
-            Some(block) => {
-                for (entry, is_hit) in window {
+            Some(existing) => {
+                for (entry, is_match) in window {
                     let is_same = |(other, _): &&mut (Entry, bool)| {
                         (other.timestamp, &other.line) == (entry.timestamp, &entry.line)
                     };
-                    match block.iter_mut().find(is_same) {
-                        Some((_, known)) => *known |= is_hit,
-                        None => block.push((entry, is_hit)),
+                    match existing.iter_mut().find(is_same) {
+                        Some((_, was_match)) => *was_match |= is_match,
+                        None => existing.push((entry, is_match)),
                     }
                 }
-                block.sort_by_key(|(entry, _)| entry.timestamp);
+                existing.sort_by_key(|(entry, _)| entry.timestamp);
             }
-            None => blocks.push(window),
+            None => merged.push(window),
         }
     }
-    blocks
+    merged
 }
 
 #[cfg(test)]
@@ -160,41 +181,43 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::answer::Pairs;
+    use crate::response::LabelMap;
 
-    fn window(app: &str, lines: &[(i64, bool)]) -> Block {
-        let labels = Arc::new(Pairs::from([("app".to_owned(), app.to_owned())]));
+    fn window(app: &str, lines: &[(i64, bool)]) -> Window {
+        let labels = Arc::new(LabelMap::from([("app".to_owned(), app.to_owned())]));
         let entry = |timestamp: i64| Entry {
             timestamp,
             line: timestamp.to_string(),
             labels: labels.clone(),
-            metadata: Pairs::new(),
-            parsed: Pairs::new(),
+            metadata: LabelMap::new(),
+            parsed: LabelMap::new(),
         };
-        lines.iter().map(|(time, is_hit)| (entry(*time), *is_hit)).collect()
+        lines.iter().map(|(time, is_match)| (entry(*time), *is_match)).collect()
     }
 
     #[test]
-    fn overlapping_surroundings_are_shown_once() {
+    fn merges_overlapping_windows() {
         let windows = vec![
             window("x", &[(1, false), (2, true), (3, false)]),
             window("y", &[(2, true), (9, false)]),
             window("x", &[(3, false), (4, true), (5, false)]),
             window("x", &[(8, false), (9, true)]),
         ];
-        let shown: Vec<_> = merged(windows)
+        let rendered: Vec<_> = merge_overlapping(windows)
             .iter()
-            .map(|block| {
-                let lines = block.iter().map(|(e, hit)| format!("{}{}", e.line, if *hit { "!" } else { "" }));
+            .map(|window| {
+                let lines = window
+                    .iter()
+                    .map(|(e, is_match)| format!("{}{}", e.line, if *is_match { "!" } else { "" }));
                 lines.collect::<Vec<_>>().join(" ")
             })
             .collect();
-        assert_eq!(shown, ["1 2! 3 4! 5", "2! 9", "8 9!"]);
+        assert_eq!(rendered, ["1 2! 3 4! 5", "2! 9", "8 9!"]);
     }
 
     #[test]
-    fn one_number_stands_for_both_sides() {
-        let flags = |a, b, c| ContextFlags { after_context: a, before_context: b, context: c }.lines();
+    fn context_flag_is_default_for_both_sides() {
+        let flags = |a, b, c| ContextFlags { after_context: a, before_context: b, context: c }.line_counts();
         assert_eq!(flags(None, None, None), None);
         assert_eq!(flags(Some(1), None, None), Some((0, 1)));
         assert_eq!(flags(None, Some(3), Some(2)), Some((3, 2)));

@@ -1,4 +1,4 @@
-//! The server that a command asks.
+//! HTTP client for the Loki API, with retries and exponential backoff.
 
 use std::time::Duration;
 
@@ -13,86 +13,86 @@ use skald_runtime::Backoff;
 use url::Url;
 
 use crate::connection::Settings;
-use crate::notes::Notes;
+use crate::reporter::Reporter;
 
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 
-/// Says if a command waits for a server that cannot be reached at all.
+/// Whether to retry when the server is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
-    /// The command fails at once: somebody waits for the answer.
-    Short,
-    /// The command tries again: its work should survive a restart of the server.
-    Long,
+pub(crate) enum RetryMode {
+    /// Fail on the first connection error. Used by interactive commands.
+    FailFast,
+    /// Retry connection errors, so that a long-running command survives a server restart.
+    WaitForServer,
 }
 
-/// A server, and the credentials for it. The user is told why a request is repeated.
+/// A Loki API client bound to one server and one set of credentials. Reports prolonged retries on stderr.
 #[derive(Clone, Debug)]
 pub struct Client {
     http: HttpClient,
     settings: Settings,
     tls: ClientConfig,
-    notes: Notes,
+    reporter: Reporter,
 }
 
 impl Client {
-    /// Sets up a client, which connects with its first request.
-    pub(crate) fn new(settings: Settings, notes: Notes) -> anyhow::Result<Self> {
+    /// Creates a client. It connects lazily, on the first request.
+    pub(crate) fn new(settings: Settings, reporter: Reporter) -> anyhow::Result<Self> {
         let tls = settings.tls.clone().into_config()?;
         let http = HttpClient::new(HttpSettings {
             headers: settings.headers.clone(),
             tls: tls.clone(),
-            compress_answers: settings.compress,
+            accept_gzip: settings.compress,
             timeout: settings.timeout,
         });
         let http = http.context("failed to set up the HTTP client")?;
-        Ok(Self { http, settings, tls, notes })
+        Ok(Self { http, settings, tls, reporter })
     }
 
-    /// Sends a GET request and returns the body of a successful answer.
+    /// Sends a GET request and returns the response body. Transient failures are retried.
     ///
     /// # Errors
-    /// Fails if the server refuses the request, or cannot be reached.
+    /// Returns an error if the server is unreachable, rejects the request, or still fails after all retries.
     pub async fn get(&self, path: &str, parameters: &[(&str, String)]) -> Result<Bytes, Error> {
-        self.get_with(path, parameters, HeaderMap::new(), Patience::Short).await
+        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::FailFast).await
     }
 
-    /// Returns a client whose settings differ.
-    pub(crate) fn with(&self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Self> {
+    /// Returns a new client with a copy of the settings, modified by `update`.
+    pub(crate) fn with_settings(&self, update: impl FnOnce(&mut Settings)) -> anyhow::Result<Self> {
         let mut settings = self.settings.clone();
-        change(&mut settings);
-        Self::new(settings, self.notes.clone())
+        update(&mut settings);
+        Self::new(settings, self.reporter.clone())
     }
 
-    /// Sends a GET request like [`Client::get`], and waits for a server that cannot be reached.
-    pub(crate) async fn get_patiently(
+    /// Like [`Client::get`], but also retries if the server is unreachable.
+    pub(crate) async fn get_waiting_for_server(
         &self,
         path: &str,
         parameters: &[(&str, String)],
     ) -> Result<Bytes, Error> {
-        self.get_with(path, parameters, HeaderMap::new(), Patience::Long).await
+        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::WaitForServer).await
     }
 
-    /// Pushes a batch.
+    /// Pushes a batch, retrying transient failures.
     pub(crate) async fn push(&self, batch: &EncodedBatch) -> PushOutcome {
-        self.pushes().push(batch, |error, pause| self.notes.retry(error, pause)).await
+        self.push_client().push(batch, |error, delay| self.reporter.on_retry(error, delay)).await
     }
 
-    /// Sends a GET request with further headers.
-    pub(crate) async fn get_with(
+    /// Sends a GET request with additional headers.
+    pub(crate) async fn get_with_headers(
         &self,
         path: &str,
         parameters: &[(&str, String)],
         headers: HeaderMap,
-        patience: Patience,
+        mode: RetryMode,
     ) -> Result<Bytes, Error> {
-        self.send(Method::GET, path, parameters, headers, Bytes::new(), patience).await
+        self.send(Method::GET, path, parameters, headers, Bytes::new(), mode).await
     }
 
-    /// Sends a request with further headers and a body, and returns the body of a successful answer.
+    /// Sends a request with additional headers and a body, and returns the response body.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Same as [`Client::get`].
     pub async fn request(
         &self,
         method: Method,
@@ -101,7 +101,7 @@ impl Client {
         headers: HeaderMap,
         body: Vec<u8>,
     ) -> Result<Bytes, Error> {
-        self.send(method, path, parameters, headers, body.into(), Patience::Short).await
+        self.send(method, path, parameters, headers, body.into(), RetryMode::FailFast).await
     }
 
     async fn send(
@@ -111,29 +111,32 @@ impl Client {
         parameters: &[(&str, String)],
         headers: HeaderMap,
         body: Bytes,
-        patience: Patience,
+        mode: RetryMode,
     ) -> Result<Bytes, Error> {
         let mut url = self.url(path);
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
         let request = Request { method, url, headers, body };
-        let on_retry = |error: &Error, pause| self.notes.retry(error, pause);
-        self.http.fetch(&request, &self.retry(patience), on_retry).await
+        let on_retry = |error: &Error, delay| self.reporter.on_retry(error, delay);
+        self.http.fetch(&request, &self.retry_policy(mode), on_retry).await
     }
 
-    /// Returns a client for pushes to the server.
-    pub fn pushes(&self) -> PushClient {
-        PushClient { http: self.http.clone(), url: self.url(PUSH_PATH), retry: self.retry(Patience::Long) }
+    /// Returns a client for the push endpoint. It retries if the server is unreachable.
+    pub fn push_client(&self) -> PushClient {
+        PushClient {
+            http: self.http.clone(),
+            url: self.url(PUSH_PATH),
+            retry: self.retry_policy(RetryMode::WaitForServer),
+        }
     }
 
-    /// Returns the rules for repetitions.
-    pub(crate) fn retry(&self, patience: Patience) -> RetryPolicy {
-        let waits_for_server = patience == Patience::Long;
-        RetryPolicy { retries: self.settings.retries, backoff: BACKOFF, waits_for_server }
+    pub(crate) fn retry_policy(&self, mode: RetryMode) -> RetryPolicy {
+        let waits_for_server = mode == RetryMode::WaitForServer;
+        RetryPolicy { max_retries: self.settings.retries, backoff: BACKOFF, waits_for_server }
     }
 
-    /// Returns the address of a path on the server.
+    /// Appends `path` to the server's base URL.
     pub(crate) fn url(&self, path: &str) -> Url {
         let mut url = self.settings.address.clone();
         let prefix = url.path().trim_end_matches('/').to_owned();
@@ -141,12 +144,12 @@ impl Client {
         url
     }
 
-    /// Returns the headers of every request.
+    /// Returns the headers sent with every request.
     pub(crate) fn headers(&self) -> &HeaderMap {
         &self.settings.headers
     }
 
-    /// Returns the TLS configuration, for WebSockets.
+    /// Returns the TLS configuration, for WebSocket connections.
     pub(crate) fn tls(&self) -> &ClientConfig {
         &self.tls
     }
@@ -158,14 +161,14 @@ mod tests {
     use crate::connection::Connection;
 
     #[test]
-    fn paths_stand_behind_the_prefix_of_the_address() {
+    fn url_preserves_path_prefix() {
         for (address, expected) in [
             ("http://a:1", "http://a:1/x"),
             ("http://a:1/p", "http://a:1/p/x"),
             ("http://a:1/p/", "http://a:1/p/x"),
         ] {
             let args = Connection { addr: Some(address.into()), ..Connection::default() };
-            let client = Client::new(args.settings(|_| None).unwrap(), Notes::new(true)).unwrap();
+            let client = Client::new(args.resolve(|_| None).unwrap(), Reporter::new(true)).unwrap();
             assert_eq!(client.url("/x").as_str(), expected);
         }
     }

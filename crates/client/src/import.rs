@@ -1,8 +1,9 @@
-//! `skald import`: copies the entries of a range of time from another server.
+//! `skald import`: resumable copy of a time range from another Loki-compatible server.
 //!
-//! The range is cut into slices, of which several are copied at a time. Each is read page by page, pushed, counted in the
-//! target, and then noted as done. After an interruption of whatever kind, the next run goes on with the slices that are not
-//! done. An entry that is pushed twice is one entry, so nothing has to be undone.
+//! The range is split into slices that are copied concurrently. Each slice is read page by page, pushed,
+//! verified by counting its entries in the target, and then checkpointed in the state file. After any
+//! interruption, the next run resumes with the unfinished slices. The target deduplicates entries, so copying
+//! a slice again is idempotent.
 
 mod copy;
 mod progress;
@@ -23,211 +24,212 @@ use skald_model::time::{Direction, SECOND, TimeRange};
 use skald_runtime::units::parse_nanos;
 use tokio::task::JoinSet;
 
-use crate::CommandEnd;
+use crate::Outcome;
 use crate::connection::Connection;
 use crate::http::Client;
-use crate::session::{Session, environment};
+use crate::session::{Session, env_var};
 use crate::time;
 
 use copy::Copier;
 use progress::Progress;
-use slices::Slices;
-use state::State;
+use slices::SliceQueue;
+use state::StateFile;
 
-/// The header that tells Skald to take entries whatever their age. Other servers ignore it.
-const IMPORT: &str = "x-skald-import";
-/// The fewest repetitions of a request: an import goes on for hours, and should survive a restart of either server.
-const RETRIES_MIN: u32 = 30;
+/// Request header that makes Skald accept entries of any age. Other servers ignore it.
+const IMPORT_HEADER: &str = "x-skald-import";
+/// Lower bound on `--retries`. An import runs for hours and should survive a restart of either server.
+const MIN_RETRIES: u32 = 30;
 
 /// Arguments of `skald import`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// The server to copy from. A second --from with a time is the first time to copy [default: the oldest entry]
+    /// Source server URL. Repeat with a time to set the start of the range [default: the oldest entry]
     #[arg(long, value_name = "URL|TIME", required = true)]
     from: Vec<String>,
-    /// The last time to copy, exclusive [default: now]
+    /// End of the range, exclusive [default: now]
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
-    /// Length of the range up to --to, for example 24h or 90d
+    /// Lookback from --to, for example 24h or 90d
     #[arg(long, value_name = "DURATION", value_parser = parse_nanos)]
     since: Option<i64>,
-    /// Only streams that this selector matches, for example '{namespace="prod"}'
-    #[arg(long, value_parser = selector)]
+    /// Copy only streams that match this selector, for example '{namespace="prod"}'
+    #[arg(long, value_parser = parse_selector_flag)]
     selector: Option<Selector>,
-    /// Begin with the oldest entries instead of the newest
+    /// Copy the oldest entries first instead of the newest
     #[arg(long)]
     oldest_first: bool,
-    /// Slices of time that are copied at a time
+    /// Number of time slices to copy concurrently
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallel: u32,
-    /// The file that remembers what is done, for the next run [default: skald-import-….state]
+    /// State file for resuming an interrupted import [default: skald-import-….state]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
     #[command(flatten)]
-    source: Source,
+    source: SourceFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-/// The account at the server to copy from.
+/// Tenant and credentials for the source server.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Source")]
-struct Source {
-    /// The tenant there [default: that of --tenant]
+struct SourceFlags {
+    /// Source tenant ID [default: same as --tenant]
     #[arg(long, value_name = "NAME")]
     from_tenant: Option<String>,
-    /// User for basic authentication there [env: SKALD_FROM_USERNAME]
+    /// Username for basic authentication to the source [env: SKALD_FROM_USERNAME]
     #[arg(long, value_name = "NAME")]
     from_username: Option<String>,
-    /// Password there; better in the environment [env: SKALD_FROM_PASSWORD]
+    /// Password for the source; prefer the environment variable [env: SKALD_FROM_PASSWORD]
     #[arg(long, value_name = "PASSWORD")]
     from_password: Option<String>,
-    /// Bearer token there; better in the environment [env: SKALD_FROM_BEARER_TOKEN]
+    /// Bearer token for the source; prefer the environment variable [env: SKALD_FROM_BEARER_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     from_bearer_token: Option<String>,
-    /// A further request header there; may be repeated
+    /// Additional request header for the source; may be repeated
     #[arg(long = "from-header", value_name = "NAME: VALUE")]
     from_headers: Vec<String>,
 }
 
-fn selector(text: &str) -> Result<Selector, String> {
-    parse_selector(text).map_err(|why| format!("{why}; only a selector in braces is allowed here"))
+fn parse_selector_flag(text: &str) -> Result<Selector, String> {
+    parse_selector(text).map_err(|error| format!("{error}; expected only a stream selector in braces"))
 }
 
-/// Copies the range and tells the user what became of it.
-pub(crate) async fn run(args: &Args, session: Session) -> Result<CommandEnd> {
-    let (address, first) = source_and_time(&args.from)?;
-    ensure!(
-        first.is_none() || args.since.is_none(),
-        "give the first time by --from or by --since, not by both"
-    );
+/// Runs or resumes the import and prints a summary.
+pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
+    let (address, start_time) = split_from_flags(&args.from)?;
+    ensure!(start_time.is_none() || args.since.is_none(), "--from TIME and --since are mutually exclusive");
     let source = source_client(args, &address, &session)?;
-    let target = session.client.with(|settings| {
-        settings.headers.insert(IMPORT, HeaderValue::from_static("true"));
-        settings.retries = settings.retries.max(RETRIES_MIN);
+    let target = session.client.with_settings(|settings| {
+        settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true"));
+        settings.retries = settings.retries.max(MIN_RETRIES);
     })?;
     ensure!(
         source.url("/") != target.url("/") || args.source.from_tenant.is_some(),
-        "{address} is the target, too; name the target by --addr"
+        "source and target are both {address}; set the target with --addr"
     );
 
     let copier = Copier {
         selector: args.selector.clone(),
-        lines_max: AtomicU64::new(u64::MAX),
-        lines: Mutex::default(),
+        max_lines: AtomicU64::new(u64::MAX),
+        estimates: Mutex::default(),
         source,
         target,
     };
     let job = [
         format!("{address} to {}", session.client.url("/")),
         format!("tenants {:?} {:?}", args.source.from_tenant, args.connection.tenant),
-        format!("{:?} {:?} {:?}", first, args.since, args.to),
+        format!("{:?} {:?} {:?}", start_time, args.since, args.to),
         args.selector.as_ref().map(Selector::to_string).unwrap_or_default(),
     ];
-    let range = || async {
+    let resolve_range = || async {
         let end = match &args.to {
-            Some(text) => parse_time("--to", text, session.now)?,
+            Some(text) => time::parse_flag("--to", text, session.now)?,
             None if args.since.is_some() => session.now,
-            // The time since the newest entry is no part of the progress.
-            None => {
-                copier.first(session.now, Direction::Backward).await?.map_or(session.now, |newest| newest + 1)
-            }
+            // End at the newest entry, so that the empty range after it does not distort the progress.
+            None => copier
+                .first_timestamp(session.now, Direction::Backward)
+                .await?
+                .map_or(session.now, |newest| newest + 1),
         };
-        let start = match (&first, args.since) {
-            (Some(text), _) => parse_time("--from", text, session.now)?,
+        let start = match (&start_time, args.since) {
+            (Some(text), _) => time::parse_flag("--from", text, session.now)?,
             (None, Some(since)) => end.saturating_sub(since),
-            (None, None) => match copier.first(end, Direction::Forward).await? {
+            (None, None) => match copier.first_timestamp(end, Direction::Forward).await? {
                 Some(oldest) => oldest,
                 None => end,
             },
         };
-        // Counts are by whole seconds.
+        // Round outward to whole seconds, the granularity of the verification queries.
         let (start, end) = (start.div_euclid(SECOND), end.div_euclid(SECOND) + i64::from(end % SECOND != 0));
         anyhow::Ok(TimeRange::new(start * SECOND, end * SECOND))
     };
-    let state = State::open(args.state.as_deref(), &job, range).await?;
-    if state.done() > 0 {
-        session.notes.say(&format!("going on where {} ends", state.path().display()));
+    let state = StateFile::open(args.state.as_deref(), &job, resolve_range).await?;
+    if state.done_count() > 0 {
+        session.reporter.info(&format!("resuming import from {}", state.path().display()));
     }
-    let slices = Slices::new(state.range(), args.oldest_first, |slice| state.is_done(slice));
-    session.notes.say(&format!(
+    let slices = SliceQueue::new(state.range(), args.oldest_first, |slice| state.is_done(slice));
+    session.reporter.info(&format!(
         "copying {} to {} from {address}",
-        time::exact(state.range().start),
-        time::exact(state.range().end)
+        time::format_exact(state.range().start),
+        time::format_exact(state.range().end)
     ));
     copy_all(args, &session, copier, state, slices).await
 }
 
-/// Lets several tasks copy one slice after the other.
+/// Copies all pending slices with `--parallel` workers. The first error aborts the other workers.
 async fn copy_all(
     args: &Args,
     session: &Session,
     copier: Copier,
-    state: State,
-    slices: Slices,
-) -> Result<CommandEnd> {
-    let progress = Arc::new(Progress::new(session.notes.clone(), slices.nanos(), slices.done_nanos()));
+    state: StateFile,
+    slices: SliceQueue,
+) -> Result<Outcome> {
+    let progress =
+        Arc::new(Progress::new(session.reporter.clone(), slices.total_nanos(), slices.done_nanos()));
     let (copier, state, slices) = (Arc::new(copier), Arc::new(state), Arc::new(slices));
     let mut workers = JoinSet::new();
     for _ in 0..args.parallel {
         let (copier, state, slices, progress) =
             (copier.clone(), state.clone(), slices.clone(), progress.clone());
         workers.spawn(async move {
-            while let Some(slice) = slices.next() {
-                let copied = copier.copy(slice, &progress).await?;
-                if copied.is_complete() {
-                    state.note(slice, &copied)?;
+            while let Some(slice) = slices.pop() {
+                let report = copier.copy_slice(slice, &progress).await?;
+                if report.is_complete() {
+                    state.mark_done(slice, &report)?;
                 }
-                progress.finish(slice, &copied);
+                progress.record_slice(slice, &report);
             }
             anyhow::Ok(())
         });
     }
     let interrupted = loop {
-        let ended = tokio::select! {
+        let joined = tokio::select! {
             biased;
             () = session.interrupt.cancelled() => break true,
-            ended = workers.join_next() => ended,
+            joined = workers.join_next() => joined,
         };
-        let Some(ended) = ended else { break false };
-        let outcome = ended.context("a task was lost").and_then(|outcome| outcome);
-        if let Err(error) = outcome {
+        let Some(joined) = joined else { break false };
+        let result = joined.context("import worker panicked or was cancelled").and_then(|result| result);
+        if let Err(error) = result {
             workers.abort_all();
-            progress.tell();
+            progress.print_summary();
             return Err(error.context(format!(
-                "the import has stopped; the same command goes on where it ended ({})",
+                "import failed; rerun the same command to resume (state file: {})",
                 state.path().display()
             )));
         }
     };
-    progress.tell();
+    progress.print_summary();
     if interrupted {
-        session.notes.say(&format!("the same command goes on from here ({})", state.path().display()));
-        return Ok(CommandEnd::Interrupted);
+        session.reporter.info(&format!(
+            "import interrupted; rerun the same command to resume (state file: {})",
+            state.path().display()
+        ));
+        return Ok(Outcome::Interrupted);
     }
     if !progress.is_complete() {
-        return Ok(CommandEnd::Incomplete);
+        return Ok(Outcome::Incomplete);
     }
     state.remove();
-    Ok(CommandEnd::Done)
+    Ok(Outcome::Success)
 }
 
-/// Tells the address of the source from the first time, which both are called `--from`.
-fn source_and_time(from: &[String]) -> Result<(String, Option<String>)> {
+/// Splits the `--from` values into the source URL and an optional start time.
+fn split_from_flags(from: &[String]) -> Result<(String, Option<String>)> {
     let (addresses, times): (Vec<_>, Vec<_>) = from.iter().cloned().partition(|text| text.contains("://"));
     match (&addresses[..], &times[..]) {
         ([address], []) => Ok((address.clone(), None)),
         ([address], [time]) => Ok((address.clone(), Some(time.clone()))),
-        _ => anyhow::bail!("--from names one server, for example http://loki:3100, and at most one time"),
+        _ => anyhow::bail!(
+            "invalid --from: expected one server URL, such as http://loki:3100, and at most one time"
+        ),
     }
 }
 
-fn parse_time(flag: &str, text: &str, now: i64) -> Result<i64> {
-    time::parse(text, now).map_err(|why| anyhow::anyhow!("{flag} {why}"))
-}
-
 fn source_client(args: &Args, address: &str, session: &Session) -> Result<Client> {
-    let Source { from_tenant, from_username, from_password, from_bearer_token, from_headers } = &args.source;
+    let SourceFlags { from_tenant, from_username, from_password, from_bearer_token, from_headers } =
+        &args.source;
     let connection = Connection {
         addr: Some(address.to_owned()),
         tenant: from_tenant.clone().or_else(|| args.connection.tenant.clone()),
@@ -238,10 +240,10 @@ fn source_client(args: &Args, address: &str, session: &Session) -> Result<Client
         headers: from_headers.clone(),
         ..args.connection.clone()
     };
-    let variable = |name: &str| environment(&format!("SKALD_FROM_{}", name.strip_prefix("SKALD_")?));
-    let mut settings = connection.settings(variable)?;
-    settings.retries = settings.retries.max(RETRIES_MIN);
-    Client::new(settings, session.notes.clone())
+    let env = |name: &str| env_var(&format!("SKALD_FROM_{}", name.strip_prefix("SKALD_")?));
+    let mut settings = connection.resolve(env)?;
+    settings.retries = settings.retries.max(MIN_RETRIES);
+    Client::new(settings, session.reporter.clone())
 }
 
 #[cfg(test)]
@@ -249,9 +251,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_told_from_a_time() {
+    fn splits_from_into_url_and_time() {
         let from =
-            |texts: &[&str]| source_and_time(&texts.iter().map(ToString::to_string).collect::<Vec<_>>());
+            |values: &[&str]| split_from_flags(&values.iter().map(ToString::to_string).collect::<Vec<_>>());
         let loki = "http://loki:3100".to_owned();
         assert_eq!(from(&["http://loki:3100"]).unwrap(), (loki.clone(), None));
         assert_eq!(from(&["now-1d", "http://loki:3100"]).unwrap(), (loki, Some("now-1d".into())));
@@ -260,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn only_selectors_select() {
-        assert!(selector(r#"{app="x"}"#).is_ok());
-        assert!(selector(r#"{app="x"} |= "y""#).unwrap_err().contains("selector in braces"));
+    fn rejects_selector_with_pipeline() {
+        assert!(parse_selector_flag(r#"{app="x"}"#).is_ok());
+        assert!(parse_selector_flag(r#"{app="x"} |= "y""#).unwrap_err().contains("selector in braces"));
     }
 }

@@ -1,4 +1,4 @@
-//! `skald labels`
+//! `skald labels`: lists label names or the values of one label.
 
 use std::io::Write as _;
 
@@ -6,16 +6,16 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use url::form_urlencoded::byte_serialize;
 
-use crate::common::TimeFlags;
 use crate::connection::Connection;
+use crate::flags::TimeFlags;
 use crate::session::Session;
 
 /// Arguments of `skald labels`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// The label whose values to list; without it, the names of all labels
+    /// Label whose values to list; lists all label names if omitted
     name: Option<String>,
-    /// Only of streams that this selector matches
+    /// Consider only streams that match this selector
     #[arg(long, value_name = "SELECTOR")]
     query: Option<String>,
     #[command(flatten)]
@@ -25,8 +25,8 @@ pub struct Args {
 }
 
 #[derive(Deserialize)]
-struct Names {
-    /// Servers leave it out if there are none.
+struct LabelsResponse {
+    /// Servers omit this field if the list is empty.
     #[serde(default)]
     data: Vec<String>,
 }
@@ -34,19 +34,19 @@ struct Names {
 /// Writes one name or value per line.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let path = match &args.name {
-        // A space is written as in paths, not as in forms.
+        // Form encoding turns a space into `+`, but a path segment needs `%20`.
         Some(name) => format!(
             "/loki/api/v1/label/{}/values",
             byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
         ),
         None => "/loki/api/v1/labels".to_owned(),
     };
-    let mut parameters = args.times.parameters(session.now)?.to_vec();
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.extend(args.query.iter().map(|query| ("query", query.clone())));
     let body = session.client.get(&path, &parameters).await?;
-    let names: Names = serde_json::from_slice(&body)
-        .context("the server did not answer as Loki answers a question for labels")?;
-    for name in names.data {
+    let response: LabelsResponse =
+        serde_json::from_slice(&body).context("unexpected response: expected a Loki labels response")?;
+    for name in response.data {
         writeln!(session.out, "{name}").context("failed to write")?;
     }
     session.out.flush().context("failed to write")

@@ -1,27 +1,45 @@
-//! The command line for people: asks a server for logs, follows them, and pushes some.
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push` and
+//! `import`.
 //!
-//! Everything goes over Loki's HTTP API, so that the same commands work against Skald and against Loki. Memory is
-//! bounded by one page of a query, or by a few batches of a push. Results go to standard output; notes, progress and
-//! statistics go to standard error. This crate never looks into a data directory and knows no service of Skald.
+//! The same commands work against Skald and Loki, because the client uses only the HTTP API. It never reads a
+//! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
+//! only one page or a few batches are in memory. Results go to stdout. Status messages, progress and
+//! statistics go to stderr.
+//!
+//! Embed [`Command`] in a clap parser and pass it to [`run`]. Other subcommands can use [`Connection`],
+//! [`Session`] and [`Client`] to send their own requests.
+//!
+//! ```no_run
+//! use clap::Parser;
+//!
+//! #[derive(Parser)]
+//! struct Cli {
+//!     #[command(subcommand)]
+//!     command: skald_client::Command,
+//! }
+//!
+//! let cli = Cli::parse_from(["skald", "query", r#"{app="checkout"}"#, "--since", "15m"]);
+//! let exit_code = skald_client::run(&cli.command);
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
-mod answer;
-mod common;
 mod connection;
 mod context;
+mod flags;
 mod http;
 mod import;
 mod labels;
 mod metric;
-mod notes;
 mod output;
-mod paging;
+mod pagination;
 mod push;
 mod query;
+mod reporter;
+mod response;
 mod series;
 mod session;
 mod stats;
@@ -33,71 +51,72 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub use common::TimeFlags;
 pub use connection::Connection;
+pub use flags::TimeFlags;
 pub use http::Client;
 pub use session::Session;
-pub use time::exact as format_time;
+pub use time::format_exact as format_time;
 pub use tls::TlsFlags;
 
 use session::is_broken_pipe;
 
-/// The exit code after an interrupt, as shells have it: 128 and the number of the signal.
-const INTERRUPTED: u8 = 130;
+/// Exit code after Ctrl-C. By shell convention, it is 128 plus the signal number (SIGINT is 2).
+const EXIT_INTERRUPTED: u8 = 130;
 
-/// A command that talks to a server.
+/// A client subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a LogQL query and print what it finds.
+    /// Run a LogQL query and print the results.
     Query(query::Args),
-    /// Follow new entries as they arrive.
+    /// Stream new log entries as they arrive.
     Tail(tail::Args),
     /// List label names, or the values of one label.
     Labels(labels::Args),
     /// List streams.
     Series(series::Args),
-    /// Count the streams, entries and bytes that a selector matches.
+    /// Count the streams, entries and bytes that match a selector.
     Stats(stats::Args),
-    /// Push lines from standard input or files.
+    /// Push log lines from stdin or files.
     Push(push::Args),
-    /// Copy the logs of a range of time from another server that speaks Loki's API.
+    /// Copy a time range of logs from another Loki-compatible server.
     Import(import::Args),
 }
 
-/// Runs a command to its end and returns the exit code: 0 when it did all of its work (also when the reader of a pipe
-/// went away), 1 after an error or a refused entry, 130 after an interrupt.
+/// Runs `command` to completion on a new Tokio runtime and returns the process exit code.
+///
+/// The code is 0 on success or a broken pipe on stdout, 1 after an error or a rejected entry, and 130 after
+/// Ctrl-C.
 pub fn run(command: &Command) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         let result = runtime.block_on(dispatch(command));
-        // A thread that waits for standard input has no end of its own.
+        // Don't wait for blocking threads: a read from stdin may never return.
         runtime.shutdown_background();
         result
     });
     match result {
-        Ok(CommandEnd::Done) => ExitCode::SUCCESS,
-        Ok(CommandEnd::Incomplete) => ExitCode::FAILURE,
-        Ok(CommandEnd::Interrupted) => ExitCode::from(INTERRUPTED),
+        Ok(Outcome::Success) => ExitCode::SUCCESS,
+        Ok(Outcome::Incomplete) => ExitCode::FAILURE,
+        Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            notes::line(&format!("error: {}", skald_runtime::with_causes(error.as_ref())));
+            reporter::write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
             ExitCode::FAILURE
         }
     }
 }
 
-/// The end of a command that did not fail.
+/// The outcome of a command that did not return an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CommandEnd {
-    /// The command did all that it was asked.
-    Done,
-    /// The command came to its end, but something was refused.
+enum Outcome {
+    Success,
+    /// The command finished, but some entries were rejected or are missing.
     Incomplete,
-    /// Somebody pressed Ctrl-C.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
-async fn dispatch(command: &Command) -> anyhow::Result<CommandEnd> {
+async fn dispatch(command: &Command) -> anyhow::Result<Outcome> {
     let connection = match command {
         Command::Query(args) => &args.connection,
         Command::Tail(args) => &args.connection,
@@ -116,18 +135,18 @@ async fn dispatch(command: &Command) -> anyhow::Result<CommandEnd> {
             Command::Labels(args) => labels::run(args, session).await,
             Command::Series(args) => series::run(args, session).await,
             Command::Stats(args) => stats::run(args, session).await,
-            // An interrupted push still sends what it has read, so it ends by itself.
+            // These handle Ctrl-C themselves: `push` flushes its batch, and `import` reports how to resume.
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,
         }
-        .map(|()| CommandEnd::Done)
+        .map(|()| Outcome::Success)
     };
     if matches!(command, Command::Push(_) | Command::Import(_)) {
         return work.await;
     }
     tokio::select! {
         biased;
-        () = interrupt.cancelled() => Ok(CommandEnd::Interrupted),
+        () = interrupt.cancelled() => Ok(Outcome::Interrupted),
         result = work => result,
     }
 }

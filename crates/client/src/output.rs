@@ -1,4 +1,4 @@
-//! Writes log entries to standard output.
+//! Output formatting for log entries: default, raw, JSON Lines and CSV.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,107 +7,111 @@ use std::io::{self, Write};
 use serde::Serialize;
 use skald_model::labels::write_go_quoted;
 
-use crate::answer::{Entry, Pairs};
-use crate::common::OutputFormat;
+use crate::flags::OutputFormat;
+use crate::response::{Entry, LabelMap};
 use crate::time::{self, Zone};
 
-/// Flags that select the labels and the time zone to show.
+/// Flags that select the displayed labels and time zone.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct DisplayFlags {
-    /// Show no labels
+    /// Do not print labels
     #[arg(long)]
     pub(crate) no_labels: bool,
-    /// Show this label only; may be repeated
+    /// Print only this label; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) include_label: Vec<String>,
-    /// Do not show this label; may be repeated
+    /// Do not print this label; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) exclude_label: Vec<String>,
-    /// Show also the labels that all entries share, instead of printing them once
+    /// Print labels common to all entries on every line instead of once
     #[arg(long)]
     pub(crate) include_common_labels: bool,
-    /// Show times in UTC instead of the machine's time zone
+    /// Print timestamps in UTC instead of the local time zone
     #[arg(long)]
     pub(crate) utc: bool,
 }
 
 impl DisplayFlags {
-    /// Returns the zone for times.
     pub(crate) fn zone(&self) -> Zone {
         if self.utc { Zone::Utc } else { Zone::Local }
     }
 
-    fn wants(&self, name: &str) -> bool {
+    fn shows_label(&self, name: &str) -> bool {
         let included = self.include_label.is_empty() || self.include_label.iter().any(|n| n == name);
         included && !self.exclude_label.iter().any(|n| n == name)
     }
 }
 
-/// Writes entries, page by page.
+/// Formats log entries. Keeps track of common labels and the CSV header across pages.
 #[derive(Debug)]
 pub(crate) struct Printer {
     format: OutputFormat,
-    show: DisplayFlags,
-    colours: bool,
-    /// Labels that all entries so far share; `None` before the first.
-    shared: Option<Pairs>,
-    /// The head of comma-separated values has been written.
-    has_head: bool,
-    text: String,
+    display: DisplayFlags,
+    use_color: bool,
+    /// Labels shared by all entries so far, or `None` before the first page.
+    common: Option<LabelMap>,
+    wrote_csv_header: bool,
+    buffer: String,
 }
 
-/// An entry as a line of JSON; `skald push --format jsonl` reads it.
+/// One JSON Lines record. `skald push --format jsonl` accepts the same format.
 #[derive(Serialize)]
 struct JsonLine<'a> {
     timestamp: String,
-    labels: &'a Pairs,
+    labels: &'a LabelMap,
     line: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    metadata: &'a Pairs,
+    metadata: &'a LabelMap,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    parsed: &'a Pairs,
+    parsed: &'a LabelMap,
 }
 
 impl Printer {
-    /// Creates a printer. It writes nothing yet.
-    pub(crate) fn new(format: OutputFormat, show: DisplayFlags, colours: bool) -> Self {
-        Self { format, show, colours, shared: None, has_head: false, text: String::new() }
+    pub(crate) fn new(format: OutputFormat, display: DisplayFlags, use_color: bool) -> Self {
+        Self { format, display, use_color, common: None, wrote_csv_header: false, buffer: String::new() }
     }
 
-    /// Finds the labels that all entries share and leaves them out from now on. Returns their text the first time, and
-    /// each time that fewer labels are shared.
-    pub(crate) fn factor(&mut self, entries: &[Entry]) -> Option<String> {
-        if self.format != OutputFormat::Default || self.show.no_labels || self.show.include_common_labels {
+    /// Narrows the common labels, which are omitted from each line, to those that `entries` also share.
+    /// Returns the formatted set for the first page, unless it is empty, and whenever it shrinks.
+    pub(crate) fn update_common_labels(&mut self, entries: &[Entry]) -> Option<String> {
+        if self.format != OutputFormat::Default
+            || self.display.no_labels
+            || self.display.include_common_labels
+        {
             return None;
         }
         let (first, rest) = entries.split_first()?;
-        let is_first_page = self.shared.is_none();
-        let mut shared = match self.shared.take() {
-            Some(shared) => shared,
+        let is_first_page = self.common.is_none();
+        let mut common = match self.common.take() {
+            Some(common) => common,
             None => first.all_labels().map(|(n, v)| (n.to_owned(), v.to_owned())).collect(),
         };
-        let before = shared.len();
-        let all = if is_first_page { rest } else { entries };
-        for entry in all {
-            if shared.is_empty() {
+        let previous_len = common.len();
+        let unchecked = if is_first_page { rest } else { entries };
+        for entry in unchecked {
+            if common.is_empty() {
                 break;
             }
-            shared.retain(|name, value| entry.all_labels().any(|(n, v)| n == name && v == value));
+            common.retain(|name, value| entry.all_labels().any(|(n, v)| n == name && v == value));
         }
-        let news = if is_first_page { !shared.is_empty() } else { shared.len() < before };
-        let text = news.then(|| label_text(shared.iter().map(|(n, v)| (n.as_str(), v.as_str()))));
-        self.shared = Some(shared);
+        let changed = if is_first_page { !common.is_empty() } else { common.len() < previous_len };
+        let text = changed.then(|| format_label_map(&common));
+        self.common = Some(common);
         text
     }
 
-    /// Writes entries.
     pub(crate) fn write(&mut self, out: &mut impl Write, entries: &[Entry]) -> io::Result<()> {
-        entries.iter().try_for_each(|entry| self.write_one(out, entry, true))
+        entries.iter().try_for_each(|entry| self.write_entry(out, entry, true))
     }
 
-    /// Writes an entry. One that is no hit, but stands beside one, is paler.
-    pub(crate) fn write_one(&mut self, out: &mut impl Write, entry: &Entry, is_hit: bool) -> io::Result<()> {
+    /// Writes one entry. Context lines (`is_match == false`) are dimmed if color is enabled.
+    pub(crate) fn write_entry(
+        &mut self,
+        out: &mut impl Write,
+        entry: &Entry,
+        is_match: bool,
+    ) -> io::Result<()> {
         match self.format {
             OutputFormat::Raw => {
                 out.write_all(entry.line.as_bytes())?;
@@ -115,7 +119,7 @@ impl Printer {
             }
             OutputFormat::Jsonl => {
                 let line = JsonLine {
-                    timestamp: time::exact(entry.timestamp),
+                    timestamp: time::format_exact(entry.timestamp),
                     labels: &entry.labels,
                     line: &entry.line,
                     metadata: &entry.metadata,
@@ -125,69 +129,69 @@ impl Printer {
                 out.write_all(b"\n")
             }
             OutputFormat::Csv => self.write_csv(out, entry),
-            OutputFormat::Default => self.write_for_people(out, entry, is_hit),
+            OutputFormat::Default => self.write_default(out, entry, is_match),
         }
     }
 
-    /// Writes the time, the labels and the line. Each label that the user has chosen is a column of its own.
+    /// Writes the timestamp, labels and line as a CSV record. Each `--include-label` gets its own column.
     fn write_csv(&mut self, out: &mut impl Write, entry: &Entry) -> io::Result<()> {
-        let chosen = &self.show.include_label;
-        if !std::mem::replace(&mut self.has_head, true) {
-            let labels: Vec<&str> = match &chosen[..] {
-                [] if self.show.no_labels => vec![],
+        let included = &self.display.include_label;
+        if !std::mem::replace(&mut self.wrote_csv_header, true) {
+            let labels: Vec<&str> = match &included[..] {
+                [] if self.display.no_labels => vec![],
                 [] => vec!["labels"],
-                chosen => chosen.iter().map(String::as_str).collect(),
+                included => included.iter().map(String::as_str).collect(),
             };
             write_csv(out, ["timestamp"].into_iter().chain(labels).chain(["line"]))?;
         }
-        let time = time::exact(entry.timestamp);
-        let all = label_text(entry.all_labels().filter(|(name, _)| self.show.wants(name)));
+        let time = time::format_exact(entry.timestamp);
+        let label_set = format_labels(entry.all_labels().filter(|(name, _)| self.display.shows_label(name)));
         let value =
             |name: &String| entry.all_labels().find(|(n, _)| n == name).map_or("", |(_, value)| value);
-        let labels: Vec<&str> = match &chosen[..] {
-            [] if self.show.no_labels => vec![],
-            [] => vec![&all],
-            chosen => chosen.iter().map(value).collect(),
+        let labels: Vec<&str> = match &included[..] {
+            [] if self.display.no_labels => vec![],
+            [] => vec![&label_set],
+            included => included.iter().map(value).collect(),
         };
         write_csv(out, [&*time].into_iter().chain(labels).chain([&*entry.line]))
     }
 
-    fn write_for_people(&mut self, out: &mut impl Write, entry: &Entry, is_hit: bool) -> io::Result<()> {
-        self.text.clear();
-        let when = time::show(entry.timestamp, self.show.zone());
-        if self.colours {
-            let _ = write!(self.text, "\x1b[2m{when}\x1b[0m ");
+    fn write_default(&mut self, out: &mut impl Write, entry: &Entry, is_match: bool) -> io::Result<()> {
+        self.buffer.clear();
+        let timestamp = time::format_millis(entry.timestamp, self.display.zone());
+        if self.use_color {
+            let _ = write!(self.buffer, "\x1b[2m{timestamp}\x1b[0m ");
         } else {
-            self.text.push_str(&when);
-            self.text.push(' ');
+            self.buffer.push_str(&timestamp);
+            self.buffer.push(' ');
         }
-        if !self.show.no_labels {
-            let shared = self.shared.as_ref();
-            let labels =
-                label_text(entry.all_labels().filter(|(name, _)| {
-                    self.show.wants(name) && shared.is_none_or(|s| !s.contains_key(*name))
-                }));
-            if self.colours {
-                let _ = write!(self.text, "{}{labels}\x1b[0m ", colour_of(entry));
+        if !self.display.no_labels {
+            let common = self.common.as_ref();
+            let labels = format_labels(entry.all_labels().filter(|(name, _)| {
+                self.display.shows_label(name) && common.is_none_or(|s| !s.contains_key(*name))
+            }));
+            if self.use_color {
+                let _ = write!(self.buffer, "{}{labels}\x1b[0m ", level_color(entry));
             } else {
-                self.text.push_str(&labels);
-                self.text.push(' ');
+                self.buffer.push_str(&labels);
+                self.buffer.push(' ');
             }
         }
-        match self.colours && !is_hit {
-            true => drop(write!(self.text, "\x1b[2m{}\x1b[0m", entry.line)),
-            false => self.text.push_str(&entry.line),
+        if self.use_color && !is_match {
+            let _ = write!(self.buffer, "\x1b[2m{}\x1b[0m", entry.line);
+        } else {
+            self.buffer.push_str(&entry.line);
         }
-        self.text.push('\n');
-        out.write_all(self.text.as_bytes())
+        self.buffer.push('\n');
+        out.write_all(self.buffer.as_bytes())
     }
 }
 
-/// The labels that can tell the level of an entry.
+/// Labels that may hold the log level, in order of precedence.
 const LEVEL_LABELS: [&str; 4] = ["detected_level", "level", "severity", "lvl"];
 
-/// Returns the colour of the level of an entry.
-fn colour_of(entry: &Entry) -> &'static str {
+/// Returns the ANSI color code for the log level of `entry`.
+fn level_color(entry: &Entry) -> &'static str {
     let level = LEVEL_LABELS.iter().find_map(|label| entry.all_labels().find(|(name, _)| name == label));
     match level.map(|(_, level)| level.to_ascii_lowercase()).as_deref() {
         Some("critical" | "fatal" | "panic" | "alert" | "emergency") => "\x1b[1;31m",
@@ -199,7 +203,7 @@ fn colour_of(entry: &Entry) -> &'static str {
     }
 }
 
-/// Writes a record of comma-separated values.
+/// Writes one CSV record (RFC 4180).
 pub(crate) fn write_csv<'a>(out: &mut impl Write, fields: impl Iterator<Item = &'a str>) -> io::Result<()> {
     for (index, field) in fields.enumerate() {
         if index > 0 {
@@ -214,8 +218,8 @@ pub(crate) fn write_csv<'a>(out: &mut impl Write, fields: impl Iterator<Item = &
     out.write_all(b"\r\n")
 }
 
-/// Returns labels as `{name="value", …}`.
-pub(crate) fn label_text<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+/// Formats labels as `{name="value", …}`.
+pub(crate) fn format_labels<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let mut text = String::from("{");
     for (index, (name, value)) in labels.enumerate() {
         if index > 0 {
@@ -229,13 +233,18 @@ pub(crate) fn label_text<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -
     text
 }
 
+/// Like [`format_labels`], for a [`LabelMap`].
+pub(crate) fn format_label_map(labels: &LabelMap) -> String {
+    format_labels(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
 
-    fn pairs(pairs: &[(&str, &str)]) -> Pairs {
+    fn label_map(pairs: &[(&str, &str)]) -> LabelMap {
         pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
     }
 
@@ -243,13 +252,13 @@ mod tests {
         Entry {
             timestamp: 1_700_000_000_123_456_789,
             line: line.into(),
-            labels: Arc::new(pairs(labels)),
-            metadata: pairs(metadata),
-            parsed: Pairs::new(),
+            labels: Arc::new(label_map(labels)),
+            metadata: label_map(metadata),
+            parsed: LabelMap::new(),
         }
     }
 
-    fn written(printer: &mut Printer, entries: &[Entry]) -> String {
+    fn render(printer: &mut Printer, entries: &[Entry]) -> String {
         let mut out = Vec::new();
         printer.write(&mut out, entries).unwrap();
         String::from_utf8(out).unwrap()
@@ -260,88 +269,89 @@ mod tests {
     }
 
     #[test]
-    fn shared_labels_are_told_once() {
+    fn reports_common_labels_once() {
         let mut printer = Printer::new(OutputFormat::Default, utc(), false);
         let page = [
             entry("one", &[("app", "x"), ("pod", "1")], &[("level", "info")]),
             entry("two", &[("app", "x"), ("pod", "2")], &[("level", "info")]),
         ];
-        assert_eq!(printer.factor(&page).unwrap(), r#"{app="x", level="info"}"#);
+        assert_eq!(printer.update_common_labels(&page).unwrap(), r#"{app="x", level="info"}"#);
         let expected = "2023-11-14T22:13:20.123Z {pod=\"1\"} one\n2023-11-14T22:13:20.123Z {pod=\"2\"} two\n";
-        assert_eq!(written(&mut printer, &page), expected);
-        assert_eq!(printer.factor(&page), None, "nothing changed");
+        assert_eq!(render(&mut printer, &page), expected);
+        assert_eq!(printer.update_common_labels(&page), None, "nothing changed");
         let page = [entry("three", &[("app", "x"), ("pod", "1")], &[("level", "warn")])];
-        assert_eq!(printer.factor(&page).unwrap(), r#"{app="x"}"#);
+        assert_eq!(printer.update_common_labels(&page).unwrap(), r#"{app="x"}"#);
         assert_eq!(
-            written(&mut printer, &page),
+            render(&mut printer, &page),
             "2023-11-14T22:13:20.123Z {pod=\"1\", level=\"warn\"} three\n"
         );
     }
 
     #[test]
-    fn labels_are_chosen_by_name() {
+    fn filters_labels_by_name() {
         let entries = [entry("x", &[("a", "1"), ("b", "2"), ("c", "3")], &[])];
-        let shown =
-            |show: DisplayFlags| written(&mut Printer::new(OutputFormat::Default, show, false), &entries);
+        let render_with = |display: DisplayFlags| {
+            render(&mut Printer::new(OutputFormat::Default, display, false), &entries)
+        };
         let time = "2023-11-14T22:13:20.123Z";
         let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
-        assert_eq!(shown(DisplayFlags { no_labels: true, ..utc() }), format!("{time} x\n"));
+        assert_eq!(render_with(DisplayFlags { no_labels: true, ..utc() }), format!("{time} x\n"));
         assert_eq!(
-            shown(DisplayFlags { include_label: names(&["b"]), ..utc() }),
+            render_with(DisplayFlags { include_label: names(&["b"]), ..utc() }),
             format!("{time} {{b=\"2\"}} x\n")
         );
         assert_eq!(
-            shown(DisplayFlags { exclude_label: names(&["a", "b"]), ..utc() }),
+            render_with(DisplayFlags { exclude_label: names(&["a", "b"]), ..utc() }),
             format!("{time} {{c=\"3\"}} x\n")
         );
     }
 
     #[test]
-    fn colours_do_not_change_the_text() {
+    fn color_preserves_text() {
         let entries = [entry("x", &[("a", "1")], &[])];
-        let coloured = written(&mut Printer::new(OutputFormat::Default, utc(), true), &entries);
-        assert!(coloured.contains("\x1b["));
+        let colored = render(&mut Printer::new(OutputFormat::Default, utc(), true), &entries);
+        assert!(colored.contains("\x1b["));
         let mut plain = String::new();
-        let mut rest = coloured.as_str();
+        let mut rest = colored.as_str();
         while let Some((before, after)) = rest.split_once('\x1b') {
             plain.push_str(before);
             rest = after.split_once('m').unwrap().1;
         }
         plain.push_str(rest);
-        assert_eq!(plain, written(&mut Printer::new(OutputFormat::Default, utc(), false), &entries));
+        assert_eq!(plain, render(&mut Printer::new(OutputFormat::Default, utc(), false), &entries));
     }
 
     #[test]
-    fn levels_have_the_colours_that_people_expect() {
-        let colour =
-            |labels: &[(&str, &str)], metadata: &[(&str, &str)]| colour_of(&entry("x", labels, metadata));
-        assert_eq!(colour(&[("app", "x")], &[("detected_level", "error")]), "\x1b[31m");
-        assert_eq!(colour(&[("level", "WARN")], &[]), "\x1b[33m");
-        assert_eq!(colour(&[("app", "error")], &[]), "\x1b[36m");
+    fn colors_labels_by_level() {
+        let color =
+            |labels: &[(&str, &str)], metadata: &[(&str, &str)]| level_color(&entry("x", labels, metadata));
+        assert_eq!(color(&[("app", "x")], &[("detected_level", "error")]), "\x1b[31m");
+        assert_eq!(color(&[("level", "WARN")], &[]), "\x1b[33m");
+        assert_eq!(color(&[("app", "error")], &[]), "\x1b[36m");
     }
 
     #[test]
-    fn csv_has_a_head_and_quotes() {
+    fn writes_csv_header_and_quotes_fields() {
         let entries =
             [entry("a, \"b\"", &[("app", "x"), ("pod", "1")], &[]), entry("c", &[("app", "y")], &[])];
-        let shown = |show| written(&mut Printer::new(OutputFormat::Csv, show, false), &entries);
+        let render_with = |display| render(&mut Printer::new(OutputFormat::Csv, display, false), &entries);
         let time = "2023-11-14T22:13:20.123456789Z";
         let include_label = vec!["pod".to_owned(), "app".to_owned()];
         assert_eq!(
-            shown(DisplayFlags { include_label, ..utc() }),
+            render_with(DisplayFlags { include_label, ..utc() }),
             format!("timestamp,pod,app,line\r\n{time},1,x,\"a, \"\"b\"\"\"\r\n{time},,y,c\r\n")
         );
-        assert!(shown(utc()).starts_with("timestamp,labels,line\r\n"));
-        assert!(shown(utc()).contains(r#","{app=""y""}",c"#));
+        assert!(render_with(utc()).starts_with("timestamp,labels,line\r\n"));
+        assert!(render_with(utc()).contains(r#","{app=""y""}",c"#));
     }
 
     #[test]
-    fn raw_and_jsonl_are_for_programs() {
+    fn renders_raw_and_jsonl() {
         let entries = [entry("a \"b\"", &[("app", "x")], &[("t", "1")])];
-        let written = |format| written(&mut Printer::new(format, DisplayFlags::default(), true), &entries);
-        assert_eq!(written(OutputFormat::Raw), "a \"b\"\n");
+        let render = |format| render(&mut Printer::new(format, DisplayFlags::default(), true), &entries);
+        assert_eq!(render(OutputFormat::Raw), "a \"b\"\n");
         assert_eq!(
-            written(OutputFormat::Jsonl),
+            render(OutputFormat::Jsonl),
             "{\"timestamp\":\"2023-11-14T22:13:20.123456789Z\",\"labels\":{\"app\":\"x\"},\
              \"line\":\"a \\\"b\\\"\",\"metadata\":{\"t\":\"1\"}}\n"
         );

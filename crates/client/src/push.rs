@@ -1,7 +1,7 @@
-//! `skald push`: lines from standard input or files to the server.
+//! `skald push`: sends log lines from stdin or files to the server.
 //!
-//! A thread reads, the command batches, and a few requests are under way at a time. Each step has a bound, so a slow
-//! server slows the reader down.
+//! A reader thread feeds a bounded channel, the main task builds batches, and up to `--parallel` requests are
+//! in flight. Every stage is bounded, so a slow server applies backpressure to the reader.
 
 mod counts;
 mod entry;
@@ -18,173 +18,174 @@ use skald_runtime::{Clock as _, SystemClock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::CommandEnd;
+use crate::Outcome;
 use crate::connection::Connection;
-use crate::notes::{bar, count};
+use crate::reporter::{format_count, progress_bar};
 use crate::session::Session;
 
 use counts::PushCounts;
 use entry::{InputEntry, InputFormat};
 use input::{Chunk, Input};
 
-/// Label of entries for which nobody named one: a stream needs at least one.
+/// Used if no `--label` is given, because a stream needs at least one label.
 const DEFAULT_LABEL: (&str, &str) = ("job", "skald-push");
 
 /// Arguments of `skald push`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Files to push; none or - is standard input
+    /// Files to push; reads stdin if omitted or -
     files: Vec<PathBuf>,
-    /// Format of the input
+    /// Input format
     #[arg(short, long, value_enum, default_value_t = InputFormat::Lines)]
     format: InputFormat,
-    /// A label of every entry; may be repeated [default: job=skald-push]
-    #[arg(short, long = "label", value_name = "NAME=VALUE", value_parser = name_and_value)]
+    /// Label to add to every entry; may be repeated [default: job=skald-push]
+    #[arg(short, long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     labels: Vec<(String, String)>,
-    /// A piece of structured metadata of every entry; may be repeated
-    #[arg(short, long = "metadata", value_name = "NAME=VALUE", value_parser = name_and_value)]
+    /// Structured metadata to add to every entry; may be repeated
+    #[arg(short, long = "metadata", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     metadata: Vec<(String, String)>,
-    /// No more than this many entries per second
+    /// Maximum number of entries per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// A batch is sent when it has this size
+    /// Send a batch when it reaches this size
     #[arg(long, value_name = "SIZE", default_value = "1MB", value_parser = parse_bytes)]
     batch_bytes: u64,
-    /// A batch is sent when its first entry is this old
+    /// Send a batch when its first entry has waited this long
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     batch_wait: Duration,
-    /// Requests under way at a time
+    /// Maximum number of concurrent requests
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallel: u32,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-fn name_and_value(text: &str) -> Result<(String, String), String> {
+fn parse_name_value(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?}: expected NAME=VALUE"))?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-/// Pushes the whole input and tells the user how much was accepted.
-pub(crate) async fn run(args: &Args, session: Session) -> Result<CommandEnd> {
+/// Pushes all input and prints a summary.
+pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let mut input = Input::open(&args.files)?;
-    let mut push = Push {
+    let mut pusher = Pusher {
         args,
-        labels: labels(&args.labels, args.format),
+        labels: base_labels(&args.labels, args.format),
         batch: Batch::default(),
-        requests: Requests::new(session.client.pushes(), args.parallel as usize),
-        pace: args.rate.map(Pace::new),
-        last: 0,
+        requests: InFlightRequests::new(session.client.push_client(), args.parallel as usize),
+        rate_limiter: args.rate.map(RateLimiter::new),
+        last_timestamp: 0,
         session,
     };
-    let interrupted = match push.feed(&mut input).await {
+    let interrupted = match pusher.push_all(&mut input).await {
         Ok(interrupted) => interrupted,
         Err(error) => {
-            push.abandon();
+            pusher.abort();
             return Err(error);
         }
     };
-    let counts = push.finish().await?;
+    let counts = pusher.finish().await?;
     Ok(match (interrupted, counts.is_complete()) {
-        (true, _) => CommandEnd::Interrupted,
-        (false, true) => CommandEnd::Done,
-        (false, false) => CommandEnd::Incomplete,
+        (true, _) => Outcome::Interrupted,
+        (false, true) => Outcome::Success,
+        (false, false) => Outcome::Incomplete,
     })
 }
 
-/// Returns the labels of entries that have none of their own. Lines always need some; JSON may have its own.
-fn labels(given: &[(String, String)], format: InputFormat) -> Labels {
+/// Returns the labels to add to every entry. The default label applies only to plain lines, since JSON input
+/// can carry its own labels.
+fn base_labels(flags: &[(String, String)], format: InputFormat) -> Labels {
     let mut labels = LabelsBuilder::default();
-    for (name, value) in given {
+    for (name, value) in flags {
         labels.set(name, value);
     }
-    if given.is_empty() && format == InputFormat::Lines {
+    if flags.is_empty() && format == InputFormat::Lines {
         labels.set(DEFAULT_LABEL.0, DEFAULT_LABEL.1);
     }
     labels.build()
 }
 
-struct Push<'a> {
+struct Pusher<'a> {
     args: &'a Args,
     labels: Labels,
     batch: Batch,
-    requests: Requests,
-    pace: Option<Pace>,
-    /// The timestamp of the last entry.
-    last: Timestamp,
+    requests: InFlightRequests,
+    rate_limiter: Option<RateLimiter>,
+    /// The default timestamp generated for the previous entry.
+    last_timestamp: Timestamp,
     session: Session,
 }
 
-impl Push<'_> {
-    /// Pushes the input to its end, or until an interrupt. Returns true after an interrupt.
-    async fn feed(&mut self, input: &mut Input) -> Result<bool> {
+impl Pusher<'_> {
+    /// Batches and sends input until EOF or Ctrl-C. Returns `true` if interrupted.
+    async fn push_all(&mut self, input: &mut Input) -> Result<bool> {
         let interrupt = self.session.interrupt.clone();
         loop {
-            let due = self.due();
+            let deadline = self.deadline();
             let chunk = tokio::select! {
                 biased;
                 () = interrupt.cancelled() => return Ok(true),
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
-                    self.send().await?;
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    self.flush().await?;
                     continue;
                 }
-                chunk = input.next() => chunk,
+                chunk = input.next_chunk() => chunk,
             };
             let Some(chunk) = chunk else { return Ok(false) };
-            self.take(chunk, input).await?;
+            self.push_chunk(chunk, input).await?;
         }
     }
 
-    /// Returns the time at which the batch has to be sent.
-    fn due(&self) -> Option<Instant> {
-        self.batch.opened().map(|opened| opened + self.args.batch_wait)
+    /// Returns when the current batch must be flushed, or `None` if it is empty.
+    fn deadline(&self) -> Option<Instant> {
+        self.batch.opened_at().map(|opened| opened + self.args.batch_wait)
     }
 
-    async fn take(&mut self, chunk: Chunk, input: &Input) -> Result<()> {
+    async fn push_chunk(&mut self, chunk: Chunk, input: &Input) -> Result<()> {
         for line in chunk.lines {
-            let entry = match line.and_then(|line| self.entry(&line)) {
+            let entry = match line.and_then(|line| self.parse_entry(&line)) {
                 Ok(Some(entry)) => entry,
                 Ok(None) => continue,
                 Err(reason) => {
-                    self.requests.counts.refuse_here(&self.session.notes, &reason);
+                    self.requests.counts.record_invalid_line(&self.session.reporter, &reason);
                     continue;
                 }
             };
-            if let Some(pace) = &mut self.pace {
-                let turn = pace.turn();
-                // A batch that would become too old meanwhile is sent first.
-                if self.due().is_some_and(|due| due < turn) {
-                    self.send().await?;
+            if let Some(rate_limiter) = &mut self.rate_limiter {
+                let ready_at = rate_limiter.reserve();
+                // Flush first if the batch deadline would pass during the wait.
+                if self.deadline().is_some_and(|deadline| deadline < ready_at) {
+                    self.flush().await?;
                 }
                 tokio::select! {
-                    // An entry that still waits for its turn is not pushed.
+                    // On Ctrl-C, drop entries that are still waiting for the rate limiter.
                     () = self.session.interrupt.cancelled() => return Ok(()),
-                    () = sleep_until(turn) => {}
+                    () = sleep_until(ready_at) => {}
                 }
             }
-            let unlabelled = entry.without_labels();
-            let is_full = self.batch.bytes() + unlabelled.encoded_len() > self.args.batch_bytes as usize;
+            let unlabeled = entry.without_labels();
+            let is_full = self.batch.bytes() + unlabeled.encoded_len() > self.args.batch_bytes as usize;
             if is_full && !self.batch.is_empty() {
-                self.send().await?;
+                self.flush().await?;
             }
-            self.batch.add(&entry.labels, unlabelled);
+            self.batch.add(&entry.labels, unlabeled);
             self.show_progress(input);
         }
         Ok(())
     }
 
-    fn entry(&mut self, line: &input::Line) -> Result<Option<InputEntry>, String> {
-        // Timestamps always grow. So lines keep their order, and two equal lines are two entries.
-        let now = SystemClock.now().max(self.last.saturating_add(1));
-        let entry = entry::read(self.args.format, &line.text, now, &self.labels, &self.args.metadata)
-            .map_err(|reason| format!("{}: {reason}", line.place))?;
+    fn parse_entry(&mut self, line: &input::Line) -> Result<Option<InputEntry>, String> {
+        // Strictly increasing timestamps preserve line order and prevent deduplication of identical lines.
+        let now = SystemClock.now().max(self.last_timestamp.saturating_add(1));
+        let entry = entry::parse(self.args.format, &line.text, now, &self.labels, &self.args.metadata)
+            .map_err(|reason| format!("{}: {reason}", line.location))?;
         if entry.is_some() {
-            self.last = now;
+            self.last_timestamp = now;
         }
         Ok(entry)
     }
 
-    async fn send(&mut self) -> Result<()> {
+    async fn flush(&mut self) -> Result<()> {
         let batch = std::mem::take(&mut self.batch);
         if batch.is_empty() {
             return Ok(());
@@ -192,103 +193,103 @@ impl Push<'_> {
         self.requests.send(batch, &self.session).await
     }
 
-    /// Sends the rest, waits for all answers, and tells the user the result.
+    /// Flushes the last batch, waits for all responses and prints the summary.
     async fn finish(mut self) -> Result<PushCounts> {
-        let sent = match self.send().await {
-            Ok(()) => self.requests.finish(&self.session).await,
+        let result = match self.flush().await {
+            Ok(()) => self.requests.drain(&self.session).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = sent {
-            self.abandon();
+        if let Err(error) = result {
+            self.abort();
             return Err(error);
         }
-        self.tell();
+        self.print_summary();
         Ok(self.requests.counts)
     }
 
-    /// Tells the user how much was accepted. The outcome of requests under way is not known.
-    fn abandon(mut self) {
-        self.requests.abandon();
-        self.requests.counts.fail(self.batch.entries());
-        self.tell();
+    /// Cancels in-flight requests and prints the summary. Their entries count as unacknowledged.
+    fn abort(mut self) {
+        self.requests.abort();
+        self.requests.counts.record_failed(self.batch.entries());
+        self.print_summary();
     }
 
-    fn tell(&self) {
-        self.session.notes.clear();
-        self.session.notes.say(&self.requests.counts.to_string());
+    fn print_summary(&self) {
+        self.session.reporter.clear_progress();
+        self.session.reporter.info(&self.requests.counts.to_string());
     }
 
     fn show_progress(&self, input: &Input) {
         let counts = &self.requests.counts;
-        self.session.notes.progress(|| {
-            let entries = format!("{} entries", count(counts.acknowledged()));
-            match input.size() {
-                Some(size) => format!("{} {entries}", bar(input.read(), size, 30)),
+        self.session.reporter.draw_progress(|| {
+            let entries = format!("{} entries", format_count(counts.acknowledged()));
+            match input.total_bytes() {
+                Some(size) => format!("{} {entries}", progress_bar(input.bytes_read(), size, 30)),
                 None => entries,
             }
         });
     }
 }
 
-/// The requests under way, at most `parallel` at a time.
-struct Requests {
+/// Runs up to `max_concurrency` push requests and tallies their outcomes.
+struct InFlightRequests {
     client: PushClient,
-    parallel: usize,
-    under_way: JoinSet<(u64, PushOutcome)>,
-    /// The number of entries in the requests under way.
-    entries_under_way: u64,
+    max_concurrency: usize,
+    tasks: JoinSet<(u64, PushOutcome)>,
+    /// Total number of entries in `tasks`.
+    pending_entries: u64,
     counts: PushCounts,
 }
 
-impl Requests {
-    fn new(client: PushClient, parallel: usize) -> Self {
+impl InFlightRequests {
+    fn new(client: PushClient, max_concurrency: usize) -> Self {
         Self {
             client,
-            parallel,
-            under_way: JoinSet::new(),
-            entries_under_way: 0,
+            max_concurrency,
+            tasks: JoinSet::new(),
+            pending_entries: 0,
             counts: PushCounts::default(),
         }
     }
 
     async fn send(&mut self, batch: Batch, session: &Session) -> Result<()> {
-        while self.under_way.len() >= self.parallel {
-            self.settle(session).await?;
+        while self.tasks.len() >= self.max_concurrency {
+            self.join_next(session).await?;
         }
-        let (client, notes) = (self.client.clone(), session.notes.clone());
+        let (client, reporter) = (self.client.clone(), session.reporter.clone());
         let batch = batch.encode()?;
-        self.entries_under_way += batch.entries;
-        self.under_way.spawn(async move {
-            let outcome = client.push(&batch, |error, pause| notes.retry(error, pause)).await;
+        self.pending_entries += batch.entries;
+        self.tasks.spawn(async move {
+            let outcome = client.push(&batch, |error, delay| reporter.on_retry(error, delay)).await;
             (batch.entries, outcome)
         });
         Ok(())
     }
 
-    fn abandon(&mut self) {
-        self.counts.fail(std::mem::take(&mut self.entries_under_way));
-        self.under_way.abort_all();
+    fn abort(&mut self) {
+        self.counts.record_failed(std::mem::take(&mut self.pending_entries));
+        self.tasks.abort_all();
     }
 
-    async fn finish(&mut self, session: &Session) -> Result<()> {
-        while !self.under_way.is_empty() {
-            self.settle(session).await?;
+    async fn drain(&mut self, session: &Session) -> Result<()> {
+        while !self.tasks.is_empty() {
+            self.join_next(session).await?;
         }
         Ok(())
     }
 
-    /// Waits for the outcome of one request. An error means that further requests would fail, too.
-    async fn settle(&mut self, session: &Session) -> Result<()> {
-        let Some(done) = self.under_way.join_next().await else { return Ok(()) };
-        let (entries, outcome) = done.context("a request was lost")?;
-        self.entries_under_way -= entries;
+    /// Waits for one request to complete. Returns an error if later requests would fail too.
+    async fn join_next(&mut self, session: &Session) -> Result<()> {
+        let Some(joined) = self.tasks.join_next().await else { return Ok(()) };
+        let (entries, outcome) = joined.context("push task panicked or was cancelled")?;
+        self.pending_entries -= entries;
         match outcome {
-            PushOutcome::Accepted => self.counts.acknowledge(entries),
-            PushOutcome::Refused { status, reason } => {
-                self.counts.refuse(&session.notes, entries, status, &reason);
+            PushOutcome::Accepted => self.counts.record_accepted(entries),
+            PushOutcome::Rejected { status, reason } => {
+                self.counts.record_rejected(&session.reporter, entries, status, &reason);
             }
-            PushOutcome::GivenUp(error) => {
-                self.counts.fail(entries);
+            PushOutcome::Failed(error) => {
+                self.counts.record_failed(entries);
                 return Err(error.into());
             }
         }
@@ -296,22 +297,22 @@ impl Requests {
     }
 }
 
-/// Limits the rate of entries.
-struct Pace {
+/// Spaces entries evenly. Idle time does not build up a burst allowance.
+struct RateLimiter {
     interval: Duration,
     next: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     fn new(per_second: u32) -> Self {
         Self { interval: Duration::from_secs(1) / per_second, next: Instant::now() }
     }
 
-    /// Returns the time at which the next entry may be pushed.
-    fn turn(&mut self) -> Instant {
-        let turn = self.next.max(Instant::now());
-        self.next = turn + self.interval;
-        turn
+    /// Reserves the next slot and returns the instant at which the entry may be pushed.
+    fn reserve(&mut self) -> Instant {
+        let ready_at = self.next.max(Instant::now());
+        self.next = ready_at + self.interval;
+        ready_at
     }
 }
 
@@ -320,24 +321,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_given_or_the_default() {
-        let given = |pairs: &[&str], format| {
-            let pairs: Vec<_> = pairs.iter().map(|text| name_and_value(text).unwrap()).collect();
-            labels(&pairs, format).to_string()
+    fn uses_label_flags_or_default() {
+        let labels_for = |pairs: &[&str], format| {
+            let pairs: Vec<_> = pairs.iter().map(|text| parse_name_value(text).unwrap()).collect();
+            base_labels(&pairs, format).to_string()
         };
-        assert_eq!(given(&["b=x=y", "a=1"], InputFormat::Lines), r#"{a="1", b="x=y"}"#);
-        assert_eq!(given(&[], InputFormat::Lines), r#"{job="skald-push"}"#);
-        assert_eq!(given(&[], InputFormat::Jsonl), "{}");
-        assert!(name_and_value("novalue").is_err());
+        assert_eq!(labels_for(&["b=x=y", "a=1"], InputFormat::Lines), r#"{a="1", b="x=y"}"#);
+        assert_eq!(labels_for(&[], InputFormat::Lines), r#"{job="skald-push"}"#);
+        assert_eq!(labels_for(&[], InputFormat::Jsonl), "{}");
+        assert!(parse_name_value("novalue").is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rate_is_kept_and_pauses_are_not_made_up_for() {
-        let mut pace = Pace::new(10);
+    async fn rate_limiter_does_not_burst_after_idle() {
+        let mut rate_limiter = RateLimiter::new(10);
         let start = Instant::now();
-        let turns: Vec<_> = (0..3).map(|_| (pace.turn() - start).as_millis()).collect();
-        assert_eq!(turns, [0, 100, 200]);
+        let ready_millis: Vec<_> = (0..3).map(|_| (rate_limiter.reserve() - start).as_millis()).collect();
+        assert_eq!(ready_millis, [0, 100, 200]);
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!((pace.turn() - start).as_millis(), 5000);
+        assert_eq!((rate_limiter.reserve() - start).as_millis(), 5000);
     }
 }

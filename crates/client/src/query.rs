@@ -1,4 +1,4 @@
-//! `skald query`
+//! `skald query`: runs an instant query or a paginated range query.
 
 use std::io::Write as _;
 
@@ -9,42 +9,42 @@ use skald_model::Timestamp;
 use skald_model::time::{Direction, TimeRange};
 use skald_push::Error;
 
-use crate::answer::{self, Data, Entry, QueryAnswer, QueryCost};
-use crate::common::{OutputFormat, TimeFlags};
 use crate::connection::Connection;
 use crate::context::{self, ContextFlags};
-use crate::http::{Client, Patience};
+use crate::flags::{OutputFormat, TimeFlags};
+use crate::http::{Client, RetryMode};
 use crate::metric;
-use crate::notes::count;
 use crate::output::{DisplayFlags, Printer};
-use crate::paging::{Page, Pager, limit_named_by};
+use crate::pagination::{PageRequest, Pager, parse_entry_limit};
+use crate::reporter::format_count;
+use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
 use crate::session::Session;
 use crate::time;
 
 /// Arguments of `skald query`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// The query in LogQL, for example '{app="checkout"} |= "failed"'
+    /// LogQL query, for example '{app="checkout"} |= "failed"'
     query: String,
-    /// Evaluate a metric query once, at --to
+    /// Evaluate a metric query at a single time, given by --to
     #[arg(long, conflicts_with_all = ["since", "from", "forward", "step"])]
     instant: bool,
-    /// Print at most this many lines; 0 prints all
+    /// Maximum number of lines to print; 0 means unlimited
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     limit: u64,
-    /// Lines per request; more lines are fetched page by page
+    /// Lines per request; larger results are paginated
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..))]
     batch: u64,
-    /// Oldest lines first
+    /// Print the oldest lines first
     #[arg(long)]
     forward: bool,
-    /// Distance of the points of a metric query, for example 30s or 5m
+    /// Resolution step of a metric query, for example 30s or 5m
     #[arg(long, value_name = "DURATION")]
     step: Option<String>,
-    /// Format of results
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Default)]
     output: OutputFormat,
-    /// Print the cost of the query on standard error
+    /// Print query statistics to stderr
     #[arg(long)]
     stats: bool,
     #[command(flatten)]
@@ -52,106 +52,113 @@ pub struct Args {
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
-    show: DisplayFlags,
+    display: DisplayFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-/// Runs the query and writes what it finds.
+/// Runs the query and prints the results.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut cost = QueryCost::default();
+    let mut stats = QueryStats::default();
     if args.instant {
-        instant(args, &mut session, &mut cost).await?;
+        run_instant(args, &mut session, &mut stats).await?;
     } else {
-        range(args, &mut session, &mut cost).await?;
+        run_range(args, &mut session, &mut stats).await?;
     }
     session.out.flush().context("failed to write")?;
-    session.notes.clear();
+    session.reporter.clear_progress();
     if args.stats {
-        tell(&session, &cost);
+        print_stats(&session, &stats);
     }
     Ok(())
 }
 
-async fn instant(args: &Args, session: &mut Session, cost: &mut QueryCost) -> Result<()> {
+async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
     let time = args.times.range(session.now)?.end;
     let parameters =
         [("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
-    let answer = read(session, cost, &body)?;
-    if answer.data.is_empty() {
-        session.notes.say(&format!("the query has no result at {}", time::show(time, args.show.zone())));
+    let response = parse_response(session, stats, &body)?;
+    if response.data.is_empty() {
+        session.reporter.info(&format!("no results at {}", time::format_millis(time, args.display.zone())));
     }
-    metric::write(&mut session.out, args.output, args.show.zone(), &answer.data).context("failed to write")
+    metric::write(&mut session.out, args.output, args.display.zone(), &response.data)
+        .context("failed to write")
 }
 
-async fn range(args: &Args, session: &mut Session, cost: &mut QueryCost) -> Result<()> {
+async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
     let TimeRange { start, end } = args.times.range(session.now)?;
     let direction = if args.forward { Direction::Forward } else { Direction::Backward };
     let mut pager = Pager::new(direction, start, end, args.batch, args.limit);
-    let mut printer = Printer::new(args.output, args.show.clone(), session.colours);
-    let with_context = args.context.is_wanted();
-    ensure!(!with_context || args.limit > 0, "with lines around each hit, -n has to be a number above 0");
-    let mut hits = Vec::new();
+    let mut printer = Printer::new(args.output, args.display.clone(), session.use_color);
+    let with_context = args.context.is_enabled();
+    ensure!(!with_context || args.limit > 0, "context lines (-A, -B, -C) require a --limit greater than 0");
+    let mut matches = Vec::new();
     let (mut lines, mut pages) = (0, 0);
     while let Some((page, body)) =
-        next_page(&session.client, &mut pager, &args.query, args.step.as_deref(), Patience::Short).await?
+        fetch_next_page(&session.client, &mut pager, &args.query, args.step.as_deref(), RetryMode::FailFast)
+            .await?
     {
-        let answer = read(session, cost, &body)?;
-        let Data::Streams(streams) = answer.data else {
-            if answer.data.is_empty() {
-                tell_of_nothing(session, args, start, end);
+        let response = parse_response(session, stats, &body)?;
+        let QueryResult::Streams(streams) = response.data else {
+            if response.data.is_empty() {
+                report_no_results(session, args, start, end);
             }
-            return metric::write(&mut session.out, args.output, args.show.zone(), &answer.data)
+            return metric::write(&mut session.out, args.output, args.display.zone(), &response.data)
                 .context("failed to write");
         };
-        let entries = pager.accept(page, answer::entries(streams));
+        let entries = pager.accept(page, response::flatten_streams(streams));
         lines += entries.len() as u64;
-        match with_context {
-            true => hits.extend(entries),
-            false => print(session, &mut printer, &entries)?,
+        if with_context {
+            matches.extend(entries);
+        } else {
+            print_entries(session, &mut printer, &entries)?;
         }
         pages += 1;
-        session.notes.progress(|| format!("{} lines, {} pages", count(lines), count(pages)));
+        session
+            .reporter
+            .draw_progress(|| format!("{} lines, {} pages", format_count(lines), format_count(pages)));
     }
     if lines == 0 {
-        tell_of_nothing(session, args, start, end);
+        report_no_results(session, args, start, end);
     }
     if with_context {
-        session.notes.clear();
-        context::write(session, &mut printer, args.output, args.context, hits).await?;
+        session.reporter.clear_progress();
+        context::write(session, &mut printer, args.output, args.context, matches).await?;
     }
     Ok(())
 }
 
-/// Says that nothing was found, and where it was searched.
-fn tell_of_nothing(session: &Session, args: &Args, start: Timestamp, end: Timestamp) {
-    let zone = args.show.zone();
-    let (start, end) = (time::show(start, zone), time::show(end, zone));
-    session.notes.say(&format!("nothing found from {start} to {end} (--since or --from for another range)"));
+fn report_no_results(session: &Session, args: &Args, start: Timestamp, end: Timestamp) {
+    let zone = args.display.zone();
+    let (start, end) = (time::format_millis(start, zone), time::format_millis(end, zone));
+    session
+        .reporter
+        .info(&format!("no results from {start} to {end} (change the range with --since or --from)"));
 }
 
-/// Writes entries to standard output, and first what their labels have in common to standard error.
-pub(crate) fn print(session: &mut Session, printer: &mut Printer, entries: &[Entry]) -> Result<()> {
-    if let Some(shared) = printer.factor(entries) {
-        session.notes.say(&format!("common labels: {shared}"));
+/// Prints `entries` to stdout. If the common labels changed, prints them to stderr first.
+pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entries: &[Entry]) -> Result<()> {
+    if let Some(common) = printer.update_common_labels(entries) {
+        session.reporter.info(&format!("common labels: {common}"));
     }
     printer.write(&mut session.out, entries).and_then(|()| session.out.flush()).context("failed to write")
 }
 
-/// Fetches the next page of a pager, smaller ones if the server does not answer with as many lines.
-pub(crate) async fn next_page(
+/// Requests the pager's next page and returns the raw body, or `None` after the last page. If the request
+/// exceeds the server's entry limit, retries with that limit.
+pub(crate) async fn fetch_next_page(
     client: &Client,
     pager: &mut Pager,
     query: &str,
     step: Option<&str>,
-    patience: Patience,
-) -> Result<Option<(Page, bytes::Bytes)>> {
+    mode: RetryMode,
+) -> Result<Option<(PageRequest, bytes::Bytes)>> {
     let direction = match pager.direction() {
         Direction::Forward => "forward",
         Direction::Backward => "backward",
     };
-    while let Some(page) = pager.next()? {
+    while let Some(page) = pager.next_request()? {
         let mut parameters = vec![
             ("query", query.to_owned()),
             ("start", page.start.to_string()),
@@ -160,57 +167,59 @@ pub(crate) async fn next_page(
             ("direction", direction.to_owned()),
         ];
         parameters.extend(step.map(|step| ("step", step.to_owned())));
-        let error =
-            match client.get_with("/loki/api/v1/query_range", &parameters, labels_apart(), patience).await {
-                Ok(body) => return Ok(Some((page, body))),
-                Err(error) => error,
-            };
+        let error = match client
+            .get_with_headers("/loki/api/v1/query_range", &parameters, categorize_labels_header(), mode)
+            .await
+        {
+            Ok(body) => return Ok(Some((page, body))),
+            Err(error) => error,
+        };
         let Error::Status { message, .. } = &error else { return Err(error.into()) };
-        let known = limit_named_by(message).is_none_or(|limit| !pager.shrink(limit));
-        if known {
+        let should_retry = parse_entry_limit(message).is_some_and(|limit| pager.lower_server_limit(limit));
+        if !should_retry {
             return Err(error.into());
         }
     }
     Ok(None)
 }
 
-/// Returns the header that asks for stream labels, structured metadata and parsed labels apart. Servers that do not
-/// know it mix them.
-fn labels_apart() -> HeaderMap {
+/// Requests stream labels, structured metadata and parsed labels as separate objects. Servers that do not
+/// support this header merge them.
+fn categorize_labels_header() -> HeaderMap {
     HeaderMap::from_iter([(
         http::HeaderName::from_static("x-loki-response-encoding-flags"),
         HeaderValue::from_static("categorize-labels"),
     )])
 }
 
-fn read(session: &Session, cost: &mut QueryCost, body: &[u8]) -> Result<QueryAnswer> {
-    let answer: QueryAnswer =
-        serde_json::from_slice(body).context("the server did not answer as Loki answers a query")?;
-    for warning in &answer.warnings {
-        session.notes.say(&format!("warning: {warning}"));
+fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Result<QueryResponse> {
+    let response: QueryResponse =
+        serde_json::from_slice(body).context("unexpected response: expected a Loki query response")?;
+    for warning in &response.warnings {
+        session.reporter.info(&format!("warning: {warning}"));
     }
-    cost.add(&QueryCost::read(body));
-    Ok(answer)
+    stats.add(&QueryStats::from_response(body));
+    Ok(response)
 }
 
-fn tell(session: &Session, cost: &QueryCost) {
-    let bytes = cost.total_bytes_processed;
-    let rate = if cost.exec_time > 0.0 { bytes as f64 / cost.exec_time } else { 0.0 };
+fn print_stats(session: &Session, stats: &QueryStats) {
+    let bytes = stats.total_bytes_processed;
+    let rate = if stats.exec_time > 0.0 { bytes as f64 / stats.exec_time } else { 0.0 };
     let lines = [
-        format!("processed {} in {} lines", format_bytes(bytes), count(cost.total_lines_processed)),
+        format!("processed {} in {} lines", format_bytes(bytes), format_count(stats.total_lines_processed)),
         format!(
-            "left      {} lines after filters, {} entries sent",
-            count(cost.total_post_filter_lines),
-            count(cost.total_entries_returned)
+            "matched   {} lines, returned {} entries",
+            format_count(stats.total_post_filter_lines),
+            format_count(stats.total_entries_returned)
         ),
         format!(
-            "took      {:.3} s, {}/s, and {:.3} s in the queue",
-            cost.exec_time,
+            "took      {:.3} s ({}/s), queued for {:.3} s",
+            stats.exec_time,
             format_bytes(rate as u64),
-            cost.queue_time
+            stats.queue_time
         ),
     ];
     for line in lines {
-        session.notes.warn(&line);
+        session.reporter.warn(&line);
     }
 }

@@ -1,4 +1,4 @@
-//! `skald series`
+//! `skald series`: lists streams or analyzes their label cardinality.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -6,24 +6,24 @@ use std::io::Write as _;
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
 
-use crate::answer::Pairs;
-use crate::common::{OutputFormat, TimeFlags};
 use crate::connection::Connection;
-use crate::metric::{Align, table};
-use crate::notes::count;
-use crate::output::label_text;
+use crate::flags::{OutputFormat, TimeFlags};
+use crate::metric::{Align, write_table};
+use crate::output::format_label_map;
+use crate::reporter::format_count;
+use crate::response::LabelMap;
 use crate::session::Session;
 
 /// Arguments of `skald series`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Selector of streams, for example '{app="checkout"}'; several are joined
+    /// Stream selectors, for example '{app="checkout"}'; lists streams that match any of them
     #[arg(default_value = "{}")]
     selectors: Vec<String>,
-    /// Instead of streams, list their labels: in how many streams each is, and how many values it has
+    /// Print the number of distinct values and streams per label instead of the streams
     #[arg(long)]
     analyze_labels: bool,
-    /// Format of streams
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Default)]
     output: OutputFormat,
     #[command(flatten)]
@@ -33,41 +33,42 @@ pub struct Args {
 }
 
 #[derive(Deserialize)]
-struct Streams {
+struct SeriesResponse {
     #[serde(default)]
-    data: Vec<Pairs>,
+    data: Vec<LabelMap>,
 }
 
-/// Writes one stream per line, or the table of labels.
+/// Prints one stream per line, or the cardinality table for `--analyze-labels`.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut parameters = args.times.parameters(session.now)?.to_vec();
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.extend(args.selectors.iter().map(|selector| ("match[]", selector.clone())));
     let body = session.client.get("/loki/api/v1/series", &parameters).await?;
-    let streams: Streams = serde_json::from_slice(&body)
-        .context("the server did not answer as Loki answers a question for series")?;
+    let response: SeriesResponse =
+        serde_json::from_slice(&body).context("unexpected response: expected a Loki series response")?;
     if args.analyze_labels {
-        session.notes.say(&format!("{} streams", count(streams.data.len() as u64)));
+        session.reporter.info(&format!("{} streams", format_count(response.data.len() as u64)));
         let align = [Align::Left, Align::Right, Align::Right];
-        table(&mut session.out, ["LABEL", "VALUES", "STREAMS"], &analysis(&streams.data), align)?;
+        write_table(
+            &mut session.out,
+            ["LABEL", "VALUES", "STREAMS"],
+            &label_cardinality(&response.data),
+            align,
+        )?;
     } else {
-        for stream in &streams.data {
+        for stream in &response.data {
             if args.output == OutputFormat::Jsonl {
                 serde_json::to_writer(&mut session.out, stream).map_err(std::io::Error::from)?;
                 writeln!(session.out)?;
             } else {
-                writeln!(
-                    session.out,
-                    "{}",
-                    label_text(stream.iter().map(|(n, v)| (n.as_str(), v.as_str())))
-                )?;
+                writeln!(session.out, "{}", format_label_map(stream))?;
             }
         }
     }
     session.out.flush().context("failed to write")
 }
 
-/// Returns labels with their numbers of values and streams. Labels with the most values come first.
-fn analysis(streams: &[Pairs]) -> Vec<[String; 3]> {
+/// Returns one `[label, distinct values, streams]` row per label, highest cardinality first.
+fn label_cardinality(streams: &[LabelMap]) -> Vec<[String; 3]> {
     let mut labels: BTreeMap<&str, (BTreeSet<&str>, u64)> = BTreeMap::new();
     for (name, value) in streams.iter().flatten() {
         let (values, streams) = labels.entry(name).or_default();
@@ -77,7 +78,9 @@ fn analysis(streams: &[Pairs]) -> Vec<[String; 3]> {
     let mut rows: Vec<_> = labels.into_iter().collect();
     rows.sort_by_key(|(name, (values, _))| (std::cmp::Reverse(values.len()), *name));
     rows.into_iter()
-        .map(|(name, (values, streams))| [name.to_owned(), count(values.len() as u64), count(streams)])
+        .map(|(name, (values, streams))| {
+            [name.to_owned(), format_count(values.len() as u64), format_count(streams)]
+        })
         .collect()
 }
 
@@ -86,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_with_the_most_values_come_first() {
-        let stream = |pairs: &[(&str, &str)]| -> Pairs {
+    fn sorts_labels_by_cardinality() {
+        let stream = |pairs: &[(&str, &str)]| -> LabelMap {
             pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
         };
         let streams = [stream(&[("app", "x"), ("pod", "1")]), stream(&[("app", "x"), ("pod", "2")])];
         assert_eq!(
-            analysis(&streams),
+            label_cardinality(&streams),
             [["pod", "2", "2"], ["app", "1", "2"]].map(|row| row.map(str::to_owned))
         );
     }

@@ -1,4 +1,4 @@
-//! The parts that every command needs: the server, standard output, notes, the time, and the interrupt.
+//! Per-command state: the API client, output handles, start time and Ctrl-C cancellation.
 
 use std::io::{BufWriter, ErrorKind, IsTerminal as _, Stdout, stdout};
 use std::time::Duration;
@@ -8,70 +8,69 @@ use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
 use crate::connection::Connection;
 use crate::http::Client;
-use crate::notes::Notes;
+use crate::reporter::Reporter;
 
-/// After an interrupt a command has this much time to end. Then the process exits.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long a command may keep running after Ctrl-C before the process exits.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// The parts that every command gets.
+/// The execution context of one command.
 pub struct Session {
-    /// The server.
+    /// Client for the configured server.
     pub client: Client,
-    /// Standard output.
     pub(crate) out: BufWriter<Stdout>,
-    /// Standard error.
-    pub(crate) notes: Notes,
-    /// The time at which the command began.
+    pub(crate) reporter: Reporter,
+    /// When the command started, in Unix nanoseconds. Relative times are resolved against it.
     pub now: Timestamp,
     /// Cancelled by Ctrl-C.
     pub(crate) interrupt: CancellationToken,
-    /// Allows colours in results.
-    pub(crate) colours: bool,
+    /// Whether stdout is a terminal and `NO_COLOR` is unset or empty.
+    pub(crate) use_color: bool,
 }
 
 impl Session {
-    /// Reads the settings of the connection and listens for interrupts.
+    /// Resolves the connection settings and installs the Ctrl-C handler. Must be called within a Tokio
+    /// runtime.
     ///
     /// # Errors
-    /// Fails if a setting is wrong, or a file that it names cannot be read.
+    /// Returns an error if a setting is invalid, or if a token or TLS file cannot be read.
     pub fn new(args: &Connection) -> anyhow::Result<Self> {
-        let notes = Notes::new(args.quiet);
-        let client = Client::new(args.settings(environment)?, notes.clone())?;
-        let colours = stdout().is_terminal() && environment("NO_COLOR").is_none_or(|v| v.is_empty());
+        let reporter = Reporter::new(args.quiet);
+        let client = Client::new(args.resolve(env_var)?, reporter.clone())?;
+        let use_color = stdout().is_terminal() && env_var("NO_COLOR").is_none_or(|v| v.is_empty());
         let interrupt = CancellationToken::new();
-        #[expect(clippy::disallowed_methods, reason = "it listens as long as the process lives")]
-        tokio::spawn(listen(interrupt.clone()));
+        #[expect(clippy::disallowed_methods, reason = "the handler runs for the lifetime of the process")]
+        tokio::spawn(handle_interrupts(interrupt.clone()));
         Ok(Self {
             client,
             out: BufWriter::with_capacity(64 << 10, stdout()),
-            notes,
+            reporter,
             now: SystemClock.now(),
             interrupt,
-            colours,
+            use_color,
         })
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "commands for people take settings from the environment")]
-pub(crate) fn environment(name: &str) -> Option<String> {
+#[expect(clippy::disallowed_methods, reason = "the CLI reads settings from environment variables")]
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Turns the first interrupt into a cancellation. The second one, or a command that does not end (its output may be
-/// stuck in a pipe), ends the process.
-async fn listen(interrupt: CancellationToken) {
+/// Cancels `interrupt` on the first Ctrl-C. Exits the process on a second Ctrl-C or after the grace period,
+/// because the command may be blocked writing to a pipe.
+async fn handle_interrupts(interrupt: CancellationToken) {
     if tokio::signal::ctrl_c().await.is_err() {
         return;
     }
     interrupt.cancel();
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
-        () = tokio::time::sleep(GRACE) => {}
+        () = tokio::time::sleep(SHUTDOWN_GRACE_PERIOD) => {}
     }
-    std::process::exit(i32::from(crate::INTERRUPTED));
+    std::process::exit(i32::from(crate::EXIT_INTERRUPTED));
 }
 
-/// Returns true if the reader of our output went away, as `head` does. That is not an error.
+/// Returns `true` if the consumer of stdout closed the pipe, as `head` does. This counts as success.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .chain()
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_pipe_is_recognised_below_its_context() {
+    fn detects_broken_pipe_in_error_chain() {
         let error = |kind: ErrorKind| Err::<(), _>(std::io::Error::from(kind)).context("failed to write");
         assert!(is_broken_pipe(&error(ErrorKind::BrokenPipe).unwrap_err()));
         assert!(!is_broken_pipe(&error(ErrorKind::NotFound).unwrap_err()));

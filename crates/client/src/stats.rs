@@ -1,4 +1,4 @@
-//! `skald stats`
+//! `skald stats`: prints index statistics and log volume for a selector.
 
 use std::io::Write as _;
 
@@ -6,26 +6,26 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use skald_logql::units::format_bytes;
 
-use crate::answer::{Data, QueryAnswer};
-use crate::common::TimeFlags;
 use crate::connection::Connection;
-use crate::metric::{Align, table};
-use crate::notes::count;
-use crate::output::label_text;
+use crate::flags::TimeFlags;
+use crate::metric::{Align, write_table};
+use crate::output::format_label_map;
+use crate::reporter::format_count;
+use crate::response::{QueryResponse, QueryResult};
 use crate::session::Session;
 
 /// Arguments of `skald stats`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Selector of streams, for example '{app="checkout"}'
+    /// Stream selector, for example '{app="checkout"}'
     selector: String,
-    /// Show also which label values the bytes belong to, largest first
+    /// Also print the volume in bytes per label value, largest first
     #[arg(long)]
     volume: bool,
-    /// With --volume: the most rows
+    /// Maximum number of rows for --volume
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     limit: u64,
-    /// With --volume: tell values of this label apart; may be repeated
+    /// Label to group --volume by; may be repeated
     #[arg(long, value_name = "NAME")]
     target_label: Vec<String>,
     #[command(flatten)]
@@ -43,45 +43,47 @@ struct IndexStats {
     entries: u64,
 }
 
-/// Writes the numbers of streams, entries and bytes.
+/// Prints the number of streams, chunks, entries and bytes.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let mut parameters = args.times.parameters(session.now)?.to_vec();
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.push(("query", args.selector.clone()));
     let body = session.client.get("/loki/api/v1/index/stats", &parameters).await?;
-    let stats: IndexStats = serde_json::from_slice(&body)
-        .context("the server did not answer as Loki answers a question for statistics")?;
+    let stats: IndexStats =
+        serde_json::from_slice(&body).context("unexpected response: expected a Loki index stats response")?;
     let rows = [
-        ("streams", count(stats.streams)),
-        ("chunks", count(stats.chunks)),
-        ("entries", count(stats.entries)),
-        ("bytes", format!("{} ({})", count(stats.bytes), format_bytes(stats.bytes))),
+        ("streams", format_count(stats.streams)),
+        ("chunks", format_count(stats.chunks)),
+        ("entries", format_count(stats.entries)),
+        ("bytes", format!("{} ({})", format_count(stats.bytes), format_bytes(stats.bytes))),
     ];
     for (name, value) in rows {
         writeln!(session.out, "{name:<8} {value}")?;
     }
     if args.volume {
         writeln!(session.out)?;
-        volume(args, &mut session, parameters).await?;
+        print_volume(args, &mut session, parameters).await?;
     }
     session.out.flush().context("failed to write")
 }
 
-async fn volume(args: &Args, session: &mut Session, mut parameters: Vec<(&str, String)>) -> Result<()> {
+async fn print_volume(args: &Args, session: &mut Session, mut parameters: Vec<(&str, String)>) -> Result<()> {
     parameters.push(("limit", args.limit.to_string()));
     if !args.target_label.is_empty() {
         parameters.push(("targetLabels", args.target_label.join(",")));
     }
     let body = session.client.get("/loki/api/v1/index/volume", &parameters).await?;
-    let answer: QueryAnswer = serde_json::from_slice(&body)
-        .context("the server did not answer as Loki answers a question for volumes")?;
-    let Data::Vector(points) = answer.data else { anyhow::bail!("volumes are not a vector") };
-    let rows: Vec<_> = points
+    let response: QueryResponse =
+        serde_json::from_slice(&body).context("unexpected response: expected a Loki volume response")?;
+    let QueryResult::Vector(series) = response.data else {
+        anyhow::bail!("unexpected volume result type: expected a vector")
+    };
+    let rows: Vec<_> = series
         .iter()
         .map(|point| {
             let bytes = point.value.1.parse::<f64>().unwrap_or_default() as u64;
-            [format_bytes(bytes), label_text(point.metric.iter().map(|(n, v)| (n.as_str(), v.as_str())))]
+            [format_bytes(bytes), format_label_map(&point.metric)]
         })
         .collect();
-    table(&mut session.out, ["BYTES", "LABELS"], &rows, [Align::Right, Align::Left])
+    write_table(&mut session.out, ["BYTES", "LABELS"], &rows, [Align::Right, Align::Left])
         .context("failed to write")
 }

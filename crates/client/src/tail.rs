@@ -1,4 +1,5 @@
-//! `skald tail`: follows new entries over a WebSocket, and goes on where it was after a broken connection.
+//! `skald tail`: streams new entries over a WebSocket. After a disconnect, it reconnects, backfills the gap
+//! and deduplicates the overlap.
 
 mod frame;
 mod recent;
@@ -10,123 +11,129 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use skald_model::Timestamp;
 use skald_model::time::{Direction, SECOND};
-use skald_push::{Error, is_temporary};
+use skald_push::{Error, is_retryable_status};
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
 
-use crate::answer::{self, Data, Entry, QueryAnswer};
-use crate::common::{OutputFormat, Since};
 use crate::connection::Connection;
-use crate::http::{Client, Patience};
-use crate::notes::{Notes, count};
+use crate::flags::{OutputFormat, Since};
+use crate::http::{Client, RetryMode};
 use crate::output::{DisplayFlags, Printer};
-use crate::paging::Pager;
-use crate::query::next_page;
+use crate::pagination::Pager;
+use crate::query::fetch_next_page;
+use crate::reporter::{Reporter, format_count};
+use crate::response::{self, Entry, QueryResponse, QueryResult};
 use crate::session::Session;
 
 use frame::Frame;
 use recent::RecentEntries;
 use socket::{Disconnect, Socket};
 
-/// Entries per request, when entries that came during an interruption are fetched.
-const GAP_BATCH: u64 = 5000;
+/// Entries per request when backfilling after a disconnect.
+const BACKFILL_PAGE_SIZE: u64 = 5000;
 
-/// After a connection that lasted this long, earlier failures do not count any more.
-const GOOD_AFTER: Duration = Duration::from_secs(10);
+/// A connection that lasts this long resets the failure count.
+const STABLE_CONNECTION_AFTER: Duration = Duration::from_secs(10);
 
 /// Arguments of `skald tail`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Query for entries, for example '{app="checkout"} |= "failed"'
+    /// LogQL log query, for example '{app="checkout"} |= "failed"'
     query: String,
-    /// Begin with entries from this long ago, or from this time: 5m, 14:30, yesterday
+    /// Start with entries from this long ago or from this time: 5m, 14:30, yesterday
     #[arg(long, value_name = "DURATION|TIME", default_value = "1h")]
     since: Since,
-    /// Begin with no more than this many entries
+    /// Maximum number of past entries to print first
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     limit: u64,
-    /// Seconds (0 to 5) that the server holds entries back, so that those that come late find their place
+    /// Seconds (0 to 5) for which the server delays entries, so that late arrivals are sorted correctly
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=5))]
     delay_for: u64,
-    /// Format of entries
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Default)]
     output: OutputFormat,
     #[command(flatten)]
-    show: DisplayFlags,
+    display: DisplayFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
-/// Follows until it is interrupted, or until the server cannot be reached any more.
+/// Tails the query until it is interrupted, fails, or runs out of reconnect attempts.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
-    let Session { client, mut out, notes, now, colours, .. } = session;
-    // Labels that all entries so far share may differ in later ones.
-    let show = DisplayFlags { include_common_labels: true, ..args.show.clone() };
-    let mut printer = Printer::new(args.output, show, colours);
-    check(&client, &args.query, now).await?;
-    let follower = Follower {
+    let Session { client, mut out, reporter, now, use_color, .. } = session;
+    // Don't omit common labels, because later entries may not share them.
+    let display = DisplayFlags { include_common_labels: true, ..args.display.clone() };
+    let mut printer = Printer::new(args.output, display, use_color);
+    validate_query(&client, &args.query, now).await?;
+    let tailer = Tailer {
         client,
-        notes,
+        reporter,
         query: args.query.clone(),
         limit: args.limit,
         delay_for: args.delay_for,
-        start: args.since.before(now, now).map_err(|why| anyhow::anyhow!("--since {why}"))?,
+        start: args.since.resolve(now, now).map_err(|error| anyhow::anyhow!("--since: {error}"))?,
         recent: RecentEntries::default(),
         failures: 0,
     };
-    follower.run(|entries: &[Entry]| printer.write(&mut out, entries).and_then(|()| out.flush())).await
+    tailer.run(|entries: &[Entry]| printer.write(&mut out, entries).and_then(|()| out.flush())).await
 }
 
-/// Fails if the query can never be followed. Servers open a tail first and refuse it then, which looks like a bad connection.
-async fn check(client: &Client, query: &str, now: Timestamp) -> Result<()> {
+/// Rejects invalid and metric queries up front. Servers accept the WebSocket before they validate the query,
+/// so a rejection would otherwise look like a connection failure.
+async fn validate_query(client: &Client, query: &str, now: Timestamp) -> Result<()> {
     let mut pager = Pager::new(Direction::Backward, now - SECOND, now, 1, 1);
-    let Some((_, body)) = next_page(client, &mut pager, query, None, Patience::Long).await? else {
+    let Some((_, body)) = fetch_next_page(client, &mut pager, query, None, RetryMode::WaitForServer).await?
+    else {
         return Ok(());
     };
-    match serde_json::from_slice::<QueryAnswer>(&body) {
-        Ok(QueryAnswer { data: Data::Streams(_), .. }) | Err(_) => Ok(()),
-        Ok(_) => anyhow::bail!("only log queries can be followed, and this one asks for a metric"),
+    match serde_json::from_slice::<QueryResponse>(&body) {
+        Ok(QueryResponse { data: QueryResult::Streams(_), .. }) | Err(_) => Ok(()),
+        Ok(_) => anyhow::bail!("cannot tail a metric query: expected a log query"),
     }
 }
 
-/// Follows a query over as many connections as it takes.
-struct Follower {
+/// Tails a query across reconnects.
+struct Tailer {
     client: Client,
-    notes: Notes,
+    reporter: Reporter,
     query: String,
     limit: u64,
     delay_for: u64,
-    /// The time from which the next connection sends entries.
+    /// The `start` parameter of the next connection.
     start: Timestamp,
     recent: RecentEntries,
-    /// The number of failed connections in a row.
+    /// Consecutive connection failures.
     failures: u32,
 }
 
-impl Follower {
-    /// Passes each new entry to `show` once. It only returns with an error.
-    async fn run(mut self, mut show: impl FnMut(&[Entry]) -> io::Result<()>) -> Result<()> {
+impl Tailer {
+    /// Passes each new entry to `emit` exactly once, reconnecting with backoff. Returns only on error.
+    async fn run(mut self, mut emit: impl FnMut(&[Entry]) -> io::Result<()>) -> Result<()> {
         loop {
-            let ended = self.follow(&mut show).await?;
+            let disconnect = self.run_connection(&mut emit).await?;
             self.failures += 1;
-            let retry = self.client.retry(Patience::Long);
-            if self.failures > retry.retries {
-                anyhow::bail!("the connection was lost {} times in a row: {ended}", self.failures);
+            let policy = self.client.retry_policy(RetryMode::WaitForServer);
+            if self.failures > policy.max_retries {
+                anyhow::bail!("connection lost {} times in a row: {disconnect}", self.failures);
             }
-            let delay = match ended.at_once && self.failures == 1 {
-                true => Duration::ZERO,
-                false => retry.pause(self.failures, ended.retry_after),
+            let delay = if disconnect.is_graceful && self.failures == 1 {
+                Duration::ZERO
+            } else {
+                policy.delay(self.failures, disconnect.retry_after)
             };
-            self.notes.say(&format!("{ended}; connecting again in {:.1} s", delay.as_secs_f64()));
+            self.reporter.info(&format!("{disconnect}; reconnecting in {:.1} s", delay.as_secs_f64()));
             tokio::time::sleep(delay).await;
         }
     }
 
-    /// Follows the query over one connection and returns why that ended. After an error another try is useless.
-    async fn follow(&mut self, show: &mut impl FnMut(&[Entry]) -> io::Result<()>) -> Result<Disconnect> {
+    /// Tails over one connection. Returns `Ok` for a retryable disconnect and `Err` for a permanent failure.
+    async fn run_connection(
+        &mut self,
+        emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
+    ) -> Result<Disconnect> {
         if let Some(from) = self.recent.resume_from() {
-            if let Some(end) = self.fill_gap(from, show).await? {
-                return Ok(end);
+            if let Some(disconnect) = self.backfill(from, emit).await? {
+                return Ok(disconnect);
             }
             self.start = self.recent.resume_from().unwrap_or(from);
         }
@@ -138,62 +145,62 @@ impl Follower {
         ];
         let mut socket = match Socket::open(&self.client, "/loki/api/v1/tail", &parameters).await? {
             Ok(socket) => socket,
-            Err(end) => return Ok(end),
+            Err(disconnect) => return Ok(disconnect),
         };
-        let opened = Instant::now();
-        let end = loop {
-            let message = match socket.next().await {
+        let opened_at = Instant::now();
+        let disconnect = loop {
+            let message = match socket.next_message().await {
                 Ok(message) => message,
-                Err(end) => break end,
+                Err(disconnect) => break disconnect,
             };
             self.failures = 0;
             let frame: Frame = serde_json::from_slice(&message)
-                .context("the server did not send what Loki sends to a tail")?;
-            if let Some(dropped) = frame.dropped() {
-                self.notes.warn(&dropped);
+                .context("unexpected WebSocket message: expected a Loki tail response")?;
+            if let Some(warning) = frame.dropped_warning() {
+                self.reporter.warn(&warning);
             }
-            let mut entries = answer::entries(frame.streams);
+            let mut entries = response::flatten_streams(frame.streams);
             entries.sort_by_key(|entry| entry.timestamp);
-            show(&self.recent.take_new(entries)).context("failed to write")?;
+            emit(&self.recent.deduplicate(entries)).context("failed to write")?;
         };
-        if opened.elapsed() > GOOD_AFTER {
+        if opened_at.elapsed() > STABLE_CONNECTION_AFTER {
             self.failures = 0;
         }
-        Ok(end)
+        Ok(disconnect)
     }
 
-    /// Fetches the entries that came while there was no connection. If that has to be tried again, it returns the
-    /// reason.
-    async fn fill_gap(
+    /// Fetches the entries that arrived while disconnected. Returns `Some` on a transient failure.
+    async fn backfill(
         &mut self,
         from: Timestamp,
-        show: &mut impl FnMut(&[Entry]) -> io::Result<()>,
+        emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
     ) -> Result<Option<Disconnect>> {
-        // The client's clock may be behind, so newer entries may exist already.
+        // Allow for clock skew: the server may already have entries that are newer than the local time.
         let until = SystemClock.now().saturating_add(60 * SECOND);
-        let mut pager = Pager::new(Direction::Forward, from, until, GAP_BATCH, 0);
+        let mut pager = Pager::new(Direction::Forward, from, until, BACKFILL_PAGE_SIZE, 0);
         let mut fetched = 0;
         loop {
-            let next = next_page(&self.client, &mut pager, &self.query, None, Patience::Long).await;
+            let next =
+                fetch_next_page(&self.client, &mut pager, &self.query, None, RetryMode::WaitForServer).await;
             let (page, body) = match next {
                 Ok(Some(next)) => next,
                 Ok(None) => break,
                 Err(error) => match error.downcast_ref::<Error>() {
-                    Some(cause) if cause.status().is_none_or(is_temporary) => {
+                    Some(cause) if cause.status().is_none_or(is_retryable_status) => {
                         return Ok(Some(Disconnect::new(format!("{error:#}"))));
                     }
                     _ => return Err(error),
                 },
             };
-            let answer: QueryAnswer =
-                serde_json::from_slice(&body).context("the server did not answer as Loki answers a query")?;
-            let Data::Streams(streams) = answer.data else { break };
-            let new = self.recent.take_new(pager.accept(page, answer::entries(streams)));
+            let response: QueryResponse = serde_json::from_slice(&body)
+                .context("unexpected response: expected a Loki query response")?;
+            let QueryResult::Streams(streams) = response.data else { break };
+            let new = self.recent.deduplicate(pager.accept(page, response::flatten_streams(streams)));
             fetched += new.len() as u64;
-            show(&new).context("failed to write")?;
+            emit(&new).context("failed to write")?;
         }
         if fetched > 0 {
-            self.notes.say(&format!("{} entries came in the meantime", count(fetched)));
+            self.reporter.info(&format!("backfilled {} entries after disconnect", format_count(fetched)));
         }
         Ok(None)
     }

@@ -1,40 +1,50 @@
-//! Reads times as people write them, and writes times for people.
+//! Parsing and formatting of timestamps.
 
 use chrono::{DateTime, Days, Local, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat, TimeZone, Utc};
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_runtime::units::parse_nanos;
 
-/// Reads a time: RFC 3339, `now`, `now-1h`, a time of the machine's time zone such as `yesterday`, `2026-03-01`, `14:30` or
-/// both, or a number since 1970 in seconds, milliseconds, microseconds or nanoseconds, told apart by the number of digits.
+/// Parses a time in one of these forms:
+///
+/// - RFC 3339.
+/// - `now`, with an optional offset: `now-1h`.
+/// - A local date, time of day, or both: `yesterday`, `2026-03-01`, `14:30`.
+/// - A Unix timestamp. The number of digits selects seconds, milliseconds, microseconds or nanoseconds.
 ///
 /// # Errors
-/// The text says what is expected.
+/// Returns a message with examples of valid input.
 pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     parse_in(&Local, text, now)
 }
 
+/// Like [`parse`], but prefixes the error with the name of the command-line flag.
+pub(crate) fn parse_flag(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<Timestamp> {
+    parse(text, now).map_err(|error| anyhow::anyhow!("{flag}: {error}"))
+}
+
 fn parse_in(zone: &impl TimeZone, text: &str, now: Timestamp) -> Result<Timestamp, String> {
     let text = text.trim();
-    let wrong = || {
+    let invalid = || {
         format!(
-            "{text:?} is not a time; expected for example 2026-03-01T12:00:00Z, 2026-03-01, 14:30, yesterday, now-1h, or a \
-             number of seconds or nanoseconds since 1970"
+            "invalid time {text:?}: expected for example 2026-03-01T12:00:00Z, 2026-03-01, 14:30, yesterday, \
+             now-1h, or a Unix timestamp in seconds or nanoseconds"
         )
     };
-    if let Some(time) = of_clock(zone, text, now) {
+    if let Some(time) = parse_local(zone, text, now) {
         return Ok(time);
     }
     if let Some(rest) = text.strip_prefix("now") {
-        let nanos =
-            |text: &str| parse_nanos(text).map_err(|why| format!("{why} (in {:?})", format!("now{rest}")));
+        let nanos = |text: &str| {
+            parse_nanos(text).map_err(|error| format!("{error} (in {:?})", format!("now{rest}")))
+        };
         let shifted = match rest.split_at_checked(1) {
             None => Some(now),
             Some(("-", duration)) => now.checked_sub(nanos(duration)?),
             Some(("+", duration)) => now.checked_add(nanos(duration)?),
             Some(_) => None,
         };
-        return shifted.ok_or_else(wrong);
+        return shifted.ok_or_else(invalid);
     }
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -44,67 +54,68 @@ fn parse_in(zone: &impl TimeZone, text: &str, now: Timestamp) -> Result<Timestam
             15..=17 => 1_000,
             _ => 1,
         };
-        return text.parse::<i64>().ok().and_then(|n| n.checked_mul(scale)).ok_or_else(wrong);
+        return text.parse::<i64>().ok().and_then(|n| n.checked_mul(scale)).ok_or_else(invalid);
     }
     if let Some((whole, fraction)) = text.split_once('.')
         && let Ok(seconds) = whole.parse::<i64>()
         && (1..=9).contains(&fraction.len())
         && fraction.bytes().all(|b| b.is_ascii_digit())
     {
-        let nanos: i64 = format!("{fraction:0<9}").parse().map_err(|_| wrong())?;
+        let nanos: i64 = format!("{fraction:0<9}").parse().map_err(|_| invalid())?;
         let nanos = if whole.starts_with('-') { -nanos } else { nanos };
-        return seconds.checked_mul(SECOND).and_then(|s| s.checked_add(nanos)).ok_or_else(wrong);
+        return seconds.checked_mul(SECOND).and_then(|s| s.checked_add(nanos)).ok_or_else(invalid);
     }
-    DateTime::parse_from_rfc3339(text).ok().and_then(|time| time.timestamp_nanos_opt()).ok_or_else(wrong)
+    DateTime::parse_from_rfc3339(text).ok().and_then(|time| time.timestamp_nanos_opt()).ok_or_else(invalid)
 }
 
-/// Reads a time as a clock or a calendar shows it: a day begins at midnight, and a time without a day is the last one.
-fn of_clock(zone: &impl TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
-    let here = DateTime::from_timestamp_nanos(now).with_timezone(zone).naive_local();
+/// Parses a date, a time of day, or both, in `zone`. A bare date means midnight. A bare time means its most
+/// recent occurrence.
+fn parse_local(zone: &impl TimeZone, text: &str, now: Timestamp) -> Option<Timestamp> {
+    let local_now = DateTime::from_timestamp_nanos(now).with_timezone(zone).naive_local();
     let time = |text: &str| {
-        ["%H:%M", "%H:%M:%S%.f"].iter().find_map(|form| NaiveTime::parse_from_str(text, form).ok())
+        ["%H:%M", "%H:%M:%S%.f"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
     };
     let day = |text: &str| match text {
-        "today" => Some(here.date()),
-        "yesterday" => here.date().checked_sub_days(Days::new(1)),
+        "today" => Some(local_now.date()),
+        "yesterday" => local_now.date().checked_sub_days(Days::new(1)),
         text => NaiveDate::parse_from_str(text, "%Y-%m-%d").ok(),
     };
-    let there: NaiveDateTime = if let Some(day) = day(text) {
+    let local_time: NaiveDateTime = if let Some(day) = day(text) {
         day.and_time(NaiveTime::MIN)
     } else if let Some(time) = time(text) {
-        let today = here.date().and_time(time);
-        if today <= here { today } else { today.checked_sub_days(Days::new(1))? }
+        let today = local_now.date().and_time(time);
+        if today <= local_now { today } else { today.checked_sub_days(Days::new(1))? }
     } else {
         let (date, clock) = text.split_once([' ', 'T'])?;
         day(date)?.and_time(time(clock)?)
     };
-    // In the hour that a clock shows twice, the first one is meant. An hour that it leaves out ends with the next one.
-    let found = zone.from_local_datetime(&there).earliest();
-    let found = found.or_else(|| zone.from_local_datetime(&(there + chrono::Duration::hours(1))).earliest());
+    // Around a DST change, an ambiguous time resolves to the earlier instant, and a skipped time moves
+    // forward one hour.
+    let found = zone.from_local_datetime(&local_time).earliest();
+    let found =
+        found.or_else(|| zone.from_local_datetime(&(local_time + chrono::Duration::hours(1))).earliest());
     found?.timestamp_nanos_opt()
 }
 
-/// The time zone of the output.
+/// The time zone in which timestamps are displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zone {
-    /// The machine's time zone.
     Local,
-    /// UTC.
     Utc,
 }
 
-/// Returns a time for people, with milliseconds.
-pub(crate) fn show(t: Timestamp, zone: Zone) -> String {
-    let time = DateTime::from_timestamp_nanos(t);
+/// Formats a timestamp as RFC 3339 with millisecond precision.
+pub(crate) fn format_millis(timestamp: Timestamp, zone: Zone) -> String {
+    let time = DateTime::from_timestamp_nanos(timestamp);
     match zone {
         Zone::Local => time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, false),
         Zone::Utc => time.to_rfc3339_opts(SecondsFormat::Millis, true),
     }
 }
 
-/// Returns a time without loss: RFC 3339 in UTC with nanoseconds.
-pub fn exact(t: Timestamp) -> String {
-    DateTime::<Utc>::from_timestamp_nanos(t).to_rfc3339_opts(SecondsFormat::Nanos, true)
+/// Formats a Unix nanosecond timestamp losslessly, as RFC 3339 in UTC with nine fractional digits.
+pub fn format_exact(timestamp: Timestamp) -> String {
+    DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, true)
 }
 
 #[cfg(test)]
@@ -121,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_in_all_their_forms() {
+    fn parses_relative_unix_and_rfc3339_times() {
         check("now", NOW);
         check("now-1h", NOW - 3600 * SECOND);
         check("now-1h30m", NOW - 5400 * SECOND);
@@ -138,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_clocks_and_calendars_show_them() {
-        // 2023-11-14T23:13:20 there.
+    fn parses_local_dates_and_times() {
+        // `NOW` is 2023-11-14T23:13:20 in this zone.
         let zone = chrono::FixedOffset::east_opt(3600).unwrap();
         let check = |text: &str, expected: &str| {
             let time = parse_in(&zone, text, NOW).unwrap();
-            assert_eq!(show(time, Zone::Utc), format!("{expected}.000Z"), "{text}");
+            assert_eq!(format_millis(time, Zone::Utc), format!("{expected}.000Z"), "{text}");
         };
         check("today", "2023-11-13T23:00:00");
         check("yesterday", "2023-11-12T23:00:00");
@@ -155,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_time_is_refused_with_examples() {
+    fn rejects_invalid_times_with_examples() {
         for text in [
             "",
             "tomorrow",
@@ -174,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn times_are_shown_with_milliseconds() {
-        assert_eq!(show(NOW + 1_999_999, Zone::Utc), "2023-11-14T22:13:20.001Z");
+    fn formats_with_millisecond_precision() {
+        assert_eq!(format_millis(NOW + 1_999_999, Zone::Utc), "2023-11-14T22:13:20.001Z");
     }
 
     proptest! {
         #[test]
-        fn an_exact_time_reads_as_itself(t in any::<i64>()) {
-            prop_assert_eq!(parse(&exact(t), NOW), Ok(t));
+        fn exact_format_round_trips(t in any::<i64>()) {
+            prop_assert_eq!(parse(&format_exact(t), NOW), Ok(t));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One TLS configuration for requests and for WebSockets.
+//! TLS client configuration, shared by HTTP requests and WebSockets.
 
 use std::path::{Path, PathBuf};
 
@@ -6,40 +6,42 @@ use anyhow::{Result, bail};
 use rustls::ClientConfig;
 use skald_runtime::tls::{Identity, Pem, Trust, client_config, system_roots};
 
-use crate::connection::of_family;
+use crate::connection::prefixed_env_var;
 
-/// Flags about TLS. Each can stand in the environment as `SKALD_…` or, as for logcli, `LOKI_…`.
+/// TLS flags. Each falls back to a `SKALD_…` environment variable, then to logcli's `LOKI_…`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFlags {
-    /// Certificates (PEM) to trust besides those of the system [env: SKALD_CA_CERT_PATH, LOKI_CA_CERT_PATH]
+    /// CA certificates (PEM) to trust in addition to the system roots [env: SKALD_CA_CERT_PATH,
+    /// LOKI_CA_CERT_PATH]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_cert: Option<PathBuf>,
-    /// The certificate (PEM) to show to the server [env: SKALD_CLIENT_CERT_PATH, LOKI_CLIENT_CERT_PATH]
+    /// Client certificate (PEM) for mutual TLS [env: SKALD_CLIENT_CERT_PATH, LOKI_CLIENT_CERT_PATH]
     #[arg(long, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
-    /// The secret key (PEM) of that certificate [env: SKALD_CLIENT_KEY_PATH, LOKI_CLIENT_KEY_PATH]
+    /// Private key (PEM) of the client certificate [env: SKALD_CLIENT_KEY_PATH, LOKI_CLIENT_KEY_PATH]
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Accept any certificate of the server. Whoever is in between can read everything
+    /// Skip server certificate verification. Insecure: allows man-in-the-middle attacks
     #[arg(long)]
     pub(crate) tls_skip_verify: bool,
 }
 
 impl TlsFlags {
-    /// Returns the TLS configuration that flags and environment define.
+    /// Builds the rustls configuration from the flags and the environment variables that `env` looks up.
     ///
     /// # Errors
-    /// Fails if a file is missing or wrong, or names a certificate without a key.
-    pub fn config(&self, environment: impl Fn(&str) -> Option<String>) -> Result<ClientConfig> {
-        self.or(environment).into_config()
+    /// Returns an error if a file is missing or invalid, or if only one of the certificate and the key is
+    /// set.
+    pub fn config(&self, env: impl Fn(&str) -> Option<String>) -> Result<ClientConfig> {
+        self.with_env_fallback(env).into_config()
     }
 
-    /// Returns the flags, completed from the environment.
-    pub(crate) fn or(&self, environment: impl Fn(&str) -> Option<String>) -> Self {
+    /// Returns a copy in which unset flags are filled from environment variables.
+    pub(crate) fn with_env_fallback(&self, env: impl Fn(&str) -> Option<String>) -> Self {
         let path = |flag: &Option<PathBuf>, name: &str| {
-            flag.clone().or_else(|| of_family(&environment, name).map(PathBuf::from))
+            flag.clone().or_else(|| prefixed_env_var(&env, name).map(PathBuf::from))
         };
-        let skip = of_family(&environment, "TLS_SKIP_VERIFY");
+        let skip = prefixed_env_var(&env, "TLS_SKIP_VERIFY");
         Self {
             ca_cert: path(&self.ca_cert, "CA_CERT_PATH"),
             cert: path(&self.cert, "CLIENT_CERT_PATH"),
@@ -49,28 +51,30 @@ impl TlsFlags {
         }
     }
 
-    /// Returns a configuration that trusts the system's certificates and those in `ca_cert`, or with `tls_skip_verify`
-    /// every server.
+    /// Builds a configuration that trusts the system roots and `ca_cert`, or any server if `tls_skip_verify`
+    /// is set.
     pub(crate) fn into_config(self) -> Result<ClientConfig> {
         let Self { ca_cert, cert, key, tls_skip_verify } = self;
         let identity = match (&cert, &key) {
-            (Some(cert), Some(key)) => Some(Identity::new(&read("--cert", cert)?, &read("--key", key)?)?),
+            (Some(cert), Some(key)) => {
+                Some(Identity::new(&read_pem("--cert", cert)?, &read_pem("--key", key)?)?)
+            }
             (None, None) => None,
-            (Some(_), None) => bail!("--cert needs --key, the secret key of the certificate"),
-            (None, Some(_)) => bail!("--key needs --cert, the certificate of the key"),
+            (Some(_), None) => bail!("--cert requires --key (the certificate's private key)"),
+            (None, Some(_)) => bail!("--key requires --cert (the matching certificate)"),
         };
         if tls_skip_verify {
-            return Ok(client_config(Trust::Anybody, identity)?);
+            return Ok(client_config(Trust::SkipVerification, identity)?);
         }
         let mut roots = system_roots();
         if let Some(path) = &ca_cert {
-            read("--ca-cert", path)?.add_to(&mut roots)?;
+            read_pem("--ca-cert", path)?.add_to(&mut roots)?;
         }
         Ok(client_config(Trust::SignedBy(roots), identity)?)
     }
 }
 
-fn read(flag: &str, path: &Path) -> Result<Pem> {
+fn read_pem(flag: &str, path: &Path) -> Result<Pem> {
     Ok(Pem::read(flag, path)?)
 }
 
@@ -79,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_certificates_is_refused() {
+    fn rejects_ca_file_without_certificates() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "no certificate").unwrap();
         let flags = |path: &Path| TlsFlags { ca_cert: Some(path.to_owned()), ..TlsFlags::default() };
@@ -89,16 +93,16 @@ mod tests {
     }
 
     #[test]
-    fn the_system_and_nobody_can_be_trusted() {
+    fn builds_with_system_roots_or_skip_verify() {
         let skip = TlsFlags { tls_skip_verify: true, ..TlsFlags::default() };
         assert!(TlsFlags::default().into_config().is_ok() && skip.into_config().is_ok());
     }
 
     #[test]
-    fn a_certificate_and_its_key_go_together_and_may_stand_in_the_environment() {
+    fn cert_requires_key_from_flag_or_env() {
         let flags = TlsFlags { cert: Some("c.pem".into()), ..TlsFlags::default() };
         assert!(flags.clone().into_config().unwrap_err().to_string().contains("--key"));
-        let both = flags.or(|name| (name == "LOKI_CLIENT_KEY_PATH").then(|| "k.pem".into()));
+        let both = flags.with_env_fallback(|name| (name == "LOKI_CLIENT_KEY_PATH").then(|| "k.pem".into()));
         assert_eq!((both.cert, both.key), (Some("c.pem".into()), Some("k.pem".into())));
     }
 }

@@ -1,48 +1,47 @@
-//! The settings of membership.
+//! Membership configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings by which the processes of a cluster find each other (`memberlist`). Names are Loki's where the thing is the
-/// same.
+/// Gossip membership settings (`memberlist`). Settings that also exist in Loki have Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberlistConfig {
-    /// The name of this process among the members. If it is empty, the ingester's instance id is the name, or else the
-    /// host's name with some random digits.
+    /// The member name of this process. If empty, the ingester's instance ID is used, or else the host name
+    /// with a random suffix.
     pub node_name: String,
-    /// The address that gossip (UDP) listens on; only the first one counts. If it is empty, `server.grpc_listen_address`
-    /// counts.
+    /// The UDP address that gossip listens on. Only the first entry is used. If empty,
+    /// `server.grpc_listen_address` is used.
     pub bind_addr: Vec<String>,
     /// The port that gossip listens on.
     pub bind_port: u16,
-    /// The address at which others reach this process. If it is empty, `common.instance_addr` counts, or else the address
-    /// that gossip listens on, or else the one from which packets to the members to join leave.
+    /// The address advertised to other members. If empty, `common.instance_addr` is used, then the bind
+    /// address, then the source address of the route to `join_members`.
     pub advertise_addr: String,
-    /// The port at which others reach gossip; 0 means `bind_port`.
+    /// The gossip port advertised to other members; 0 means `bind_port`.
     pub advertise_port: u16,
-    /// The members to join: `host`, `host:port` or `dns+host:port`, where a host may stand for many addresses. They are
-    /// greeted again and again, so that parts of a cluster that lost each other come together. This process may be among
-    /// them.
+    /// Seed members: `host`, `host:port` or `dns+host:port`. A host may resolve to many addresses, including
+    /// that of this process. Seeds are contacted periodically, so that a partitioned cluster merges again.
     pub join_members: Vec<String>,
     /// The name of the cluster. This process ignores members of other clusters.
     pub cluster_label: String,
-    /// The file with the key that all members of the cluster share, one in each line: the first signs packets of gossip, and
-    /// packets that none has signed are dropped. If it is empty, packets are not signed.
+    /// A file with the cluster's shared keys, one per line. The first key signs gossip packets, and packets
+    /// that no key verifies are dropped. If empty, packets are not signed.
     pub gossip_key_file: PathBuf,
-    /// The time from one round of gossip to the next. A shorter time spreads news faster and costs more packets.
+    /// The interval between gossip rounds. A shorter interval propagates changes faster but sends more
+    /// packets.
     #[serde(with = "skald_runtime::units::duration")]
     pub gossip_interval: Duration,
-    /// The time after which `join_members` are resolved and greeted again.
+    /// The interval at which `join_members` are resolved and contacted again.
     #[serde(with = "skald_runtime::units::duration")]
     pub rejoin_interval: Duration,
-    /// The time of silence after which a member counts as failed. A shorter time takes writes and reads off it sooner; too
-    /// short a time drops members that are only slow.
+    /// The time without a heartbeat after which a member is considered failed. A shorter timeout reroutes
+    /// reads and writes sooner, but may drop members that are only slow.
     #[serde(with = "skald_runtime::units::duration")]
     pub failure_timeout: Duration,
-    /// The time for which a member that left or failed is still shown, and tried again.
+    /// How long a member that left or failed is still listed and probed.
     #[serde(with = "skald_runtime::units::duration")]
     pub left_ingesters_timeout: Duration,
 }
@@ -67,50 +66,52 @@ impl Default for MemberlistConfig {
 }
 
 impl MemberlistConfig {
-    /// Checks the settings.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// Fails if a setting is not valid. The error names its key.
+    /// Returns a message that names the invalid setting.
     pub fn validate(&self) -> Result<(), String> {
         if self.gossip_interval.is_zero() {
-            return Err("memberlist.gossip_interval is 0; it must be longer".into());
+            return Err("memberlist.gossip_interval must be greater than 0".into());
         }
         if self.failure_timeout < self.gossip_interval * 4 {
             return Err(format!(
-                "memberlist.failure_timeout is {:?}; below four times memberlist.gossip_interval ({:?}) members \
-                 would fail by chance",
+                "memberlist.failure_timeout is {:?}, but must be at least 4 times memberlist.gossip_interval \
+                 ({:?}) to avoid spurious failures",
                 self.failure_timeout, self.gossip_interval
             ));
         }
         if self.rejoin_interval.is_zero() {
-            return Err("memberlist.rejoin_interval is 0; it must be longer".into());
+            return Err("memberlist.rejoin_interval must be greater than 0".into());
         }
         for member in &self.join_members {
-            crate::addresses::parse_member(member, self.bind_port)
+            crate::addresses::parse_seed(member, self.bind_port)
                 .map_err(|reason| format!("memberlist.join_members: {reason}"))?;
         }
         Ok(())
     }
 }
 
-/// The settings by which an ingester joins and leaves (`ingester.lifecycler`), with Loki's names.
+/// Settings for how an ingester joins and leaves the ring (`ingester.lifecycler`), with Loki's names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LifecyclerConfig {
-    /// The availability zone of this ingester. The replicas of a stream lie in different zones, if there are enough.
+    /// The availability zone of this ingester. Replicas of a stream are placed in different zones if there
+    /// are enough zones.
     pub availability_zone: String,
-    /// The least time that a new ingester waits before it takes writes, so that it hears of all who read. Then it waits until
-    /// they know it. A time shorter than news takes by gossip may hide entries from queries for a moment.
+    /// The minimum time that a new ingester waits before accepting writes, so that it discovers all query
+    /// frontends. It then waits until they have discovered it. A value below the gossip propagation delay may
+    /// briefly hide entries from queries.
     #[serde(with = "skald_runtime::units::duration")]
     pub join_after: Duration,
-    /// Makes SIGTERM final: the ingester writes everything to the tables, and the cluster forgets it. If this is off, the
-    /// ingester keeps its entries in its log for the next start, which is quicker; until then queries do without them.
+    /// On SIGTERM, flush all entries and unregister from the cluster. If disabled, shutdown is faster:
+    /// unflushed entries stay in the WAL and this ingester cannot serve them until it restarts.
     pub unregister_on_shutdown: bool,
-    /// The longest time for this. Entries that are not written by then stay in the log, and the cluster remembers the
-    /// ingester.
+    /// The timeout of the flush on shutdown. Entries that are not flushed by then stay in the WAL, and the
+    /// ingester stays registered.
     #[serde(with = "skald_runtime::units::duration")]
     pub shutdown_timeout: Duration,
-    /// The time after which an ingester that leaves stops waiting for a store that does not answer.
+    /// How long a leaving ingester waits for an unresponsive object store.
     #[serde(with = "skald_runtime::units::duration")]
     pub store_timeout: Duration,
 }

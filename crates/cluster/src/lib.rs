@@ -1,12 +1,29 @@
-//! The members of the cluster as their callers see them, and the choice among them.
+//! Cluster membership and routing: which members exist, and which of them to call.
 //!
-//! [`membership`] learns by gossip which members there are, [`assembly`] turns that into a [`View`] with clients, and a
-//! [`Topology`] holds the current view, which is replaced as a whole when it changes. In one process the view is made once
-//! from the services themselves. [`ownership`] spreads the work of a role over its members. This crate owns no data, starts
-//! no service, and calls none: it only tells whom to call.
+//! - [`Membership`] discovers members by gossip and detects failures.
+//! - [`view_builder`] turns the member list into an immutable [`View`] with service clients.
+//! - [`Topology`] holds the current view and swaps it atomically. A single process builds one view from its
+//!   local services.
+//! - [`Ownership`] shards the work of a role across its members.
+//!
+//! Views are eventually consistent: two processes may briefly disagree, and there is no consensus or leader
+//! election. This crate stores no log data, and neither starts nor calls services.
+//!
+//! # Examples
+//! ```
+//! use skald_cluster::{Ownership, Role, Topology, View};
+//!
+//! let compactors = vec!["a".to_owned(), "b".to_owned()];
+//! let view = View::new(Vec::new(), Vec::new(), 1).with_active(Role::Compactor, compactors);
+//! let topology = Topology::new(view);
+//!
+//! // Within one view, each tenant has exactly one owner.
+//! let a = Ownership::new(topology.clone(), Role::Compactor, "a".to_owned());
+//! let b = Ownership::new(topology, Role::Compactor, "b".to_owned());
+//! assert_ne!(a.owns("team-a"), b.owns("team-a"));
+//! ```
 
 mod addresses;
-pub mod assembly;
 pub mod config;
 pub mod member;
 pub mod membership;
@@ -14,6 +31,7 @@ mod metrics;
 pub mod ownership;
 pub mod topology;
 mod transport;
+pub mod view_builder;
 mod watcher;
 
 pub use config::{LifecyclerConfig, MemberlistConfig};

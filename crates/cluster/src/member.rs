@@ -1,30 +1,30 @@
-//! The description that each member gives of itself.
+//! The metadata that each member publishes by gossip.
 
 use std::net::SocketAddr;
 
-/// A role that a member takes on.
+/// A role that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Takes pushes.
+    /// Validates and replicates pushes.
     Distributor,
-    /// Keeps what the table does not hold yet.
+    /// Buffers and serves unflushed entries.
     Ingester,
     /// Runs tasks over blocks.
     Querier,
-    /// Answers queries.
+    /// Plans queries and merges their results.
     QueryFrontend,
-    /// Merges blocks, and removes what has to go.
+    /// Merges blocks, and applies retention and delete requests.
     Compactor,
     /// Evaluates rules.
     Ruler,
 }
 
 impl Role {
-    /// All roles, in the order of their names on pages.
+    /// All roles, in the order that status pages list them.
     pub const ALL: [Self; 6] =
         [Self::Distributor, Self::Ingester, Self::Querier, Self::QueryFrontend, Self::Compactor, Self::Ruler];
 
-    /// Returns the name of the role, which is Loki's target.
+    /// Returns the name of the role, which matches Loki's `-target` value.
     pub fn name(self) -> &'static str {
         match self {
             Self::Distributor => "distributor",
@@ -37,30 +37,30 @@ impl Role {
     }
 
     /// Returns the role with this name.
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|r| r.name() == name)
     }
 }
 
-/// The state of a member between its start and its end.
+/// The lifecycle state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// The member starts: it may answer already, but takes no writes.
+    /// Starting up. May already serve reads, but accepts no writes.
     Joining,
-    /// The member works.
+    /// Serving reads and writes.
     Active,
-    /// The member leaves: it takes no more writes and no new work, but still answers for the entries that it holds.
+    /// Shutting down. Accepts no writes or new work, but still serves the entries that it holds.
     Leaving,
-    /// The member has gone, and may hold entries that no table has.
+    /// Shut down, possibly with unflushed entries.
     Stopped,
-    /// The member has gone, and holds nothing.
+    /// Shut down with no unflushed entries.
     Left,
 }
 
 impl State {
     const ALL: [Self; 5] = [Self::Joining, Self::Active, Self::Leaving, Self::Stopped, Self::Left];
 
-    /// Returns the name of the state, as ring pages write it.
+    /// Returns the name of the state as shown on ring status pages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "JOINING",
@@ -71,99 +71,101 @@ impl State {
         }
     }
 
-    fn of_name(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|s| s.name() == name)
     }
 
-    /// Returns true if the process runs.
-    pub fn is_present(self) -> bool {
+    /// Returns `true` if the process has not shut down.
+    pub fn is_running(self) -> bool {
         matches!(self, Self::Joining | Self::Active | Self::Leaving)
     }
 }
 
-/// A member as it describes itself.
+/// The metadata that a member publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// The name, unique in the cluster. An ingester with a log keeps it over restarts.
+    /// The name, unique in the cluster. An ingester with a WAL keeps its name across restarts.
     pub name: String,
-    /// A number that grows from one start of the member to the next.
+    /// Increases with each restart of the member.
     pub generation: u64,
-    /// The address at which gossip reaches the member.
-    pub gossip: SocketAddr,
+    /// The advertised gossip address.
+    pub gossip_addr: SocketAddr,
     /// The roles of the member.
     pub roles: Vec<Role>,
     /// The state of the member.
     pub state: State,
     /// The availability zone, empty when zones are not used.
     pub zone: String,
-    /// The address of its services; empty as long as they do not answer.
-    pub grpc: String,
-    /// The address of its pages.
-    pub http: String,
-    /// The number of places on the ring that the member takes when it is an active ingester.
-    pub tokens: usize,
-    /// The joining ingesters that the member knows: if it answers queries, it asks them. `None` if it does not tell, as
-    /// earlier versions.
-    pub knows: Option<Vec<String>>,
+    /// The gRPC address; empty until the member serves requests.
+    pub grpc_addr: String,
+    /// The HTTP address.
+    pub http_addr: String,
+    /// The number of ring tokens that the member owns while it is an active ingester.
+    pub num_tokens: usize,
+    /// The incarnations of the joining ingesters that this member has discovered. A query frontend includes
+    /// them in reads. `None` if the member runs an older version that does not publish the list.
+    pub known_ingesters: Option<Vec<String>>,
 }
 
 impl MemberInfo {
-    /// Returns the name of this run of the member, which no other run has.
-    pub fn run(&self) -> String {
-        run_of(&self.name, self.generation)
+    /// Returns `name/generation`, which uniquely identifies this run of the member's process.
+    pub fn incarnation(&self) -> String {
+        format_incarnation(&self.name, self.generation)
     }
 
-    /// Returns true if the member answers queries and does not say that it knows this run of an ingester.
-    pub(crate) fn overlooks(&self, run: &str) -> bool {
-        let knows = self.knows.as_ref().is_none_or(|known| known.iter().any(|k| k == run));
-        self.has(Role::QueryFrontend) && self.state.is_present() && !knows
+    /// Returns `true` if the member is a running query frontend that has not yet acknowledged the given
+    /// ingester incarnation.
+    pub(crate) fn has_not_discovered(&self, incarnation: &str) -> bool {
+        let is_known =
+            self.known_ingesters.as_ref().is_none_or(|known| known.iter().any(|k| k == incarnation));
+        self.has_role(Role::QueryFrontend) && self.state.is_running() && !is_known
     }
 
-    /// Returns true if the member has this role.
-    pub fn has(&self, role: Role) -> bool {
+    /// Returns `true` if the member runs `role`.
+    pub fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 
-    /// Returns the description in the form that gossip carries. The name, the generation and the gossip address travel by
-    /// themselves.
-    pub(crate) fn to_pairs(&self) -> Vec<(String, String)> {
+    /// Encodes the metadata as gossip key-values. The name, generation and gossip address are part of the
+    /// chitchat ID instead.
+    pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
         let roles: Vec<_> = self.roles.iter().map(|r| r.name()).collect();
         [
             ("roles", roles.join(",")),
             ("state", self.state.name().to_owned()),
             ("zone", self.zone.clone()),
-            ("grpc", self.grpc.clone()),
-            ("http", self.http.clone()),
-            ("tokens", self.tokens.to_string()),
-            ("knows", self.knows.iter().flatten().cloned().collect::<Vec<_>>().join(",")),
+            ("grpc", self.grpc_addr.clone()),
+            ("http", self.http_addr.clone()),
+            ("tokens", self.num_tokens.to_string()),
+            ("knows", self.known_ingesters.iter().flatten().cloned().collect::<Vec<_>>().join(",")),
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
     }
 
-    /// Reads a description. Returns `None` as long as some of it has not arrived. It leaves out roles that this version does
-    /// not know.
-    pub(crate) fn of_pairs<'a>(
+    /// Decodes gossip key-values. Returns `None` until all required keys have arrived. Ignores unknown roles.
+    pub(crate) fn from_key_values<'a>(
         id: &chitchat::ChitchatId,
         get: impl Fn(&str) -> Option<&'a str>,
     ) -> Option<Self> {
         Some(Self {
             name: id.node_id.to_string(),
             generation: id.generation_id,
-            gossip: id.gossip_advertise_addr,
-            roles: get("roles")?.split(',').filter_map(Role::of_name).collect(),
-            state: State::of_name(get("state")?)?,
+            gossip_addr: id.gossip_advertise_addr,
+            roles: get("roles")?.split(',').filter_map(Role::from_name).collect(),
+            state: State::from_name(get("state")?)?,
             zone: get("zone")?.to_owned(),
-            grpc: get("grpc")?.to_owned(),
-            http: get("http")?.to_owned(),
-            tokens: get("tokens")?.parse().ok()?,
-            knows: get("knows").map(|k| k.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect()),
+            grpc_addr: get("grpc")?.to_owned(),
+            http_addr: get("http")?.to_owned(),
+            num_tokens: get("tokens")?.parse().ok()?,
+            known_ingesters: get("knows")
+                .map(|k| k.split(',').filter(|k| !k.is_empty()).map(str::to_owned).collect()),
         })
     }
 }
 
-/// Returns the name of one run of a member.
-pub(crate) fn run_of(name: &str, generation: u64) -> String {
+/// See [`MemberInfo::incarnation`].
+pub(crate) fn format_incarnation(name: &str, generation: u64) -> String {
     format!("{name}/{generation}")
 }
 
@@ -174,56 +176,59 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_survives_gossip() {
+    fn member_info_round_trips() {
         let info = MemberInfo {
             name: "a".into(),
             generation: 7,
-            gossip: ([10, 0, 0, 1], 7946).into(),
+            gossip_addr: ([10, 0, 0, 1], 7946).into(),
             roles: vec![Role::Ingester, Role::Querier],
             state: State::Leaving,
             zone: "z".into(),
-            grpc: "10.0.0.1:9095".into(),
-            http: String::new(),
-            tokens: 128,
-            knows: Some(vec!["b/3".into(), "c/4".into()]),
+            grpc_addr: "10.0.0.1:9095".into(),
+            http_addr: String::new(),
+            num_tokens: 128,
+            known_ingesters: Some(vec!["b/3".into(), "c/4".into()]),
         };
-        let id = chitchat::ChitchatId::new("a", 7, info.gossip);
-        let mut pairs: BTreeMap<_, _> = info.to_pairs().into_iter().collect();
-        let read = |pairs: &BTreeMap<String, String>| {
-            MemberInfo::of_pairs(&id, |key| pairs.get(key).map(String::as_str))
+        let id = chitchat::ChitchatId::new("a", 7, info.gossip_addr);
+        let mut pairs: BTreeMap<_, _> = info.to_key_values().into_iter().collect();
+        let decode = |pairs: &BTreeMap<String, String>| {
+            MemberInfo::from_key_values(&id, |key| pairs.get(key).map(String::as_str))
         };
-        assert_eq!(read(&pairs), Some(info.clone()));
+        assert_eq!(decode(&pairs), Some(info.clone()));
         pairs.insert("roles".into(), "ingester,oracle,querier".into());
-        assert_eq!(read(&pairs), Some(info.clone()), "a role of a later version is no obstacle");
+        assert_eq!(decode(&pairs), Some(info.clone()), "unknown roles are ignored");
         pairs.remove("knows");
         assert_eq!(
-            read(&pairs),
-            Some(MemberInfo { knows: None, ..info }),
-            "an earlier version does not tell"
+            decode(&pairs),
+            Some(MemberInfo { known_ingesters: None, ..info }),
+            "older versions omit the key"
         );
         pairs.remove("grpc");
-        assert_eq!(read(&pairs), None);
+        assert_eq!(decode(&pairs), None);
     }
+
     #[test]
-    fn who_answers_queries_overlooks_an_ingester_until_it_tells_otherwise() {
-        let member = |roles: &[Role], state, knows: Option<&[&str]>| MemberInfo {
+    fn frontend_must_acknowledge_joining_ingester() {
+        let member = |roles: &[Role], state, known_ingesters: Option<&[&str]>| MemberInfo {
             name: "reader".into(),
             generation: 1,
-            gossip: ([10, 0, 0, 1], 7946).into(),
+            gossip_addr: ([10, 0, 0, 1], 7946).into(),
             roles: roles.to_vec(),
             state,
             zone: String::new(),
-            grpc: String::new(),
-            http: String::new(),
-            tokens: 0,
-            knows: knows.map(|k| k.iter().map(|k| (*k).to_owned()).collect()),
+            grpc_addr: String::new(),
+            http_addr: String::new(),
+            num_tokens: 0,
+            known_ingesters: known_ingesters.map(|k| k.iter().map(|k| (*k).to_owned()).collect()),
         };
-        let reader = |state, knows| member(&[Role::Distributor, Role::QueryFrontend], state, knows);
-        assert!(reader(State::Active, Some(&[])).overlooks("a/2"));
-        assert!(reader(State::Joining, Some(&["a/1"])).overlooks("a/2"), "an earlier run is another one");
-        assert!(!reader(State::Active, Some(&["b/1", "a/2"])).overlooks("a/2"));
-        assert!(!reader(State::Left, Some(&[])).overlooks("a/2"));
-        assert!(!reader(State::Active, None).overlooks("a/2"), "an earlier version never tells");
-        assert!(!member(&[Role::Distributor], State::Active, Some(&[])).overlooks("a/2"));
+        let frontend = |state, known_ingesters| {
+            member(&[Role::Distributor, Role::QueryFrontend], state, known_ingesters)
+        };
+        assert!(frontend(State::Active, Some(&[])).has_not_discovered("a/2"));
+        assert!(frontend(State::Joining, Some(&["a/1"])).has_not_discovered("a/2"), "generations differ");
+        assert!(!frontend(State::Active, Some(&["b/1", "a/2"])).has_not_discovered("a/2"));
+        assert!(!frontend(State::Left, Some(&[])).has_not_discovered("a/2"));
+        assert!(!frontend(State::Active, None).has_not_discovered("a/2"), "older versions never acknowledge");
+        assert!(!member(&[Role::Distributor], State::Active, Some(&[])).has_not_discovered("a/2"));
     }
 }

@@ -1,7 +1,7 @@
-//! Membership by gossip: this process tells the others about itself, and hears about them.
+//! Gossip-based membership and failure detection.
 //!
-//! The protocol is that of the `chitchat` crate (Scuttlebutt over UDP). This module decides whom to greet first and again,
-//! how long a member may be silent, and what a member tells about itself.
+//! The `chitchat` crate implements the protocol (Scuttlebutt over UDP). This module contacts the seeds, tunes
+//! the failure detector and publishes this member's metadata.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -18,21 +18,21 @@ use skald_runtime::{CancellationToken, Clock, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::addresses::{ip_of, outgoing_ip, parse_member, resolve};
+use crate::addresses::{outgoing_ip, parse_seed, resolve, resolve_ip};
 use crate::config::MemberlistConfig;
-use crate::member::{MemberInfo, Role, State, run_of};
+use crate::member::{MemberInfo, Role, State, format_incarnation};
 use crate::metrics::Metrics;
 use crate::transport::{GossipTransport, Keys};
-use crate::watcher::{GossipState, KnownMember, Watcher};
+use crate::watcher::{KnownMember, ObservedNode, Watcher};
 
-/// The time between greetings to the members to join, as long as nobody answers.
-const LONELY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time after which the log says that nobody answers.
-const LONELY_PATIENCE: Duration = Duration::from_secs(10);
-/// The least time for which a member must stay silent after gossip took it for failed.
-const CONFIRM_MIN: Duration = Duration::from_millis(500);
+/// The interval at which seeds are contacted while no peer is known.
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for peers before logging a warning.
+const JOIN_WARN_AFTER: Duration = Duration::from_secs(10);
+/// The minimum time between the failure detector marking a member dead and its removal from the member list.
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The description of this process for the other members.
+/// The identity that this process advertises to other members.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The name, unique in the cluster.
@@ -41,11 +41,11 @@ pub struct Identity {
     pub roles: Vec<Role>,
     /// The availability zone, empty when zones are not used.
     pub zone: String,
-    /// The number of places on the ring that this process takes if it is an ingester.
-    pub tokens: usize,
+    /// The number of ring tokens that this process owns if it is an ingester.
+    pub num_tokens: usize,
 }
 
-/// The addresses that this process listens on. They count where the settings of membership name none.
+/// The listen addresses of this process, used as defaults for unset `memberlist` addresses.
 #[derive(Clone, Debug)]
 pub struct ListenAddresses {
     /// `common.instance_addr`
@@ -56,29 +56,29 @@ pub struct ListenAddresses {
     pub http_port: u16,
 }
 
-/// The reason why membership cannot start, in words for the operator.
+/// Error returned by [`Membership::start`], with a message for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(String);
 
-/// The membership of this process in its cluster.
+/// A handle to this process's gossip membership.
 pub struct Membership {
     handle: ChitchatHandle,
     ip: IpAddr,
     name: String,
     members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     watcher: Arc<Mutex<Watcher>>,
-    /// The number of members that gossip knows.
-    known: Arc<AtomicUsize>,
-    leaving_pause: Duration,
+    /// The number of nodes in the gossip state, including dead ones.
+    member_count: Arc<AtomicUsize>,
+    propagation_delay: Duration,
 }
 
 impl Membership {
-    /// Starts gossip. This process is a member that joins, and does not answer calls yet. The start does not wait for other
-    /// members.
+    /// Starts gossip without waiting for other members. This process starts in [`State::Joining`], with no
+    /// gRPC address.
     ///
     /// # Errors
-    /// Fails if the port is taken or an address is not understood.
+    /// Fails if the port is in use, or if an address or the key file is invalid.
     pub async fn start(
         config: &MemberlistConfig,
         addresses: &ListenAddresses,
@@ -88,221 +88,233 @@ impl Membership {
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry).map_err(|e| StartError(e.to_string()))?;
-        let to_join: Vec<String> = config
+        let seeds: Vec<String> = config
             .join_members
             .iter()
-            .map(|m| parse_member(m, config.bind_port))
+            .map(|m| parse_seed(m, config.bind_port))
             .collect::<Result<_, _>>()
             .map_err(|e| StartError(format!("memberlist.join_members: {e}")))?;
         let bind = bind_address(config, addresses).await?;
-        let ip = advertised_ip(config, addresses, bind.ip(), &to_join).await?;
+        let ip = advertised_ip(config, addresses, bind.ip(), &seeds).await?;
         let port = if config.advertise_port == 0 { bind.port() } else { config.advertise_port };
-        let own = ChitchatId::new(identity.name.as_str(), clock.now().unsigned_abs(), (ip, port).into());
+        let self_id = ChitchatId::new(identity.name.as_str(), clock.now().unsigned_abs(), (ip, port).into());
         let info = MemberInfo {
             name: identity.name.clone(),
-            generation: own.generation_id,
-            gossip: own.gossip_advertise_addr,
+            generation: self_id.generation_id,
+            gossip_addr: self_id.gossip_advertise_addr,
             roles: identity.roles,
             state: State::Joining,
             zone: identity.zone,
-            grpc: String::new(),
-            http: SocketAddr::new(ip, addresses.http_port).to_string(),
-            tokens: identity.tokens,
-            knows: Some(Vec::new()),
+            grpc_addr: String::new(),
+            http_addr: SocketAddr::new(ip, addresses.http_port).to_string(),
+            num_tokens: identity.num_tokens,
+            known_ingesters: Some(Vec::new()),
         };
         let keys = Keys::load(&config.gossip_key_file)
             .map_err(|reason| StartError(format!("memberlist.gossip_key_file: {reason}")))?;
-        let known = Arc::<AtomicUsize>::default();
+        let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
             keys: Arc::new(keys),
-            known: known.clone(),
-            refused: metrics.refused_packets.clone(),
+            member_count: member_count.clone(),
+            rejected_packets: metrics.rejected_packets.clone(),
         };
-        let chitchat = chitchat_config(config, own.clone(), bind);
-        let handle = chitchat::spawn_chitchat(chitchat, info.to_pairs(), &transport)
+        let chitchat = chitchat_config(config, self_id.clone(), bind);
+        let handle = chitchat::spawn_chitchat(chitchat, info.to_key_values(), &transport)
             .await
             .map_err(|e| StartError(format!("{e:#}; see memberlist.bind_addr and memberlist.bind_port")))?;
-        tracing::info!(name = info.name, address = %bind, advertised = %own.gossip_advertise_addr, "gossiping");
+        tracing::info!(name = info.name, address = %bind, advertised = %self_id.gossip_advertise_addr, "started gossip");
 
-        let (publish, members) = watch::channel(Arc::new(vec![info]));
-        let confirm = (config.gossip_interval * 3).max(CONFIRM_MIN);
-        let watcher = Arc::new(Mutex::new(Watcher::new(confirm)));
+        let (members_tx, members) = watch::channel(Arc::new(vec![info]));
+        let grace_period = (config.gossip_interval * 3).max(MIN_GRACE_PERIOD);
+        let watcher = Arc::new(Mutex::new(Watcher::new(grace_period)));
         let membership = Arc::new(Self {
             handle,
             ip,
             name: identity.name,
             members,
             watcher,
-            known,
-            leaving_pause: config.gossip_interval * 5,
+            member_count,
+            propagation_delay: config.gossip_interval * 5,
         });
-        let (watching, period) = (membership.clone(), config.gossip_interval);
-        tasks.spawn("memberlist-watch", move |token| watching.watch(period, clock, publish, metrics, token));
-        let (joining, rejoin) = (membership.clone(), config.rejoin_interval);
-        tasks.spawn("memberlist-join", move |token| joining.join(to_join, rejoin, token));
+        let (watch_self, period) = (membership.clone(), config.gossip_interval);
+        tasks.spawn("memberlist-watch", move |token| {
+            watch_self.watch_loop(period, clock, members_tx, metrics, token)
+        });
+        let (join_self, rejoin_interval) = (membership.clone(), config.rejoin_interval);
+        tasks.spawn("memberlist-join", move |token| join_self.join_loop(seeds, rejoin_interval, token));
         Ok(membership)
     }
 
-    /// Returns the name of this process among the members.
+    /// Returns the member name of this process.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the address at which others reach this process.
+    /// Returns the IP address advertised to other members.
     pub fn advertised_ip(&self) -> IpAddr {
         self.ip
     }
 
-    /// Returns the present members, ordered by name. This process is among them, and so are members that have just said that
-    /// they left.
+    /// Subscribes to the live members, sorted by name. The list includes this process and members that have
+    /// just announced their departure.
     pub fn members(&self) -> watch::Receiver<Arc<Vec<MemberInfo>>> {
         self.members.clone()
     }
 
-    /// Returns all members that gossip knows, and those that failed or left, too.
+    /// Returns all members in the gossip state, including those that failed or left.
     pub fn known_members(&self) -> Vec<KnownMember> {
         self.watcher.lock().known_members()
     }
 
-    /// Tells the members the state of this process.
+    /// Publishes the lifecycle state of this process.
     pub async fn set_state(&self, state: State) {
-        tracing::debug!(state = state.name(), "telling the members");
+        tracing::debug!(state = state.name(), "publishing member state");
         self.handle.with_chitchat(|c| c.self_node_state().set("state", state.name())).await;
     }
 
-    /// Tells the members the port at which the services of this process are called.
-    pub async fn set_grpc(&self, port: u16) {
+    /// Publishes the gRPC address of this process: the advertised IP address with `port`.
+    pub async fn set_grpc_port(&self, port: u16) {
         let address = SocketAddr::new(self.ip, port).to_string();
         self.handle.with_chitchat(|c| c.self_node_state().set("grpc", &address)).await;
     }
 
-    /// Tells the members which joining ingesters this process knows, so that these need not guess.
-    pub async fn tell_known(&self, runs: &[String]) {
-        self.handle.with_chitchat(|c| c.self_node_state().set("knows", runs.join(","))).await;
+    /// Publishes the joining ingesters that this process has discovered. They wait for this acknowledgment in
+    /// [`Self::wait_until_discovered`].
+    pub async fn set_known_ingesters(&self, incarnations: &[String]) {
+        self.handle.with_chitchat(|c| c.self_node_state().set("knows", incarnations.join(","))).await;
     }
 
-    /// Waits until all members that answer queries know this run of the process, which is an ingester.
-    pub async fn until_readers_know(&self) {
+    /// Waits until every query frontend has acknowledged this incarnation of the local ingester.
+    pub async fn wait_until_discovered(&self) {
         let id = self.handle.chitchat_id();
-        let run = run_of(&id.node_id, id.generation_id);
+        let incarnation = format_incarnation(&id.node_id, id.generation_id);
         let mut members = self.members.clone();
         loop {
-            let unaware: Vec<String> = {
+            let pending: Vec<String> = {
                 let members = members.borrow_and_update();
-                members.iter().filter(|m| m.overlooks(&run)).map(|m| m.name.clone()).collect()
+                members
+                    .iter()
+                    .filter(|m| m.has_not_discovered(&incarnation))
+                    .map(|m| m.name.clone())
+                    .collect()
             };
-            if unaware.is_empty() {
+            if pending.is_empty() {
                 return;
             }
-            match tokio::time::timeout(LONELY_PATIENCE, members.changed()).await {
+            match tokio::time::timeout(JOIN_WARN_AFTER, members.changed()).await {
                 Ok(Ok(())) => {}
-                // Gossip has ended, and this process with it.
+                // Gossip has stopped, so the process is shutting down.
                 Ok(Err(_)) => return,
                 Err(_) => tracing::warn!(
-                    members = unaware.join(", "),
-                    "this ingester takes no pushes yet, because these members do not know it"
+                    members = pending.join(", "),
+                    "ingester is not accepting pushes yet: waiting for query frontends to discover it"
                 ),
             }
         }
     }
 
-    /// Returns the time after which all reachable members know some news, with some to spare.
-    pub fn news_delay(&self) -> Duration {
-        self.leaving_pause
+    /// Returns the time for a state change to reach all reachable members, including a safety margin.
+    pub fn propagation_delay(&self) -> Duration {
+        self.propagation_delay
     }
 
-    /// Stops gossiping: other members will see this process as gone.
+    /// Stops gossip. Other members will detect this process as dead.
     pub fn stop(&self) {
-        // This fails if gossip has ended already.
+        // Fails only if gossip has already stopped.
         let _ = self.handle.initiate_shutdown();
     }
 
-    async fn watch(
+    async fn watch_loop(
         self: Arc<Self>,
         period: Duration,
         clock: Arc<dyn Clock>,
-        publish: watch::Sender<Arc<Vec<MemberInfo>>>,
+        members_tx: watch::Sender<Arc<Vec<MemberInfo>>>,
         metrics: Metrics,
         token: CancellationToken,
     ) {
         let mut interval = tokio::time::interval(period);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut doubles = HashSet::new();
+        let mut reported_conflicts = HashSet::new();
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
                 _ = interval.tick() => {}
             }
-            let observed = self.handle.with_chitchat(observe).await;
-            self.known.store(observed.len(), Ordering::Relaxed);
-            self.report_double(&observed, &mut doubles);
-            let changed = self.watcher.lock().look(observed, Instant::now(), clock.now());
-            metrics.show(&self.known_members());
+            let observed = self.handle.with_chitchat(snapshot_nodes).await;
+            self.member_count.store(observed.len(), Ordering::Relaxed);
+            self.report_name_conflicts(&observed, &mut reported_conflicts);
+            let changed = self.watcher.lock().update(observed, Instant::now(), clock.now());
+            metrics.update(&self.known_members());
             if let Some(members) = changed {
-                announce_changes(&publish.borrow(), &members);
-                publish.send_replace(Arc::new(members));
+                log_member_changes(&members_tx.borrow(), &members);
+                members_tx.send_replace(Arc::new(members));
             }
         }
     }
 
-    /// Logs an error if another process has the name of this one. Two processes with one name hide each other.
-    fn report_double(&self, observed: &[GossipState], reported: &mut HashSet<u64>) {
-        let own = self.handle.chitchat_id();
-        for o in observed {
-            let id = &o.id;
-            if o.alive
-                && id.node_id == own.node_id
-                && id.generation_id > own.generation_id
+    /// Logs an error, once per generation, if a newer process uses this member's name and so shadows it.
+    fn report_name_conflicts(&self, observed: &[ObservedNode], reported: &mut HashSet<u64>) {
+        let self_id = self.handle.chitchat_id();
+        for node in observed {
+            let id = &node.id;
+            if node.alive
+                && id.node_id == self_id.node_id
+                && id.generation_id > self_id.generation_id
                 && reported.insert(id.generation_id)
             {
                 tracing::error!(
                     name = self.name,
                     other = %id.gossip_advertise_addr,
-                    "another process has the name of this one and hides it; give each memberlist.node_name or \
-                     ingester.instance_id of its own"
+                    "duplicate member name: another process shadows this one; set a unique memberlist.node_name or \
+                     ingester.instance_id"
                 );
             }
         }
     }
 
-    /// Greets the members to join, at first and again and again, so that parts of a cluster that lost each other come
-    /// together.
-    async fn join(self: Arc<Self>, members: Vec<String>, rejoin: Duration, token: CancellationToken) {
-        let own = self.handle.chitchat_id().gossip_advertise_addr;
+    /// Contacts the seeds at startup and then periodically, so that a partitioned cluster merges again.
+    async fn join_loop(
+        self: Arc<Self>,
+        seeds: Vec<String>,
+        rejoin_interval: Duration,
+        token: CancellationToken,
+    ) {
+        let self_addr = self.handle.chitchat_id().gossip_advertise_addr;
         let started = Instant::now();
-        let (mut complained, mut joined) = (false, false);
+        let (mut warned, mut joined) = (false, false);
         loop {
-            let (mut addresses, failed) = resolve(&members).await;
-            addresses.remove(&own);
+            let (mut addresses, errors) = resolve(&seeds).await;
+            addresses.remove(&self_addr);
             for address in &addresses {
                 if let Err(error) = self.handle.gossip(*address) {
-                    tracing::debug!(%address, %error, "failed to greet a member");
+                    tracing::debug!(%address, %error, "failed to contact seed");
                 }
             }
-            let others = self.members.borrow().iter().filter(|n| n.name != self.name).count();
-            if others > 0 && !joined {
+            let peer_count = self.members.borrow().iter().filter(|n| n.name != self.name).count();
+            if peer_count > 0 && !joined {
                 joined = true;
-                tracing::info!(members = others + 1, "joined the cluster");
+                tracing::info!(members = peer_count + 1, "joined the cluster");
             }
-            if others == 0 && !complained && started.elapsed() > LONELY_PATIENCE {
-                complained = true;
+            if peer_count == 0 && !warned && started.elapsed() > JOIN_WARN_AFTER {
+                warned = true;
                 let tried: Vec<_> = addresses.iter().map(ToString::to_string).collect();
                 tracing::warn!(
                     tried = tried.join(", "),
-                    failed = failed.join("; "),
-                    "no other member answers; see memberlist.join_members"
+                    failed = errors.join("; "),
+                    "no other member is reachable; see memberlist.join_members"
                 );
             }
-            let pause = if others == 0 { LONELY_INTERVAL.min(rejoin) } else { rejoin };
+            let delay =
+                if peer_count == 0 { JOIN_RETRY_INTERVAL.min(rejoin_interval) } else { rejoin_interval };
             tokio::select! {
                 () = token.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
 }
 
-/// Returns a new name for a process that has no lasting one: the name of the host with random digits.
+/// Generates a name for a process without a stable one: the host name with a random suffix.
 pub fn random_name() -> String {
     let host = skald_runtime::host_name();
     let host = match host.as_str() {
@@ -312,13 +324,14 @@ pub fn random_name() -> String {
     format!("{host}-{:08x}", skald_runtime::random() as u32)
 }
 
-fn chitchat_config(config: &MemberlistConfig, own: ChitchatId, bind: SocketAddr) -> ChitchatConfig {
+fn chitchat_config(config: &MemberlistConfig, self_id: ChitchatId, bind: SocketAddr) -> ChitchatConfig {
     ChitchatConfig {
-        chitchat_id: own,
+        chitchat_id: self_id,
         cluster_id: format!("skald/{}", config.cluster_label),
         gossip_interval: config.gossip_interval,
         listen_addr: bind,
-        // `join` greets them, because it resolves their names more often than this crate does.
+        // `join_loop` contacts the seeds instead, because it re-resolves their names more often than chitchat
+        // does.
         seed_nodes: Vec::new(),
         failure_detector_config: failure_detector(config),
         marked_for_deletion_grace_period: Duration::from_secs(3600),
@@ -328,9 +341,12 @@ fn chitchat_config(config: &MemberlistConfig, own: ChitchatId, bind: SocketAddr)
     }
 }
 
-/// A member has failed after `failure_timeout` of silence. The detector multiplies the mean distance of heartbeats, which
-/// shrinks as a cluster grows, until a short pause of a loaded machine is a failure. With a window of one distance, its
-/// prior (which counts five times) decides: the limit lies between the timeout and seven sixths of it.
+/// Configures the phi accrual detector to act as a fixed `failure_timeout`.
+///
+/// The detector's timeout is proportional to the mean heartbeat interval. That interval shrinks as the
+/// cluster grows, until a short stall on a loaded machine looks like a failure. With a window of one sample,
+/// the prior (weight 5) dominates the mean, so the effective timeout is between 1 and 7/6 times
+/// `failure_timeout`.
 fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
     FailureDetectorConfig {
         phi_threshold: 1.0,
@@ -341,37 +357,37 @@ fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
     }
 }
 
-fn observe(chitchat: &mut Chitchat) -> Vec<GossipState> {
+fn snapshot_nodes(chitchat: &mut Chitchat) -> Vec<ObservedNode> {
     let alive: HashSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
     let states = chitchat.node_states().iter();
     states
-        .map(|(id, state)| GossipState {
+        .map(|(id, state)| ObservedNode {
             id: id.clone(),
             heartbeat: state.heartbeat(),
             alive: alive.contains(id),
-            info: MemberInfo::of_pairs(id, |key| state.get(key)),
+            info: MemberInfo::from_key_values(id, |key| state.get(key)),
         })
         .collect()
 }
 
-fn announce_changes(before: &[MemberInfo], after: &[MemberInfo]) {
+fn log_member_changes(before: &[MemberInfo], after: &[MemberInfo]) {
     for info in after {
         match before.iter().find(|n| n.name == info.name) {
-            Some(known) if known.state == info.state && known.generation == info.generation => {}
+            Some(previous) if previous.state == info.state && previous.generation == info.generation => {}
             _ => {
                 let roles: Vec<_> = info.roles.iter().map(|r| r.name()).collect();
                 tracing::info!(
                     name = info.name,
                     state = info.state.name(),
                     roles = roles.join(","),
-                    address = info.grpc,
-                    "member"
+                    address = info.grpc_addr,
+                    "member state changed"
                 );
             }
         }
     }
-    for info in before.iter().filter(|b| b.state.is_present() && !after.iter().any(|n| n.name == b.name)) {
-        tracing::warn!(name = info.name, address = info.grpc, "member has failed");
+    for info in before.iter().filter(|b| b.state.is_running() && !after.iter().any(|n| n.name == b.name)) {
+        tracing::warn!(name = info.name, address = info.grpc_addr, "member has failed");
     }
 }
 
@@ -380,11 +396,11 @@ async fn bind_address(
     addresses: &ListenAddresses,
 ) -> Result<SocketAddr, StartError> {
     let host = config.bind_addr.first().unwrap_or(&addresses.grpc_listen_address);
-    let ip = ip_of(host).await.map_err(|e| StartError(format!("memberlist.bind_addr: {e}")))?;
+    let ip = resolve_ip(host).await.map_err(|e| StartError(format!("memberlist.bind_addr: {e}")))?;
     if config.bind_port != 0 {
         return Ok((ip, config.bind_port).into());
     }
-    // Gossip announces its port before it listens, so the test looks for a free one first.
+    // The port must be advertised before the socket is bound, so port 0 (used in tests) is resolved up front.
     let free = tokio::net::UdpSocket::bind((ip, 0)).await.and_then(|s| s.local_addr());
     free.map_err(|e| StartError(format!("failed to find a free UDP port on {ip}: {e}")))
 }
@@ -393,21 +409,21 @@ async fn advertised_ip(
     config: &MemberlistConfig,
     addresses: &ListenAddresses,
     bind: IpAddr,
-    members: &[String],
+    seeds: &[String],
 ) -> Result<IpAddr, StartError> {
     for (setting, host) in [
         ("memberlist.advertise_addr", &config.advertise_addr),
         ("common.instance_addr", &addresses.instance_addr),
     ] {
         if !host.is_empty() {
-            return ip_of(host).await.map_err(|e| StartError(format!("{setting}: {e}")));
+            return resolve_ip(host).await.map_err(|e| StartError(format!("{setting}: {e}")));
         }
     }
     if !bind.is_unspecified() {
         return Ok(bind);
     }
-    let (peers, _) = if members.is_empty() { (BTreeSet::new(), Vec::new()) } else { resolve(members).await };
+    let (peers, _) = if seeds.is_empty() { (BTreeSet::new(), Vec::new()) } else { resolve(seeds).await };
     outgoing_ip(&peers).await.ok_or_else(|| {
-        StartError("no address that others reach this process at; set memberlist.advertise_addr".into())
+        StartError("failed to detect the address to advertise; set memberlist.advertise_addr".into())
     })
 }

@@ -1,55 +1,62 @@
-//! The metrics of membership, with Loki's names where it has them.
+//! Membership metrics. They use Loki's names where Loki has an equivalent.
 
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
 use crate::member::{Role, State};
 use crate::watcher::KnownMember;
 
-/// The state of a member that should be there and is silent, as ring pages call it.
+/// The ring state of a member that stopped sending heartbeats without shutting down.
 const UNHEALTHY: &str = "Unhealthy";
 
 pub(crate) struct Metrics {
     members: IntGauge,
     ring_members: IntGaugeVec,
     ring_tokens: IntGaugeVec,
-    pub(crate) refused_packets: IntCounterVec,
+    pub(crate) rejected_packets: IntCounterVec,
 }
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let instruments = MetricFactory(registry);
         Ok(Self {
-            members: r.gauge(
+            members: instruments.gauge(
                 "loki_memberlist_client_cluster_members_count",
-                "Members of the cluster that are there, this one among them.",
+                "Number of live cluster members, including this one.",
             )?,
-            ring_members: r.gauges(
+            ring_members: instruments.gauge_vec(
                 "loki_ring_members",
-                "Members of a ring by their state.",
+                "Number of ring members, by state.",
                 &["name", "state"],
             )?,
-            ring_tokens: r.gauges("loki_ring_tokens_total", "Places on a ring that are taken.", &["name"])?,
-            refused_packets: r.counters(
-                "skald_gossip_refused_packets_total",
-                "Packets of gossip that were refused.",
+            ring_tokens: instruments.gauge_vec(
+                "loki_ring_tokens_total",
+                "Number of tokens in the ring.",
+                &["name"],
+            )?,
+            rejected_packets: instruments.counter_vec(
+                "skald_gossip_rejected_packets_total",
+                "Number of rejected gossip packets.",
                 &["reason"],
             )?,
         })
     }
 
-    /// Updates the metrics.
-    pub(crate) fn show(&self, known_members: &[KnownMember]) {
-        let there = |s: &&KnownMember| s.alive && s.info.state.is_present();
-        self.members.set(known_members.iter().filter(there).count() as i64);
-        let ring: Vec<_> = known_members.iter().filter(|s| s.info.has(Role::Ingester)).collect();
+    pub(crate) fn update(&self, known_members: &[KnownMember]) {
+        let is_live = |member: &&KnownMember| member.alive && member.info.state.is_running();
+        self.members.set(known_members.iter().filter(is_live).count() as i64);
+        let ingesters: Vec<_> =
+            known_members.iter().filter(|member| member.info.has_role(Role::Ingester)).collect();
         for state in [State::Joining, State::Active, State::Leaving, State::Left] {
-            let count = ring.iter().filter(|s| s.alive && s.info.state == state).count();
+            let count = ingesters.iter().filter(|member| member.alive && member.info.state == state).count();
             self.ring_members.with_label_values(&["ingester", state.name()]).set(count as i64);
         }
-        let unhealthy = ring.iter().filter(|s| !s.alive && s.info.state.is_present()).count();
+        let unhealthy =
+            ingesters.iter().filter(|member| !member.alive && member.info.state.is_running()).count();
         self.ring_members.with_label_values(&["ingester", UNHEALTHY]).set(unhealthy as i64);
-        let active = ring.iter().filter(|s| s.alive && s.info.state == State::Active);
-        self.ring_tokens.with_label_values(&["ingester"]).set(active.map(|s| s.info.tokens as i64).sum());
+        let active = ingesters.iter().filter(|member| member.alive && member.info.state == State::Active);
+        self.ring_tokens
+            .with_label_values(&["ingester"])
+            .set(active.map(|member| member.info.num_tokens as i64).sum());
     }
 }

@@ -1,4 +1,4 @@
-//! Spreads work over the members that share a role, such as tenants over compactors.
+//! Shards work across the members of a role, for example tenants across compactors.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use crate::member::Role;
 use crate::topology::{Topology, View};
 
-/// Says which part of a role's work belongs to one member.
+/// Decides which of a role's work belongs to one member.
 ///
-/// Rendezvous hashing spreads the work over the active members of the role, so that only the part of a member that goes moves
-/// to others. Two members may own the same work for a while, because they learn at different times who is active; so whoever
-/// works must exclude others by other means, and must ask again before each piece of work.
+/// Keys are assigned to the role's active members by rendezvous hashing, so only a departing member's keys
+/// move. Ownership is not a lock: views converge asynchronously, so two members may briefly own the same key.
+/// Callers need their own mutual exclusion, and must check ownership again before each unit of work.
 #[derive(Clone)]
 pub struct Ownership {
     topology: Arc<Topology>,
@@ -21,24 +21,24 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Creates the ownership of the member called `name` in `topology`.
+    /// Creates the ownership of the member `name` in `topology`.
     pub fn new(topology: Arc<Topology>, role: Role, name: String) -> Self {
         Self { topology, role, name }
     }
 
-    /// Creates the ownership of a member that owns everything, because no other has its role.
-    pub fn of_all(role: Role) -> Self {
+    /// Creates the ownership of a role's only member, which owns every key.
+    pub fn sole_owner(role: Role) -> Self {
         let name = "local".to_owned();
         let view = View::new(Vec::new(), Vec::new(), 1).with_active(role, vec![name.clone()]);
         Self::new(Topology::new(view), role, name)
     }
 
-    /// Returns a receiver that is notified when the members may have changed.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.topology.changes()
+    /// Returns a receiver that is notified when ownership may have changed.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.topology.subscribe()
     }
 
-    /// Returns true if the work with this key, such as the name of a tenant, belongs to this member.
+    /// Returns `true` if this member owns `key`, for example a tenant ID.
     pub fn owns(&self, key: &str) -> bool {
         let view = self.topology.view();
         let members = view.active(self.role);
@@ -59,18 +59,18 @@ mod tests {
     }
 
     #[test]
-    fn each_key_has_one_owner_and_only_those_of_a_member_that_goes_move() {
+    fn assigns_one_owner_and_moves_only_departed_keys() {
         let mut seen = std::collections::BTreeSet::new();
         for n in 0..50 {
             let tenant = format!("t{n}");
-            let of_three = owners(&["a", "b", "c"], &tenant);
-            assert_eq!(of_three.len(), 1);
-            let of_two = owners(&["a", "b"], &tenant);
-            assert!(of_three[0] == "c" || of_two == of_three);
-            seen.extend(of_three);
+            let with_three = owners(&["a", "b", "c"], &tenant);
+            assert_eq!(with_three.len(), 1);
+            let with_two = owners(&["a", "b"], &tenant);
+            assert!(with_three[0] == "c" || with_two == with_three);
+            seen.extend(with_three);
         }
         assert_eq!(seen.len(), 3);
         assert!(owners(&[], "t").is_empty());
-        assert!(Ownership::of_all(Role::Compactor).owns("t"));
+        assert!(Ownership::sole_owner(Role::Compactor).owns("t"));
     }
 }

@@ -1,4 +1,4 @@
-//! The current view of the members.
+//! The cluster view: an immutable snapshot of the members, with replica and querier selection.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use crate::member::Role;
 
-/// A member that offers the service `S`.
+/// A member that provides the service `S`.
 pub struct Member<S: ?Sized> {
     /// The name, unique among the members of a role.
     pub name: String,
-    /// The service itself if it runs in this process, or else a client.
+    /// The service itself if it runs in this process, otherwise a gRPC client.
     pub service: Arc<S>,
 }
 
@@ -26,7 +26,7 @@ impl<S: ?Sized> Clone for Member<S> {
     }
 }
 
-/// An ingester that may hold entries that no table has, and that cannot be reached now.
+/// An unreachable ingester that may hold unflushed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AbsentIngester {
     /// The name of the ingester.
@@ -35,7 +35,7 @@ pub struct AbsentIngester {
     pub zone: String,
 }
 
-/// The members at one moment.
+/// An immutable snapshot of the cluster's members.
 pub struct View {
     ring: Ring,
     /// In the order of `ring.members()`.
@@ -46,15 +46,15 @@ pub struct View {
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
     replication_factor: usize,
-    /// The names of the active members of each role, in order.
+    /// Sorted names of the active members, by role.
     active: BTreeMap<Role, Vec<String>>,
-    /// False as long as this process has not read which ingesters are registered.
+    /// `false` until this process has read the ingester registry.
     is_complete: bool,
 }
 
 impl View {
-    /// Creates a view of these members, in any order. Ingesters come with their places on the ring. An ingester without
-    /// tokens takes no new streams, but is still asked for the entries that it holds.
+    /// Creates a view from members in any order. An ingester without ring tokens receives no writes, but is
+    /// still queried.
     pub fn new(
         mut ingesters: Vec<(RingMember, Arc<dyn Ingester>)>,
         queriers: Vec<Member<dyn Querier>>,
@@ -78,33 +78,33 @@ impl View {
         }
     }
 
-    /// Returns the view as one that may lack ingesters, because the register has not been read yet.
+    /// Marks the view as possibly missing ingesters, because the ingester registry has not been read yet.
     #[must_use]
-    pub fn incomplete(mut self) -> Self {
+    pub fn into_incomplete(mut self) -> Self {
         self.is_complete = false;
         self
     }
 
-    /// Returns false as long as this process has not read which ingesters are registered.
+    /// Returns `false` until this process has read the ingester registry.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// Returns the view with these ingesters, which cannot be reached but may hold entries that no table has.
+    /// Sets the unreachable ingesters that may hold unflushed entries.
     #[must_use]
     pub fn with_absent(mut self, absent: Vec<AbsentIngester>) -> Self {
         self.absent = absent;
         self
     }
 
-    /// Returns the view with these query frontends.
+    /// Sets the query frontends.
     #[must_use]
     pub fn with_frontends(mut self, frontends: Vec<Member<dyn QueryFrontend>>) -> Self {
         self.frontends = frontends;
         self
     }
 
-    /// Returns the view with these names as the active members of a role.
+    /// Sets the names of the active members of `role`.
     #[must_use]
     pub fn with_active(mut self, role: Role, mut names: Vec<String>) -> Self {
         names.sort();
@@ -113,93 +113,98 @@ impl View {
         self
     }
 
-    /// Returns the names of the active members of a role, in order.
+    /// Returns the sorted names of the active members of `role`.
     pub fn active(&self, role: Role) -> &[String] {
         self.active.get(&role).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the number of active distributors, at least one: they share the tenants' ingestion rates.
-    pub fn distributors(&self) -> usize {
+    /// Returns the number of active distributors, at least 1. Per-tenant ingestion rate limits are divided
+    /// among them.
+    pub fn distributor_count(&self) -> usize {
         self.active(Role::Distributor).len().max(1)
     }
 
-    /// Returns the ring of the ingesters.
+    /// Returns the ingester ring.
     pub fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// Returns all ingesters that can be reached. Every read asks all of them.
+    /// Returns all reachable ingesters. Every read fans out to all of them.
     pub fn ingesters(&self) -> &[Member<dyn Ingester>] {
         &self.ingesters
     }
 
-    /// Returns the number of ingesters that take pushes, which are those with places on the ring.
-    pub fn writable(&self) -> usize {
+    /// Returns the number of ingesters that accept pushes, that is, those with ring tokens.
+    pub fn writable_count(&self) -> usize {
         self.ring.members().iter().filter(|m| !m.tokens.is_empty()).count()
     }
 
-    /// Returns the availability zone of the ingester at `position` in [`View::ingesters`], empty when zones are not used.
-    pub fn zone(&self, position: usize) -> &str {
-        &self.zones[position]
+    /// Returns the availability zone of the ingester at `index` in [`View::ingesters`], empty when zones are
+    /// not used.
+    pub fn zone(&self, index: usize) -> &str {
+        &self.zones[index]
     }
 
-    /// Returns the ingesters that cannot be reached but may hold entries that no table has.
+    /// Returns the unreachable ingesters that may hold unflushed entries.
     pub fn absent(&self) -> &[AbsentIngester] {
         &self.absent
     }
 
-    /// Returns the number of ingesters that shall have each entry.
+    /// Returns the target number of replicas per entry.
     pub fn replication_factor(&self) -> usize {
         self.replication_factor
     }
 
-    /// Returns true if a read without the answers of these ingesters (name and zone) still sees every acknowledged entry:
-    /// fewer of them are lacking than a write needs, and nobody may be unknown. Ingesters of one zone count once, because
-    /// replicas lie in different zones.
-    pub fn is_sure_without<'a>(&self, lacking: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
+    /// Returns `true` if a read that skips the `missing` ingesters (name and zone) still sees every
+    /// acknowledged entry.
+    ///
+    /// This holds if the view is complete and fewer ingesters are missing than the write quorum. With
+    /// zone-aware replication, ingesters of one zone count as one, because a zone holds at most one replica.
+    pub fn has_read_quorum_without<'a>(&self, missing: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
         if !self.is_complete {
             return false;
         }
-        let by_zone = self.is_zoned();
-        let lacking: HashSet<&str> = lacking
+        let by_zone = self.is_zone_aware();
+        let missing: HashSet<&str> = missing
             .into_iter()
             .map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name })
             .collect();
-        lacking.len() < self.write_quorum()
+        missing.len() < self.write_quorum()
     }
 
-    /// Returns true if the replicas of a stream lie in different zones: every ingester has a zone, and there are enough
-    /// zones.
-    pub fn is_zoned(&self) -> bool {
+    /// Returns `true` if replicas are placed in distinct zones: every ingester has a zone, and the number of
+    /// zones is at least the replication factor.
+    pub fn is_zone_aware(&self) -> bool {
         let zones: HashSet<&String> = self.zones.iter().collect();
         zones.len() >= self.replication_factor && self.zones.iter().all(|z| !z.is_empty())
     }
 
-    /// Returns the ingesters that take a tenant's entries: `size` or a few more, and at least as many as a stream has
-    /// replicas. Returns `None` if all ingesters do, as with size 0.
+    /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
+    /// factor. Returns `None` if the tenant uses all ingesters, as with a `size` of 0.
     pub fn subset(&self, tenant: &TenantId, size: usize) -> Option<Subset> {
         let size = if size == 0 { 0 } else { size.max(self.replication_factor) };
         self.ring.subset(tenant, size)
     }
 
-    /// Returns the positions in [`View::ingesters`] of the replicas of `stream`, in the order of the ring. With a `subset`,
-    /// only its members can be replicas. An ingester without places on the ring never is one: those who read may not know
-    /// it yet.
+    /// Returns the replicas of `stream` as indexes into [`View::ingesters`], in ring order.
+    ///
+    /// With a `subset`, only its members are eligible. An ingester without tokens is never eligible, because
+    /// query frontends may not have discovered it yet.
     pub fn replicas(&self, stream: StreamId, subset: Option<&Subset>) -> Vec<usize> {
         if let [only] = self.ring.members() {
             return if only.tokens.is_empty() { Vec::new() } else { vec![0] };
         }
-        // Members of the ring and ingesters have the same order.
-        self.ring.places(stream, self.replication_factor, subset)
+        // Ring members and `ingesters` have the same order.
+        self.ring.replica_indices(stream, self.replication_factor, subset)
     }
 
-    /// Returns the positions in [`View::ingesters`] of all ingesters that may take a replica's place, in the order in which
-    /// they should. The replicas are among them.
-    pub fn spares(&self, stream: StreamId) -> Vec<usize> {
-        self.ring.order(stream)
+    /// Returns the ingesters that can serve as fallback replicas of `stream`, as indexes into
+    /// [`View::ingesters`] in order of preference. Includes the regular replicas.
+    pub fn replica_candidates(&self, stream: StreamId) -> Vec<usize> {
+        self.ring.preference_list(stream)
     }
 
-    /// Returns the number of replicas that must have an entry before it is acknowledged.
+    /// Returns the number of replicas that must store an entry before it is acknowledged.
     pub fn write_quorum(&self) -> usize {
         self.replication_factor / 2 + 1
     }
@@ -214,14 +219,15 @@ impl View {
         &self.frontends
     }
 
-    /// Returns the queriers for a piece of work with this key, the best first. The others are for when it is busy or gone.
-    pub fn queriers_for(&self, key: &str) -> Vec<&Member<dyn Querier>> {
+    /// Returns all queriers in order of preference for `key`. Later ones are fallbacks if the first is busy
+    /// or unavailable.
+    pub fn ranked_queriers(&self, key: &str) -> Vec<&Member<dyn Querier>> {
         rank(key, self.queriers.iter().map(|m| m.name.as_str())).map(|i| &self.queriers[i]).collect()
     }
 
-    /// Returns the querier for a piece of work with this key. Rendezvous hashing chooses it, so that a block is cached at
-    /// one place.
-    pub fn querier(&self, key: &str) -> Option<&Member<dyn Querier>> {
+    /// Returns the preferred querier for `key`. Rendezvous hashing gives cache affinity: each block is cached
+    /// by one querier.
+    pub fn preferred_querier(&self, key: &str) -> Option<&Member<dyn Querier>> {
         match &self.queriers[..] {
             [] => None,
             [one] => Some(one),
@@ -230,7 +236,7 @@ impl View {
     }
 }
 
-/// Holds the current view. It is cheap to load, and is replaced as a whole.
+/// Holds the current view. Loads are lock-free, and updates replace the view atomically.
 pub struct Topology {
     view: ArcSwap<View>,
     changes: watch::Sender<()>,
@@ -242,11 +248,11 @@ impl Topology {
         Arc::new(Self { view: ArcSwap::from_pointee(view), changes: watch::Sender::new(()) })
     }
 
-    /// Creates the topology of one process: one ingester, one querier, no replication.
+    /// Creates a single-process topology: one ingester, one querier, no replication.
     pub fn single(ingester: Arc<dyn Ingester>, querier: Arc<dyn Querier>) -> Arc<Self> {
-        let place = RingMember { name: "local".into(), zone: String::new(), tokens: vec![0] };
+        let ring_member = RingMember { name: "local".into(), zone: String::new(), tokens: vec![0] };
         Self::new(View::new(
-            vec![(place, ingester)],
+            vec![(ring_member, ingester)],
             vec![Member { name: "local".into(), service: querier }],
             1,
         ))
@@ -263,8 +269,8 @@ impl Topology {
         self.changes.send_replace(());
     }
 
-    /// Returns a receiver that is notified after each new view.
-    pub fn changes(&self) -> watch::Receiver<()> {
+    /// Returns a receiver that is notified whenever a view is published.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 }

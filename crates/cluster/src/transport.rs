@@ -1,7 +1,8 @@
-//! The packets of gossip: signed with the key of the cluster, if it has one, and bounded before anybody decodes them.
+//! Gossip transport with packet authentication (if the cluster has a key) and admission control before
+//! decoding.
 //!
-//! The `chitchat` crate encodes and decodes packets only on a UDP socket of its own. So that socket listens on the loopback
-//! interface and speaks to a [`GossipSocket`] alone, which has the socket for the network.
+//! The `chitchat` crate exposes its codec only through its own UDP socket. That socket is therefore bound to
+//! the loopback interface, and [`GossipSocket`] relays packets between it and the network.
 
 mod admission;
 mod key;
@@ -17,29 +18,29 @@ use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport, UdpSocket as Codec};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use prometheus::IntCounterVec;
-use skald_runtime::Repeats;
+use skald_runtime::LogThrottle;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use self::admission::{Admission, Refusal};
+use self::admission::{Admission, RejectReason};
 pub(crate) use self::key::Keys;
 
-/// The largest payload of a UDP packet, in bytes.
-const PACKET_BYTES_MAX: usize = 65_507;
-/// A valid message that means nothing. It follows each packet on the way to the codec, and tells that the codec has done
-/// with it: what it cannot decode it drops in silence.
-const MARK: [u8; 4] = [0x53, 0xb0, 0, admission::BAD_CLUSTER];
-/// The pause after an error of the socket, which may last.
-const ERROR_PAUSE: Duration = Duration::from_millis(20);
+/// The maximum UDP payload, in bytes.
+const MAX_PACKET_BYTES: usize = 65_507;
+/// A valid no-op message that is sent to the codec after each packet. The codec silently drops packets that
+/// it cannot decode, so the sentinel signals that it has finished with the packet.
+const SENTINEL: [u8; 4] = [0x53, 0xb0, 0, admission::BAD_CLUSTER];
+/// The delay after a socket error, which avoids a busy loop if the error persists.
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Opens the sockets of gossip.
+/// Opens [`GossipSocket`]s for chitchat.
 pub(crate) struct GossipTransport {
     /// Signs and verifies packets.
     pub(crate) keys: Arc<Keys>,
-    /// The number of members that gossip knows.
-    pub(crate) known: Arc<AtomicUsize>,
-    /// Counts the packets that were refused, by reason.
-    pub(crate) refused: IntCounterVec,
+    /// The number of nodes in the gossip state.
+    pub(crate) member_count: Arc<AtomicUsize>,
+    /// Counts rejected packets, by reason.
+    pub(crate) rejected_packets: IntCounterVec,
 }
 
 #[async_trait]
@@ -50,110 +51,115 @@ impl Transport for GossipTransport {
             .with_context(|| format!("failed to listen on {address} (UDP) for gossip"))?;
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let codec = Codec::open(loopback).await?;
-        let relay = UdpSocket::bind(loopback).await.context("failed to open a socket for gossip")?;
-        relay.connect(codec.local_addr()?).await.context("failed to connect the sockets of gossip")?;
+        let relay = UdpSocket::bind(loopback).await.context("failed to open gossip relay socket")?;
+        relay.connect(codec.local_addr()?).await.context("failed to connect gossip relay socket")?;
         Ok(Box::new(GossipSocket {
             relay_address: relay.local_addr()?,
             network,
             codec,
             relay,
-            step: Step::Idle,
-            received: vec![0; PACKET_BYTES_MAX],
-            sent: vec![0; PACKET_BYTES_MAX],
+            recv_state: RecvState::Idle,
+            recv_buffer: vec![0; MAX_PACKET_BYTES],
+            send_buffer: vec![0; MAX_PACKET_BYTES],
             keys: self.keys.clone(),
             admission: Admission::new(),
-            known: self.known.clone(),
-            refused: self.refused.clone(),
-            refusals: Repeats::default(),
+            member_count: self.member_count.clone(),
+            rejected_packets: self.rejected_packets.clone(),
+            log_throttle: LogThrottle::default(),
         }))
     }
 }
 
-/// The socket of gossip.
+/// Relays packets between the network and chitchat's codec, signing outgoing packets and filtering incoming
+/// ones.
 struct GossipSocket {
     network: UdpSocket,
     codec: Codec,
-    /// The other end of the codec.
+    /// The loopback socket that is connected to `codec`.
     relay: UdpSocket,
     relay_address: SocketAddr,
-    step: Step,
-    received: Vec<u8>,
-    sent: Vec<u8>,
+    recv_state: RecvState,
+    recv_buffer: Vec<u8>,
+    send_buffer: Vec<u8>,
     keys: Arc<Keys>,
     admission: Admission,
-    known: Arc<AtomicUsize>,
-    refused: IntCounterVec,
-    /// Keeps the log short if there are many refusals.
-    refusals: Repeats,
+    member_count: Arc<AtomicUsize>,
+    rejected_packets: IntCounterVec,
+    /// Rate-limits the warning about rejected packets.
+    log_throttle: LogThrottle,
 }
 
-/// The progress of a packet from the network to the codec. `recv` can be cancelled at each `await`; its next call then
-/// continues from this step.
+/// The progress of an incoming packet from the network to the codec. It makes `recv` cancellation safe: the
+/// next call resumes from this state.
 #[derive(Clone, Copy)]
-enum Step {
-    /// There is no packet.
+enum RecvState {
+    /// No packet is in progress.
     Idle,
-    /// The first `len` bytes of `received` are a packet for the codec.
+    /// The first `len` bytes of `recv_buffer` hold an admitted packet.
     Received { from: SocketAddr, len: usize },
-    /// The codec has the packet.
+    /// The packet was sent to the codec.
     Forwarded { from: SocketAddr, len: usize },
-    /// The codec has the packet and the mark.
-    Marked { from: SocketAddr, len: usize },
-    /// The packet has been decoded; the mark is still to come.
+    /// The packet and the sentinel were sent to the codec.
+    SentinelSent { from: SocketAddr, len: usize },
+    /// The packet was decoded; the sentinel still has to be drained.
     Decoded,
 }
 
 #[async_trait]
 impl Socket for GossipSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        self.network.local_addr().context("the socket of gossip has no address")
+        self.network.local_addr().context("failed to get gossip socket address")
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
         if matches!(envelope.message, ChitchatMessage::Syn { .. }) {
-            self.admission.greeted(to, Instant::now());
+            self.admission.record_syn(to, Instant::now());
         }
         self.codec.send(self.relay_address, envelope).await?;
-        let len = self.relay.recv(&mut self.sent).await.context("no packet from the codec of gossip")?;
-        self.sent.truncate(len);
-        self.keys.sign(&mut self.sent);
-        let sent = self.network.send_to(&self.sent, to).await;
-        self.sent.resize(PACKET_BYTES_MAX, 0);
+        let len =
+            self.relay.recv(&mut self.send_buffer).await.context("failed to receive from gossip codec")?;
+        self.send_buffer.truncate(len);
+        self.keys.sign(&mut self.send_buffer);
+        let sent = self.network.send_to(&self.send_buffer, to).await;
+        self.send_buffer.resize(MAX_PACKET_BYTES, 0);
         let num_bytes_sent = sent.with_context(|| format!("failed to send gossip to {to}"))?;
         Ok(SendOutcome { num_bytes_sent })
     }
 
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
         loop {
-            match self.step {
-                Step::Idle => match self.network.recv_from(&mut self.received).await {
+            match self.recv_state {
+                RecvState::Idle => match self.network.recv_from(&mut self.recv_buffer).await {
                     Ok((len, from)) => self.admit(from, len),
-                    Err(error) => pause_after(&error).await,
+                    Err(error) => back_off(&error).await,
                 },
-                Step::Received { from, len } => {
-                    self.relay.send(&self.received[..len]).await.context("the codec of gossip is gone")?;
-                    self.step = Step::Forwarded { from, len };
+                RecvState::Received { from, len } => {
+                    self.relay
+                        .send(&self.recv_buffer[..len])
+                        .await
+                        .context("failed to send to gossip codec")?;
+                    self.recv_state = RecvState::Forwarded { from, len };
                 }
-                Step::Forwarded { from, len } => {
-                    self.relay.send(&MARK).await.context("the codec of gossip is gone")?;
-                    self.step = Step::Marked { from, len };
+                RecvState::Forwarded { from, len } => {
+                    self.relay.send(&SENTINEL).await.context("failed to send to gossip codec")?;
+                    self.recv_state = RecvState::SentinelSent { from, len };
                 }
-                Step::Marked { from, len } => {
+                RecvState::SentinelSent { from, len } => {
                     let outcome = self.codec.recv().await?;
                     if outcome.from_addr != self.relay_address {
                         continue;
                     }
                     if outcome.envelope.message == ChitchatMessage::BadCluster {
-                        self.refuse(from, Refusal::Malformed);
-                        self.step = Step::Idle;
+                        self.reject(from, RejectReason::Malformed);
+                        self.recv_state = RecvState::Idle;
                         continue;
                     }
-                    self.step = Step::Decoded;
+                    self.recv_state = RecvState::Decoded;
                     return Ok(RecvOutcome { from_addr: from, num_bytes_received: len, ..outcome });
                 }
-                Step::Decoded => {
+                RecvState::Decoded => {
                     if self.codec.recv().await?.from_addr == self.relay_address {
-                        self.step = Step::Idle;
+                        self.recv_state = RecvState::Idle;
                     }
                 }
             }
@@ -162,43 +168,48 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
-    /// Takes a packet that came from the network, or drops it.
+    /// Verifies a received packet and applies admission control, then queues it for decoding or rejects it.
     fn admit(&mut self, from: SocketAddr, len: usize) {
-        let known = self.known.load(Ordering::Relaxed);
-        let verified = self.keys.verify(&self.received[..len]);
+        let member_count = self.member_count.load(Ordering::Relaxed);
+        let verified = self.keys.verify(&self.recv_buffer[..len]);
         match verified.and_then(|len| {
-            self.admission.check(&self.received[..len], from, known, Instant::now()).map(|()| len)
+            self.admission.check(&self.recv_buffer[..len], from, member_count, Instant::now()).map(|()| len)
         }) {
-            Ok(len) => self.step = Step::Received { from, len },
-            Err(refusal) => self.refuse(from, refusal),
+            Ok(len) => self.recv_state = RecvState::Received { from, len },
+            Err(reason) => self.reject(from, reason),
         }
     }
 
-    fn refuse(&mut self, from: SocketAddr, refusal: Refusal) {
-        self.refused.with_label_values(&[refusal.name()]).inc();
-        if let Some(packets) = self.refusals.count() {
-            tracing::warn!(%from, reason = refusal.name(), packets, "refused packets of gossip; see skald_gossip_refused_packets_total");
+    fn reject(&mut self, from: SocketAddr, reason: RejectReason) {
+        self.rejected_packets.with_label_values(&[reason.name()]).inc();
+        if let Some(packets) = self.log_throttle.record() {
+            tracing::warn!(%from, reason = reason.name(), packets, "rejected gossip packets; see skald_gossip_rejected_packets_total");
         }
     }
 }
 
-/// An error of a single packet is no reason to stop: some systems report here that a member of before is gone.
-async fn pause_after(error: &io::Error) {
+/// Receive errors are not fatal: some platforms use them to report that an earlier packet's destination was
+/// unreachable.
+async fn back_off(error: &io::Error) {
     tracing::debug!(%error, "failed to receive gossip");
-    tokio::time::sleep(ERROR_PAUSE).await;
+    tokio::time::sleep(ERROR_BACKOFF).await;
 }
 
 #[cfg(test)]
 mod tests {
     use chitchat::ProtocolVersion;
-    use skald_runtime::Instruments;
+    use skald_runtime::MetricFactory;
 
     use super::*;
 
     fn transport(keys: &str) -> GossipTransport {
-        let refused =
-            Instruments(&prometheus::Registry::new()).counters("refused", "x", &["reason"]).unwrap();
-        GossipTransport { keys: Arc::new(Keys::parse(keys).unwrap()), known: Arc::default(), refused }
+        let rejected_packets =
+            MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
+        GossipTransport {
+            keys: Arc::new(Keys::parse(keys).unwrap()),
+            member_count: Arc::default(),
+            rejected_packets,
+        }
     }
 
     async fn open(transport: &GossipTransport) -> (Box<dyn Socket>, SocketAddr) {
@@ -207,40 +218,42 @@ mod tests {
         (socket, address)
     }
 
-    fn greeting(cluster: &str) -> ChitchatEnvelope {
+    fn syn(cluster: &str) -> ChitchatEnvelope {
         let message = ChitchatMessage::Syn { cluster_id: cluster.into(), digest: Default::default() };
         ChitchatEnvelope { version: ProtocolVersion::V1, message }
     }
 
     #[tokio::test]
-    async fn packets_arrive_with_their_sender_and_nonsense_between_them_does_no_harm() {
-        let stranger = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    async fn preserves_sender_and_skips_malformed_packets() {
+        let unknown_peer = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let transport = transport("");
         let ((mut a, from), (mut b, to)) = (open(&transport).await, open(&transport).await);
         for round in 0..3 {
-            for nonsense in [&b"junk"[..], b"", &MARK, &[0x53, 0xb0, 1, 0, 0, 9, 0, b'x']] {
-                stranger.send_to(nonsense, to).await.unwrap();
+            for garbage in [&b"junk"[..], b"", &SENTINEL, &[0x53, 0xb0, 1, 0, 0, 9, 0, b'x']] {
+                unknown_peer.send_to(garbage, to).await.unwrap();
             }
             let name = format!("cluster {round}");
-            a.send(to, greeting(&name)).await.unwrap();
+            a.send(to, syn(&name)).await.unwrap();
             let received = b.recv().await.unwrap();
-            assert_eq!((received.from_addr, received.envelope), (from, greeting(&name)));
+            assert_eq!((received.from_addr, received.envelope), (from, syn(&name)));
         }
-        assert_eq!(transport.refused.with_label_values(&["malformed"]).get(), 3 * 4);
+        assert_eq!(transport.rejected_packets.with_label_values(&["malformed"]).get(), 3 * 4);
     }
 
     #[tokio::test]
-    async fn only_those_who_have_the_key_are_heard() {
+    async fn accepts_only_packets_signed_with_known_key() {
         let (old, new) = ("the key of yesterday", "the key of today....");
         let receiver = transport(&format!("{new}\n{old}\n"));
         let (mut to, address) = open(&receiver).await;
-        for (keys, heard) in [("", false), ("a key that is another one", false), (old, true), (new, true)] {
+        for (keys, is_accepted) in
+            [("", false), ("a key that is another one", false), (old, true), (new, true)]
+        {
             let (mut socket, _) = open(&transport(keys)).await;
-            socket.send(address, greeting(keys)).await.unwrap();
-            if heard {
-                assert_eq!(to.recv().await.unwrap().envelope, greeting(keys));
+            socket.send(address, syn(keys)).await.unwrap();
+            if is_accepted {
+                assert_eq!(to.recv().await.unwrap().envelope, syn(keys));
             }
         }
-        assert_eq!(receiver.refused.with_label_values(&["not signed"]).get(), 2);
+        assert_eq!(receiver.rejected_packets.with_label_values(&["not signed"]).get(), 2);
     }
 }

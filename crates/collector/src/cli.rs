@@ -1,10 +1,10 @@
-//! The command line, as Go's `flag` package reads it: `-x`, `--x`, `-x=v` and `-x v`.
+//! Command-line parsing with the syntax of Go's `flag` package: `-x`, `--x`, `-x=v` and `-x v`.
 
 use std::collections::BTreeMap;
 
 use crate::config::{Overrides, Period};
 
-/// The arguments of the command line.
+/// Parsed command-line arguments.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Arguments {
     pub(crate) config_files: Vec<String>,
@@ -14,75 +14,75 @@ pub(crate) struct Arguments {
     pub(crate) check_syntax: bool,
     pub(crate) dry_run: bool,
     pub(crate) stdin: bool,
-    pub(crate) inspects: bool,
-    pub(crate) prints_config: bool,
-    pub(crate) logs_config: bool,
+    pub(crate) inspect: bool,
+    pub(crate) print_config: bool,
+    pub(crate) log_config: bool,
     pub(crate) overrides: Overrides,
 }
 
-/// The values that a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Text,
+enum FlagType {
+    String,
     Bool,
     Number,
     Duration,
-    Level,
-    Format,
+    LogLevel,
+    LogFormat,
 }
 
-/// The flags that set a value of the configuration: name, kind, and path of the key.
-const SETTINGS: &[(&str, Kind, &[&str])] = &[
-    ("log.level", Kind::Level, &["server", "log_level"]),
-    ("log.format", Kind::Format, &["server", "log_format"]),
-    ("server.disable", Kind::Bool, &["server", "disable"]),
-    ("server.http-listen-address", Kind::Text, &["server", "http_listen_address"]),
-    ("server.http-listen-port", Kind::Number, &["server", "http_listen_port"]),
-    ("server.grpc-listen-address", Kind::Text, &["server", "grpc_listen_address"]),
-    ("server.grpc-listen-port", Kind::Number, &["server", "grpc_listen_port"]),
-    ("server.path-prefix", Kind::Text, &["server", "http_path_prefix"]),
-    ("server.register-instrumentation", Kind::Bool, &["server", "register_instrumentation"]),
-    ("server.graceful-shutdown-timeout", Kind::Duration, &["server", "graceful_shutdown_timeout"]),
-    ("server.profiling-enabled", Kind::Bool, &["server", "profiling_enabled"]),
-    ("server.enable-runtime-reload", Kind::Bool, &["server", "enable_runtime_reload"]),
-    ("server.health-check-target", Kind::Bool, &["server", "health_check_target"]),
-    ("positions.file", Kind::Text, &["positions", "filename"]),
-    ("positions.sync-period", Kind::Duration, &["positions", "sync_period"]),
-    ("positions.ignore-invalid-yaml", Kind::Bool, &["positions", "ignore_invalid_yaml"]),
-    ("target.sync-period", Kind::Duration, &["target_config", "sync_period"]),
-    ("client.url", Kind::Text, &["client", "url"]),
-    ("client.tenant-id", Kind::Text, &["client", "tenant_id"]),
-    ("client.batch-wait", Kind::Duration, &["client", "batchwait"]),
-    ("client.batch-size-bytes", Kind::Number, &["client", "batchsize"]),
-    ("client.timeout", Kind::Duration, &["client", "timeout"]),
-    ("client.min-backoff", Kind::Duration, &["client", "backoff_config", "min_period"]),
-    ("client.max-backoff", Kind::Duration, &["client", "backoff_config", "max_period"]),
-    ("client.max-retries", Kind::Number, &["client", "backoff_config", "max_retries"]),
-    ("client.drop-rate-limited-batches", Kind::Bool, &["client", "drop_rate_limited_batches"]),
-    ("limit.enabled", Kind::Bool, &["limits_config", "readline_rate_enabled"]),
-    ("limit.readline-rate", Kind::Number, &["limits_config", "readline_rate"]),
-    ("limit.readline-burst", Kind::Number, &["limits_config", "readline_burst"]),
-    ("limit.readline-drop", Kind::Bool, &["limits_config", "readline_rate_drop"]),
-    ("max-streams", Kind::Number, &["limits_config", "max_streams"]),
+/// Flags that override a setting: flag name, value type, and the setting's path in the configuration.
+const CONFIG_FLAGS: &[(&str, FlagType, &[&str])] = &[
+    ("log.level", FlagType::LogLevel, &["server", "log_level"]),
+    ("log.format", FlagType::LogFormat, &["server", "log_format"]),
+    ("server.disable", FlagType::Bool, &["server", "disable"]),
+    ("server.http-listen-address", FlagType::String, &["server", "http_listen_address"]),
+    ("server.http-listen-port", FlagType::Number, &["server", "http_listen_port"]),
+    ("server.grpc-listen-address", FlagType::String, &["server", "grpc_listen_address"]),
+    ("server.grpc-listen-port", FlagType::Number, &["server", "grpc_listen_port"]),
+    ("server.path-prefix", FlagType::String, &["server", "http_path_prefix"]),
+    ("server.register-instrumentation", FlagType::Bool, &["server", "register_instrumentation"]),
+    ("server.graceful-shutdown-timeout", FlagType::Duration, &["server", "graceful_shutdown_timeout"]),
+    ("server.profiling-enabled", FlagType::Bool, &["server", "profiling_enabled"]),
+    ("server.enable-runtime-reload", FlagType::Bool, &["server", "enable_runtime_reload"]),
+    ("server.health-check-target", FlagType::Bool, &["server", "health_check_target"]),
+    ("positions.file", FlagType::String, &["positions", "filename"]),
+    ("positions.sync-period", FlagType::Duration, &["positions", "sync_period"]),
+    ("positions.ignore-invalid-yaml", FlagType::Bool, &["positions", "ignore_invalid_yaml"]),
+    ("target.sync-period", FlagType::Duration, &["target_config", "sync_period"]),
+    ("client.url", FlagType::String, &["client", "url"]),
+    ("client.tenant-id", FlagType::String, &["client", "tenant_id"]),
+    ("client.batch-wait", FlagType::Duration, &["client", "batchwait"]),
+    ("client.batch-size-bytes", FlagType::Number, &["client", "batchsize"]),
+    ("client.timeout", FlagType::Duration, &["client", "timeout"]),
+    ("client.min-backoff", FlagType::Duration, &["client", "backoff_config", "min_period"]),
+    ("client.max-backoff", FlagType::Duration, &["client", "backoff_config", "max_period"]),
+    ("client.max-retries", FlagType::Number, &["client", "backoff_config", "max_retries"]),
+    ("client.drop-rate-limited-batches", FlagType::Bool, &["client", "drop_rate_limited_batches"]),
+    ("limit.enabled", FlagType::Bool, &["limits_config", "readline_rate_enabled"]),
+    ("limit.readline-rate", FlagType::Number, &["limits_config", "readline_rate"]),
+    ("limit.readline-burst", FlagType::Number, &["limits_config", "readline_burst"]),
+    ("limit.readline-drop", FlagType::Bool, &["limits_config", "readline_rate_drop"]),
+    ("max-streams", FlagType::Number, &["limits_config", "max_streams"]),
 ];
 
-/// The other flags; all but the first and the last are true or false.
-const SWITCHES: &[(&str, &str)] = &[
-    ("config.file", "yaml files to load, the first that exists counts"),
-    ("config.expand-env", "replaces ${var} in the configuration by the environment"),
-    ("check-syntax", "checks the configuration and ends"),
-    ("dry-run", "prints entries instead of sending them, and writes no positions"),
-    ("inspect", "shows on standard error what each stage does to each entry"),
+/// The remaining flags and their help texts. All except the first and the last are boolean.
+const OTHER_FLAGS: &[(&str, &str)] = &[
+    ("config.file", "comma-separated YAML files; the first one that exists is loaded"),
+    ("config.expand-env", "expands ${var} in the configuration from environment variables"),
+    ("check-syntax", "validates the configuration and exits"),
+    ("dry-run", "prints entries instead of sending them, and does not save positions"),
+    ("inspect", "prints each stage's changes to each entry to standard error"),
     ("stdin", "reads lines from standard input"),
-    ("print-config-stderr", "prints the whole configuration to standard error at the start"),
-    ("log-config-reverse-order", "logs the whole configuration at the start"),
-    ("version", "prints the version and ends"),
-    ("help", "prints this text"),
-    ("client.external-labels", "labels for all entries, as a=b,c=d"),
+    ("print-config-stderr", "prints the full configuration to standard error at startup"),
+    ("log-config-reverse-order", "logs the full configuration at startup, last line first"),
+    ("version", "prints the version and exits"),
+    ("help", "prints this help"),
+    ("client.external-labels", "labels to add to all entries, as a=b,c=d"),
 ];
 
 impl Arguments {
-    /// Reads the arguments behind the name of the program.
+    /// Parses `arguments`, which must not include the binary name.
     pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Self, String> {
         let mut parsed = Self::default();
         let mut arguments = arguments.into_iter();
@@ -98,7 +98,7 @@ impl Arguments {
                 Some((name, value)) => (name, Some(value.to_owned())),
                 None => (flag, None),
             };
-            parsed.set(name, value, &mut arguments)?;
+            parsed.set_flag(name, value, &mut arguments)?;
         }
         if parsed.config_files.is_empty() {
             parsed.config_files = vec!["config.yaml".into(), "config/config.yaml".into()];
@@ -106,32 +106,35 @@ impl Arguments {
         Ok(parsed)
     }
 
-    fn set(
+    fn set_flag(
         &mut self,
         name: &str,
         value: Option<String>,
         rest: &mut impl Iterator<Item = String>,
     ) -> Result<(), String> {
-        let mut text = |value: Option<String>| {
+        let mut take_value = |value: Option<String>| {
             value.or_else(|| rest.next()).ok_or_else(|| format!("flag needs an argument: -{name}"))
         };
         match name {
             "config.file" => {
-                self.config_files = text(value)?.split(',').map(str::to_owned).collect();
+                self.config_files = take_value(value)?.split(',').map(str::to_owned).collect();
                 return Ok(());
             }
             "client.external-labels" => {
-                let labels = text(value)?;
+                let labels = take_value(value)?;
                 self.overrides.external_labels =
-                    pairs(&labels).ok_or_else(|| invalid(name, &labels, "labels are written a=b,c=d"))?;
+                    parse_labels(&labels).ok_or_else(|| invalid_value(name, &labels, "expected a=b,c=d"))?;
                 return Ok(());
             }
             _ => {}
         }
-        if let Some((_, kind, path)) = SETTINGS.iter().find(|(known, ..)| *known == name) {
-            let value =
-                if *kind == Kind::Bool { value.unwrap_or_else(|| "true".into()) } else { text(value)? };
-            check(*kind, &value).map_err(|why| invalid(name, &value, &why))?;
+        if let Some((_, flag_type, path)) = CONFIG_FLAGS.iter().find(|(flag, ..)| *flag == name) {
+            let value = if *flag_type == FlagType::Bool {
+                value.unwrap_or_else(|| "true".into())
+            } else {
+                take_value(value)?
+            };
+            validate(*flag_type, &value).map_err(|reason| invalid_value(name, &value, &reason))?;
             self.overrides.values.push((*path, value));
             return Ok(());
         }
@@ -139,57 +142,57 @@ impl Arguments {
             "config.expand-env" => &mut self.expand_env,
             "check-syntax" => &mut self.check_syntax,
             "dry-run" => &mut self.dry_run,
-            "inspect" => &mut self.inspects,
+            "inspect" => &mut self.inspect,
             "stdin" => &mut self.stdin,
-            "print-config-stderr" => &mut self.prints_config,
-            "log-config-reverse-order" => &mut self.logs_config,
+            "print-config-stderr" => &mut self.print_config,
+            "log-config-reverse-order" => &mut self.log_config,
             "version" => &mut self.version,
             "help" | "h" => &mut self.help,
             _ => return Err(format!("flag provided but not defined: -{name}")),
         };
         let value = value.unwrap_or_else(|| "true".into());
-        *switch = truth(&value).ok_or_else(|| invalid(name, &value, "parse error"))?;
+        *switch = parse_bool(&value).ok_or_else(|| invalid_value(name, &value, "parse error"))?;
         Ok(())
     }
 }
 
-fn invalid(name: &str, value: &str, why: &str) -> String {
-    format!("invalid value {value:?} for flag -{name}: {why}")
+fn invalid_value(name: &str, value: &str, reason: &str) -> String {
+    format!("invalid value {value:?} for flag -{name}: {reason}")
 }
 
-fn truth(text: &str) -> Option<bool> {
-    match text {
+fn parse_bool(input: &str) -> Option<bool> {
+    match input {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
         _ => None,
     }
 }
 
-fn check(kind: Kind, value: &str) -> Result<(), String> {
+fn validate(flag_type: FlagType, value: &str) -> Result<(), String> {
     let parse_error = || "parse error".to_owned();
-    match kind {
-        Kind::Text => Ok(()),
-        Kind::Bool => truth(value).map(drop).ok_or_else(parse_error),
-        Kind::Number => value.parse::<f64>().map(drop).map_err(|_| parse_error()),
-        Kind::Duration => Period::parse(value).map(drop),
-        Kind::Level if ["debug", "info", "warn", "error"].contains(&value) => Ok(()),
-        Kind::Level => Err(format!("unrecognized log level {value:?}")),
-        Kind::Format if ["logfmt", "json"].contains(&value) => Ok(()),
-        Kind::Format => Err(format!("unrecognized log format {value:?}")),
+    match flag_type {
+        FlagType::String => Ok(()),
+        FlagType::Bool => parse_bool(value).map(drop).ok_or_else(parse_error),
+        FlagType::Number => value.parse::<f64>().map(drop).map_err(|_| parse_error()),
+        FlagType::Duration => Period::parse(value).map(drop),
+        FlagType::LogLevel if ["debug", "info", "warn", "error"].contains(&value) => Ok(()),
+        FlagType::LogLevel => Err(format!("unrecognized log level {value:?}")),
+        FlagType::LogFormat if ["logfmt", "json"].contains(&value) => Ok(()),
+        FlagType::LogFormat => Err(format!("unrecognized log format {value:?}")),
     }
 }
 
-fn pairs(text: &str) -> Option<BTreeMap<String, String>> {
-    let pairs = text.split(',').filter(|pair| !pair.is_empty());
+fn parse_labels(input: &str) -> Option<BTreeMap<String, String>> {
+    let pairs = input.split(',').filter(|pair| !pair.is_empty());
     pairs.map(|pair| pair.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
 }
 
-/// Returns the list of flags.
+/// Returns the `-help` output.
 pub(crate) fn usage() -> String {
-    let mut out = "Usage of skald-collector:\n  status [ADDRESS]\n    \tshows how far a running collector is, http://127.0.0.1:9080 if no address is given\n".to_owned();
-    let settings = SETTINGS.iter().map(|(name, _, path)| (*name, format!("sets {}", path.join("."))));
-    for (name, text) in SWITCHES.iter().map(|(name, text)| (*name, (*text).to_owned())).chain(settings) {
-        out.push_str(&format!("  -{name}\n    \t{text}\n"));
+    let mut out = "Usage of skald-collector:\n  status [ADDRESS]\n    \tshows the progress of a running collector (default http://127.0.0.1:9080)\n".to_owned();
+    let settings = CONFIG_FLAGS.iter().map(|(name, _, path)| (*name, format!("sets {}", path.join("."))));
+    for (name, help) in OTHER_FLAGS.iter().map(|(name, help)| (*name, (*help).to_owned())).chain(settings) {
+        out.push_str(&format!("  -{name}\n    \t{help}\n"));
     }
     out
 }
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn all_spellings_of_flags_are_read() {
+    fn parses_all_flag_syntaxes() {
         for spelling in
             [&["-config.file=a"][..], &["--config.file", "a"], &["-config.file", "a", "--stdin=false"]]
         {
@@ -217,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn wrong_flags_are_named() {
-        for (flag, words) in [
+    fn reports_invalid_flags() {
+        for (flag, expected) in [
             ("-no-such-flag", "not defined: -no-such-flag"),
             ("-log.level=loud", "unrecognized log level"),
             ("-stdin=maybe", "invalid value"),
@@ -226,7 +229,7 @@ mod tests {
             ("file.yaml", "unexpected argument"),
         ] {
             let error = parse(&[flag]).unwrap_err();
-            assert!(error.contains(words), "{flag}: {error}");
+            assert!(error.contains(expected), "{flag}: {error}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Sends deliveries to all clients, and tries again as Promtail does.
+//! Push clients: fans deliveries out to all configured servers, and retries with backoff like Promtail.
 
-mod printing;
+mod dry_run;
 
 use std::time::Duration;
 
@@ -12,33 +12,33 @@ use url::Url;
 
 use crate::config::ClientConfig;
 use crate::feed::{ClientLabels, Delivery, Push};
-use crate::metrics::{ClientMetrics, LastError, REASONS};
+use crate::metrics::{ClientMetrics, DROP_REASONS, LastError};
 
-/// The servers that get all entries.
+/// The configured clients. Each one receives every entry.
 pub(crate) struct Clients {
-    all: Vec<Client>,
-    /// Prints entries instead of sending them.
-    only_prints: bool,
+    clients: Vec<Client>,
+    /// Whether entries are printed instead of sent.
+    is_dry_run: bool,
 }
 
 struct Client {
     labels: ClientLabels,
-    push: PushClient,
+    push_client: PushClient,
     authorization: Option<Authorization>,
-    /// Most tries of one batch; 0 is no end.
-    tries_max: u32,
-    drops_rate_limited: bool,
+    /// Maximum number of attempts per batch; 0 means unlimited.
+    max_attempts: u32,
+    drop_rate_limited: bool,
     metrics: ClientMetrics,
 }
 
 impl Clients {
-    /// Sets up the clients of a configuration.
+    /// Creates one client per configuration. Fails if there is none, or if one is invalid or a duplicate.
     pub(crate) fn new(configs: &[ClientConfig], metrics: &ClientMetrics) -> Result<Self, String> {
         if configs.is_empty() {
             return Err("at least one client config should be provided".into());
         }
-        for (at, config) in configs.iter().enumerate() {
-            if configs[..at].contains(config) {
+        for (index, config) in configs.iter().enumerate() {
+            if configs[..index].contains(config) {
                 return Err(
                     "duplicate client configs are not allowed, found duplicate for the client with the URL "
                         .to_owned()
@@ -46,41 +46,42 @@ impl Clients {
                 );
             }
         }
-        let all = configs.iter().map(|config| Client::new(config, metrics)).collect::<Result<_, _>>()?;
-        Ok(Self { all, only_prints: false })
+        let clients = configs.iter().map(|config| Client::new(config, metrics)).collect::<Result<_, _>>()?;
+        Ok(Self { clients, is_dry_run: false })
     }
 
-    /// Returns clients that print entries instead of sending them.
-    pub(crate) fn printing(configs: &[ClientConfig]) -> Result<Self, String> {
+    /// Creates clients that print entries instead of sending them, and prints their configuration.
+    pub(crate) fn dry_run(configs: &[ClientConfig]) -> Result<Self, String> {
         let metrics = crate::metrics::Metrics::new().map_err(|e| e.to_string())?;
         let clients = Self::new(configs, &metrics.clients)?;
-        printing::print_clients(configs);
-        Ok(Self { only_prints: true, ..clients })
+        dry_run::print_clients(configs);
+        Ok(Self { is_dry_run: true, ..clients })
     }
 
     /// Returns true if entries are printed instead of sent.
-    pub(crate) fn only_print(&self) -> bool {
-        self.only_prints
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.is_dry_run
     }
 
-    /// Returns what tells the clients apart, also after a restart.
-    pub(crate) fn names(&self) -> Vec<String> {
-        self.all.iter().map(|client| client.push.url.to_string()).collect()
+    /// Returns the push URLs, which identify the clients across restarts.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.clients.iter().map(|client| client.push_client.url.to_string()).collect()
     }
 
-    /// Returns what the clients add to entries.
+    /// Returns the tenant and external labels of each client.
     pub(crate) fn labels(&self) -> Vec<ClientLabels> {
-        self.all.iter().map(|client| client.labels.clone()).collect()
+        self.clients.iter().map(|client| client.labels.clone()).collect()
     }
 
-    /// Sends a delivery to all clients at the same time. Returns false if `stop` was cancelled before all had it.
+    /// Sends a delivery to all clients concurrently. Returns `false` if `stop` is cancelled before all have
+    /// finished.
     pub(crate) async fn deliver(&self, delivery: &Delivery, stop: &CancellationToken) -> bool {
-        if self.only_prints {
-            printing::print(delivery);
+        if self.is_dry_run {
+            dry_run::print_entries(delivery);
             return true;
         }
         let sends =
-            self.all.iter().zip(&delivery.pushes).map(|(client, pushes)| client.send_all(pushes, stop));
+            self.clients.iter().zip(&delivery.pushes).map(|(client, pushes)| client.send_all(pushes, stop));
         futures::future::join_all(sends).await.into_iter().all(|sent| sent)
     }
 }
@@ -98,7 +99,7 @@ impl Client {
             None => url.host_str().unwrap_or_default().to_owned(),
         };
         let authorization = http.authorization(&url, config.timeout.0)?;
-        // The credentials are a header now; the address is shown in logs.
+        // The credentials are sent in a header. Strip them from the URL, which appears in logs.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
         let mut headers = HeaderMap::new();
         for (name, value) in &config.headers {
@@ -112,17 +113,17 @@ impl Client {
         let client = http.client(headers, config.timeout.0)?;
         let backoff =
             Backoff { min: config.backoff_config.min_period.0, max: config.backoff_config.max_period.0 };
-        let retry = RetryPolicy { backoff, ..RetryPolicy::ONCE };
+        let retry = RetryPolicy { backoff, ..RetryPolicy::NO_RETRY };
         Ok(Self {
             labels: ClientLabels {
                 host,
                 tenant: config.tenant_id.clone(),
                 external: config.external_labels.clone(),
             },
-            push: PushClient { http: client, url, retry },
+            push_client: PushClient { http: client, url, retry },
             authorization,
-            tries_max: config.backoff_config.max_retries,
-            drops_rate_limited: config.drop_rate_limited_batches,
+            max_attempts: config.backoff_config.max_retries,
+            drop_rate_limited: config.drop_rate_limited_batches,
             metrics: metrics.clone(),
         })
     }
@@ -136,133 +137,139 @@ impl Client {
         true
     }
 
-    /// Sends a batch until it is accepted or given up on. Returns false if `stop` was cancelled before.
+    /// Retries a batch until it is accepted or dropped. Returns `false` if `stop` is cancelled first.
     async fn send(&self, push: &Push, stop: &CancellationToken) -> bool {
         let (host, tenant) = (self.labels.host.as_str(), push.tenant.as_str());
-        let m = &self.metrics;
-        for reason in REASONS {
-            for counters in [&m.dropped_bytes, &m.dropped_entries, &m.mutated_bytes, &m.mutated_entries] {
+        let metrics = &self.metrics;
+        for reason in DROP_REASONS {
+            for counters in [
+                &metrics.dropped_bytes,
+                &metrics.dropped_entries,
+                &metrics.mutated_bytes,
+                &metrics.mutated_entries,
+            ] {
                 let _ = counters.with_label_values(&[host, reason, tenant]);
             }
         }
-        let retries = m.retries.with_label_values(&[host, tenant]);
+        let retries = metrics.retries.with_label_values(&[host, tenant]);
         let size = push.batch.body.len() as u64;
-        m.encoded_bytes.with_label_values(&[host]).inc_by(size);
-        let mut tries = 0;
+        metrics.encoded_bytes.with_label_values(&[host]).inc_by(size);
+        let mut attempts = 0;
         loop {
-            let tried = tokio::select! {
+            let outcome = tokio::select! {
                 biased;
                 () = stop.cancelled() => return false,
-                result = Box::pin(self.try_once(push)) => result,
+                result = Box::pin(self.send_once(push)) => result,
             };
-            let Err(error) = tried else {
-                m.sent_bytes.with_label_values(&[host]).inc_by(size);
-                m.sent_entries.with_label_values(&[host]).inc_by(push.batch.entries);
+            let Err(error) = outcome else {
+                metrics.sent_bytes.with_label_values(&[host]).inc_by(size);
+                metrics.sent_entries.with_label_values(&[host]).inc_by(push.batch.entries);
                 return true;
             };
-            tries += 1;
-            let last = LastError { time: SystemClock.now(), text: error.text.clone() };
-            m.last_errors.lock().insert(host.to_owned(), last);
-            let is_last = self.tries_max > 0 && tries >= self.tries_max;
-            if is_last || !error.may_pass || error.is_rate_limit && self.drops_rate_limited {
-                let reason = if error.is_rate_limit { "rate_limited" } else { "ingester_error" };
+            attempts += 1;
+            let last_error = LastError { time: SystemClock.now(), message: error.message.clone() };
+            metrics.last_errors.lock().insert(host.to_owned(), last_error);
+            let is_last_attempt = self.max_attempts > 0 && attempts >= self.max_attempts;
+            if is_last_attempt || !error.is_retryable || error.is_rate_limited && self.drop_rate_limited {
+                let reason = if error.is_rate_limited { "rate_limited" } else { "ingester_error" };
                 let entries = push.batch.entries;
                 tracing::error!(
                     host,
                     tenant,
                     entries,
-                    tries,
-                    error = error.text,
-                    "final error sending batch, its entries are lost"
+                    attempts,
+                    error = error.message,
+                    "final error sending batch, dropping its entries"
                 );
-                m.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
-                m.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(push.bytes);
+                metrics.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
+                metrics.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(push.bytes);
                 return true;
             }
-            let pause = self.push.retry.pause(tries, error.asked_pause);
+            let delay = self.push_client.retry.delay(attempts, error.retry_after);
             tracing::warn!(
                 host,
                 tenant,
-                tries,
-                ?pause,
-                error = error.text,
+                attempts,
+                ?delay,
+                error = error.message,
                 "error sending batch, will retry"
             );
             retries.inc();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return false,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
 
-    async fn try_once(&self, push: &Push) -> Result<(), Failure> {
+    async fn send_once(&self, push: &Push) -> Result<(), SendError> {
         let mut headers = HeaderMap::new();
         if !push.tenant.is_empty() {
-            let tenant = HeaderValue::from_str(&push.tenant);
-            headers
-                .insert("x-scope-orgid", tenant.map_err(|e| Failure::for_good(format!("the tenant: {e}")))?);
+            let tenant = HeaderValue::from_str(&push.tenant)
+                .map_err(|e| SendError::permanent(format!("invalid tenant ID: {e}")))?;
+            headers.insert("x-scope-orgid", tenant);
         }
         if let Some(authorization) = &self.authorization {
-            let header = authorization.header().await.map_err(|e| Failure::passing(e.to_string()))?;
+            let header = authorization.header().await.map_err(|e| SendError::transient(e.to_string()))?;
             headers.insert(AUTHORIZATION, header);
         }
-        let begin = Instant::now();
-        let result = self.push.push_once(&push.batch, headers).await;
+        let start = Instant::now();
+        let result = self.push_client.push_once(&push.batch, headers).await;
         let status = match &result {
             Ok(()) => "204".to_owned(),
             Err(error) => {
                 error.status().map_or_else(|| "-1".to_owned(), |status| status.as_u16().to_string())
             }
         };
-        let seconds = begin.elapsed().as_secs_f64();
-        self.metrics.request_seconds.with_label_values(&[&status, &self.labels.host]).observe(seconds);
+        let seconds = start.elapsed().as_secs_f64();
+        self.metrics.request_duration.with_label_values(&[&status, &self.labels.host]).observe(seconds);
         let Err(error) = result else { return Ok(()) };
         if status == "401"
             && let Some(authorization) = &self.authorization
         {
-            authorization.refused().await;
+            authorization.invalidate_token().await;
         }
-        Err(Failure::of(&error))
+        Err(SendError::from_push_error(&error))
     }
 }
 
-/// Why a try did not succeed.
-struct Failure {
-    text: String,
-    may_pass: bool,
-    is_rate_limit: bool,
-    asked_pause: Option<Duration>,
+/// The error of one failed push attempt.
+struct SendError {
+    message: String,
+    is_retryable: bool,
+    is_rate_limited: bool,
+    retry_after: Option<Duration>,
 }
 
-impl Failure {
-    fn for_good(text: String) -> Self {
-        Self { text, may_pass: false, is_rate_limit: false, asked_pause: None }
+impl SendError {
+    fn permanent(message: String) -> Self {
+        Self { message, is_retryable: false, is_rate_limited: false, retry_after: None }
     }
 
-    fn passing(text: String) -> Self {
-        Self { may_pass: true, ..Self::for_good(text) }
+    fn transient(message: String) -> Self {
+        Self { is_retryable: true, ..Self::permanent(message) }
     }
 
-    fn of(error: &Error) -> Self {
+    fn from_push_error(error: &Error) -> Self {
         let status = error.status().map(|status| status.as_u16());
-        let text = error.to_string();
+        let message = error.to_string();
         Self {
-            may_pass: status.is_none_or(|status| is_retryable(status, &text)),
-            text,
-            is_rate_limit: status == Some(429),
-            asked_pause: error.retry_after(),
+            is_retryable: status.is_none_or(|status| is_retryable(status, &message)),
+            message,
+            is_rate_limited: status == Some(429),
+            retry_after: error.retry_after(),
         }
     }
 }
 
-/// Whether a response is about the server, the route or the credentials, so that the same batch may succeed later.
+/// Returns `true` if the error concerns the server, the route or the credentials, so that a retry may
+/// succeed.
 ///
-/// An error about the batch itself is final: retrying it would block the batches behind it.
+/// An error about the batch itself is permanent: retrying it would block all later batches.
 fn is_retryable(status: u16, message: &str) -> bool {
     match status {
-        // This is how the API rejects a batch without a tenant.
+        // Loki and Skald reject a batch without a tenant with this message.
         401 => !message.contains("no org id"),
         404 | 408 | 429 | 500..=599 => true,
         _ => false,

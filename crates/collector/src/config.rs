@@ -1,4 +1,4 @@
-//! Promtail's configuration file: its sections, with Promtail's defaults and Promtail's errors.
+//! The collector's configuration file. Its schema, defaults and error messages follow Promtail.
 
 mod client;
 mod discovery;
@@ -18,7 +18,7 @@ pub(crate) use client::ClientConfig;
 pub(crate) use discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents, KubernetesRole,
 };
-pub(crate) use expand::expand;
+pub(crate) use expand::expand_env;
 pub(crate) use http::{HttpConfig, Secret, TlsConfig};
 pub(crate) use scrape::{
     Decompression, FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup,
@@ -29,7 +29,7 @@ pub(crate) use values::{Period, Size};
 use crate::relabel::Relabeling;
 use crate::yaml::Node;
 
-/// A whole configuration.
+/// The root of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
@@ -50,20 +50,20 @@ pub(crate) struct Config {
     pub(crate) wal: Option<WalConfig>,
 }
 
-/// Settings of all files.
+/// Settings that apply to all file targets.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct GlobalConfig {
     pub(crate) file_watch_config: FileWatchConfig,
 }
 
-/// How often files are looked at.
+/// Polling intervals for tailed files.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FileWatchConfig {
-    /// The time between two looks at a file that grows.
+    /// The interval for a file that is growing.
     pub(crate) min_poll_frequency: Period,
-    /// The time between two looks at a file that has not grown for long.
+    /// The interval for a file that has been idle for a long time.
     pub(crate) max_poll_frequency: Period,
 }
 
@@ -73,7 +73,7 @@ impl Default for FileWatchConfig {
     }
 }
 
-/// The file that says up to where files were read.
+/// Settings for the positions file, which stores the read offset of each file.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PositionsConfig {
@@ -89,7 +89,7 @@ impl Default for PositionsConfig {
     }
 }
 
-/// How often files are looked for.
+/// The rescan interval for file targets, and whether to read from stdin.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TargetConfig {
@@ -103,7 +103,7 @@ impl Default for TargetConfig {
     }
 }
 
-/// Bounds on lines and streams.
+/// Limits on line rate, line size and stream count.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct LimitsConfig {
@@ -130,13 +130,14 @@ impl Default for LimitsConfig {
     }
 }
 
-/// The files for lines whose senders keep none. Promtail has no such setting.
+/// Settings for the disk spool, which buffers lines that cannot be read again from their source. Promtail has
+/// no such section.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SpoolConfig {
-    /// The folder; one beside the positions file, if it is empty.
+    /// The spool directory. Defaults to `<positions file>.spool` if empty.
     pub(crate) directory: String,
-    /// The size of all files of a job. If it is 0, lines are kept in memory only.
+    /// The maximum total size of one job's spool files. If 0, lines are buffered in memory only.
     pub(crate) max_size: Size,
 }
 
@@ -146,14 +147,15 @@ impl Default for SpoolConfig {
     }
 }
 
-/// Options that Promtail has for old configurations.
+/// Promtail's deprecated `options` section.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct OptionsConfig {
     pub(crate) stream_lag_labels: String,
 }
 
-/// Promtail's write-ahead log. The collector needs none: the files are its buffer.
+/// Promtail's write-ahead log settings, accepted for compatibility. The collector has no WAL: it rereads
+/// unsent lines from the log files or the spool.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WalConfig {
@@ -165,25 +167,25 @@ pub(crate) struct WalConfig {
     drain_timeout: Option<Value>,
 }
 
-/// Settings that the command line has before the file.
+/// Settings from command-line flags.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overrides {
-    /// Paths of keys and the texts of their values.
+    /// Key paths and their unparsed values. These take precedence over the file.
     pub(crate) values: Vec<(&'static [&'static str], String)>,
-    /// Labels for every client. Those of the file win.
+    /// External labels for every client. A label of the same name in the file takes precedence.
     pub(crate) external_labels: BTreeMap<String, String>,
 }
 
 impl Config {
-    /// Returns the folder for lines that wait on disk.
-    pub(crate) fn spool_folder(&self) -> PathBuf {
+    /// Returns the spool directory.
+    pub(crate) fn spool_dir(&self) -> PathBuf {
         match self.spool.directory.as_str() {
             "" => format!("{}.spool", self.positions.filename).into(),
-            folder => folder.into(),
+            dir => dir.into(),
         }
     }
 
-    /// Reads a configuration.
+    /// Parses a YAML configuration and applies `overrides`.
     pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, String> {
         let mut node = Node::parse(text).map_err(|e| e.to_string())?;
         for (path, value) in &overrides.values {
@@ -199,13 +201,13 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks everything but the pipelines, whose errors are reported when they are compiled.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Validates the scrape configs. Pipeline stages are validated later, when they are compiled.
+    pub(crate) fn validate(&self) -> Result<(), String> {
         let mut names = BTreeSet::new();
         for scrape in &self.scrape_configs {
             let name = &scrape.job_name;
             if name.is_empty() {
-                return Err("a scrape config has no job_name".into());
+                return Err("scrape config is missing job_name".into());
             }
             if !names.insert(name) {
                 return Err(format!("found multiple scrape configs with job name {name:?}"));
@@ -213,13 +215,13 @@ impl Config {
             Relabeling::compile(&scrape.relabel_configs)
                 .map_err(|e| format!("relabel_configs of job {name:?}: {e}"))?;
             for dns in &scrape.dns_sd_configs {
-                dns.check().map_err(|e| format!("dns_sd_configs of job {name:?}: {e}"))?;
+                dns.validate().map_err(|e| format!("dns_sd_configs of job {name:?}: {e}"))?;
             }
             for kubernetes in &scrape.kubernetes_sd_configs {
-                kubernetes.check().map_err(|e| format!("kubernetes_sd_configs of job {name:?}: {e}"))?;
+                kubernetes.validate().map_err(|e| format!("kubernetes_sd_configs of job {name:?}: {e}"))?;
             }
             for file in scrape.file_sd_configs.iter().flat_map(|discovery| &discovery.files) {
-                if ![".json", ".yml", ".yaml"].iter().any(|end| file.ends_with(end)) {
+                if ![".json", ".yml", ".yaml"].iter().any(|extension| file.ends_with(extension)) {
                     return Err(format!("path name {file:?} is not valid for file discovery"));
                 }
             }
@@ -227,9 +229,9 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the configuration as text, without secrets.
+    /// Serializes the configuration as YAML, with secrets redacted.
     pub(crate) fn to_yaml(&self) -> String {
-        serde_yaml_ng::to_string(self).unwrap_or_else(|e| format!("# cannot be shown: {e}\n"))
+        serde_yaml_ng::to_string(self).unwrap_or_else(|e| format!("# failed to serialize config: {e}\n"))
     }
 }
 
@@ -237,13 +239,13 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn check(text: &str) -> Result<Config, String> {
+    fn parse_and_validate(text: &str) -> Result<Config, String> {
         let config = Config::parse(text, &Overrides::default())?;
-        config.check().map(|()| config)
+        config.validate().map(|()| config)
     }
 
     #[test]
-    fn both_forms_of_clients_add_up_and_flags_give_way_to_their_labels() {
+    fn merges_legacy_client_and_external_label_flags() {
         let labels = [("a", "flag"), ("b", "flag")].map(|(k, v)| (k.to_owned(), v.to_owned()));
         let overrides = Overrides { external_labels: labels.into(), ..Overrides::default() };
         let text = "client: {url: x, external_labels: {a: file}}\nclients: [{url: y}]";
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_wins_over_the_file() {
+    fn flags_override_file() {
         let path: &'static [&'static str] = &["server", "http_listen_port"];
         let overrides = Overrides { values: vec![(path, "1234".into())], ..Overrides::default() };
         let config = Config::parse("server: {http_listen_port: 80}", &overrides).unwrap();
@@ -264,8 +266,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        for (text, words) in [
+    fn errors_name_invalid_setting() {
+        for (text, expected) in [
             ("scrape_configs: [{job_name: a}, {job_name: a}]", "\"a\""),
             ("scrape_configs: [{static_configs: []}]", "job_name"),
             ("scrape_configs: [{job_name: a, nope: 1}]", "nope"),
@@ -273,16 +275,17 @@ mod tests {
             ("scrape_configs: [{job_name: a, file_sd_configs: [{files: [x.txt]}]}]", "x.txt"),
             ("clients: [{url: x, batchwait: soon}]", "soon"),
         ] {
-            let error = check(text).unwrap_err();
-            assert!(error.contains(words), "{text}: {error}");
+            let error = parse_and_validate(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn a_configuration_is_shown_without_its_secrets() {
-        let shown =
-            check("clients: [{url: x, basic_auth: {username: me, password: hush}}]").unwrap().to_yaml();
-        assert!(shown.contains("password: <secret>") && !shown.contains("hush"), "{shown}");
-        assert!(shown.contains("sync_period: 10s"), "{shown}");
+    fn to_yaml_redacts_secrets() {
+        let yaml = parse_and_validate("clients: [{url: x, basic_auth: {username: me, password: hush}}]")
+            .unwrap()
+            .to_yaml();
+        assert!(yaml.contains("password: <secret>") && !yaml.contains("hush"), "{yaml}");
+        assert!(yaml.contains("sync_period: 10s"), "{yaml}");
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the targets of a job, in all ways that its configuration names.
+//! Service discovery: runs the discoverers (`*_sd_configs`) of a job and publishes their target groups.
 
 mod consul;
 mod dns;
@@ -16,134 +16,145 @@ use prometheus::IntGauge;
 use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
+use crate::app::EnvLookup;
 use crate::config::{ScrapeConfig, TargetGroup};
-use crate::program::Environment;
 use crate::relabel::Relabeling;
-use crate::targets::TargetBoard;
-use consul::ConsulServices;
-use dns::DnsNames;
-use files::FileGroups;
-use kubernetes::KubernetesTargets;
+use crate::targets::TargetRegistry;
+use consul::ConsulDiscoverer;
+use dns::DnsDiscoverer;
+use files::FileDiscoverer;
+use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
 
-/// Changes within this time are published together.
-const SETTLE: Duration = Duration::from_millis(50);
+/// Minimum time between publications. Updates within this interval are coalesced.
+const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Finds the targets of a job and writes them on its board.
+/// Discovers the targets of one job and publishes them to its [`TargetRegistry`].
 pub(crate) struct Discovery {
-    constant: Vec<Arc<TargetGroup>>,
-    files: FileGroups,
-    kubernetes: Vec<KubernetesTargets>,
-    consul: Vec<ConsulServices>,
-    dns: Vec<DnsNames>,
+    static_groups: Vec<Arc<TargetGroup>>,
+    files: FileDiscoverer,
+    kubernetes: Vec<KubernetesDiscoverer>,
+    consul: Vec<ConsulDiscoverer>,
+    dns: Vec<DnsDiscoverer>,
     publisher: Publisher,
 }
 
-/// Turns groups into targets.
+/// Relabels target groups and stores the resulting targets in the registry.
 struct Publisher {
     relabeling: Relabeling,
     host: String,
-    board: Arc<TargetBoard>,
-    active: IntGauge,
+    registry: Arc<TargetRegistry>,
+    active_targets: IntGauge,
 }
 
-/// The groups that all finders of a job have found, each in its place.
+/// The latest target groups of a job: one list for the static groups and one per discoverer.
 #[derive(Default)]
-struct Found {
+struct SharedGroups {
     groups: Mutex<Vec<Vec<Arc<TargetGroup>>>>,
     changed: Notify,
 }
 
-/// The place for the groups of one finder.
-struct Findings {
-    found: Arc<Found>,
-    place: usize,
+/// A discoverer's handle for updating its list in [`SharedGroups`].
+struct GroupSink {
+    shared: Arc<SharedGroups>,
+    index: usize,
 }
 
-impl Findings {
-    /// Puts these groups in the place of those that were found before.
-    fn set(&self, groups: Vec<Arc<TargetGroup>>) {
-        self.found.groups.lock()[self.place] = groups;
-        self.found.changed.notify_one();
+impl GroupSink {
+    /// Replaces the discoverer's target groups and notifies the publisher.
+    fn update(&self, groups: Vec<Arc<TargetGroup>>) {
+        self.shared.groups.lock()[self.index] = groups;
+        self.shared.changed.notify_one();
     }
 }
 
 impl Discovery {
-    /// Prepares all finders. `host` is the name of this node.
+    /// Creates the configured discoverers. `host` is the name of this node.
     pub(crate) fn new(
         scrape: &ScrapeConfig,
         relabeling: Relabeling,
         host: &str,
-        environment: Environment,
-        board: Arc<TargetBoard>,
-        active: IntGauge,
+        environment: EnvLookup,
+        registry: Arc<TargetRegistry>,
+        active_targets: IntGauge,
     ) -> Result<Self, String> {
         let kubernetes = scrape
             .kubernetes_sd_configs
             .iter()
-            .map(|config| KubernetesTargets::new(config, host, environment));
+            .map(|config| KubernetesDiscoverer::new(config, host, environment));
         Ok(Self {
-            constant: scrape.static_configs.iter().cloned().map(Arc::new).collect(),
-            files: FileGroups::new(scrape.file_sd_configs.clone()),
+            static_groups: scrape.static_configs.iter().cloned().map(Arc::new).collect(),
+            files: FileDiscoverer::new(scrape.file_sd_configs.clone()),
             kubernetes: kubernetes.collect::<Result<_, _>>()?,
-            consul: scrape.consul_sd_configs.iter().map(ConsulServices::new).collect::<Result<_, _>>()?,
-            dns: scrape.dns_sd_configs.iter().cloned().map(DnsNames).collect(),
-            publisher: Publisher { relabeling, host: host.to_owned(), board, active },
+            consul: scrape.consul_sd_configs.iter().map(ConsulDiscoverer::new).collect::<Result<_, _>>()?,
+            dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer).collect(),
+            publisher: Publisher { relabeling, host: host.to_owned(), registry, active_targets },
         })
     }
 
-    /// Finds targets until `stop` is cancelled, and wakes the job when they change.
+    /// Runs discovery until `stop` is cancelled. Notifies `wake` after each update of the targets.
     pub(crate) async fn run(self, wake: Arc<Notify>, stop: CancellationToken) {
-        let found = Arc::new(Found::default());
-        found.groups.lock().push(self.constant);
-        let place = || {
-            let mut groups = found.groups.lock();
+        let shared = Arc::new(SharedGroups::default());
+        shared.groups.lock().push(self.static_groups);
+        let new_sink = || {
+            let mut groups = shared.groups.lock();
             groups.push(vec![]);
-            Findings { found: found.clone(), place: groups.len() - 1 }
+            GroupSink { shared: shared.clone(), index: groups.len() - 1 }
         };
-        let mut finders: Vec<Pin<Box<dyn Future<Output = ()> + Send>>> = vec![];
+        let mut discoverers: Vec<Pin<Box<dyn Future<Output = ()> + Send>>> = vec![];
         if !self.files.is_empty() {
-            finders.push(Box::pin(self.files.run(place())));
+            discoverers.push(Box::pin(self.files.run(new_sink())));
         }
         for kubernetes in self.kubernetes {
-            finders.push(Box::pin(kubernetes.run(place())));
+            discoverers.push(Box::pin(kubernetes.run(new_sink())));
         }
         for consul in self.consul {
-            finders.push(Box::pin(consul.run(place())));
+            discoverers.push(Box::pin(consul.run(new_sink())));
         }
         for dns in self.dns {
-            finders.push(Box::pin(dns.run(place())));
+            discoverers.push(Box::pin(dns.run(new_sink())));
         }
-        found.changed.notify_one();
-        let publish = self.publisher.run(&found, &wake);
+        shared.changed.notify_one();
+        let publish = self.publisher.run(&shared, &wake);
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = futures::future::join(publish, join_all(finders)) => {}
+            _ = futures::future::join(publish, join_all(discoverers)) => {}
         }
     }
 }
 
 impl Publisher {
-    /// Writes what was found on the board whenever it changes.
-    async fn run(self, found: &Found, wake: &Notify) {
+    /// Publishes all target groups whenever a discoverer updates its list.
+    async fn run(self, shared: &SharedGroups, wake: &Notify) {
         let publisher = Arc::new(self);
         loop {
-            found.changed.notified().await;
-            let groups: Vec<_> = found.groups.lock().iter().flatten().cloned().collect();
-            let this = publisher.clone();
-            let published =
-                blocking(move || this.board.discover(&groups, &this.relabeling, &this.host, &this.active));
+            shared.changed.notified().await;
+            let groups: Vec<_> = shared.groups.lock().iter().flatten().cloned().collect();
+            let publisher = publisher.clone();
+            let published = blocking(move || {
+                publisher.registry.sync(
+                    &groups,
+                    &publisher.relabeling,
+                    &publisher.host,
+                    &publisher.active_targets,
+                )
+            });
             if published.await.is_err() {
                 return;
             }
             wake.notify_one();
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
         }
     }
 }
 
-/// Returns an address as Go writes it: an address of version 6 stands in brackets.
-fn address(host: &str, port: u16) -> String {
+/// Formats `host:port` like Go's `net.JoinHostPort`, with IPv6 addresses in brackets.
+fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Replaces every character that is invalid in a label name with `_`.
+pub(crate) fn sanitize_label_name(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }

@@ -1,7 +1,9 @@
-//! From lines to deliveries: runs lines through the pipeline of a job and gathers what comes out in batches.
+//! The processing path of a job: runs lines through the pipeline and collects the resulting entries into
+//! batches.
 //!
-//! A delivery says up to where each file is taken care of once its batches are acknowledged. It ends between two lines, and
-//! never beyond a line that still waits in the pipeline for others.
+//! A sealed batch becomes a [`Delivery`], which also carries the position that each file's [`Checkpoint`]
+//! advances to on acknowledgment. That position is always a line boundary, and never passes a line that a
+//! stage such as `multiline` still buffers.
 
 mod batch;
 
@@ -14,30 +16,30 @@ use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use skald_push::EncodedBatch;
 
-pub(crate) use batch::{BatchRules, ClientLabels};
+pub(crate) use batch::{BatchConfig, ClientLabels};
 
-use crate::changes::ChangeFlag;
+use crate::dirty::DirtyFlag;
 use crate::metrics::Metrics;
-use crate::pipeline::{Buffers, Context, Entry, LabelSet, Names, Origin, Pipeline, RateLimit};
+use crate::pipeline::{Buffers, Context, Entry, LabelSet, NameInterner, Origin, Pipeline, RateLimiter};
 use batch::Batch;
 
-/// Most deliveries that wait for the one before them. Then the source stops reading.
-const READY_MAX: usize = 2;
+/// Number of queued deliveries at which the feed applies backpressure to the source.
+const MAX_READY_DELIVERIES: usize = 2;
 
-/// Up to where a file was acknowledged.
+/// The position up to which a file or other source has been acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct Mark {
+pub(crate) struct Checkpoint {
     position: AtomicU64,
-    /// Raised when the position moves. Sources that read no files have none.
-    flag: Option<ChangeFlag>,
+    /// Set whenever the position changes. `None` for sources other than files.
+    flag: Option<DirtyFlag>,
 }
 
-impl Mark {
+impl Checkpoint {
     pub(crate) fn new(position: u64) -> Arc<Self> {
         Arc::new(Self { position: AtomicU64::new(position), flag: None })
     }
 
-    pub(crate) fn with_flag(position: u64, flag: ChangeFlag) -> Arc<Self> {
+    pub(crate) fn with_flag(position: u64, flag: DirtyFlag) -> Arc<Self> {
         Arc::new(Self { position: AtomicU64::new(position), flag: Some(flag) })
     }
 
@@ -45,83 +47,83 @@ impl Mark {
         self.position.load(Ordering::Acquire)
     }
 
-    pub(crate) fn flag(&self) -> Option<&ChangeFlag> {
+    pub(crate) fn flag(&self) -> Option<&DirtyFlag> {
         self.flag.as_ref()
     }
 
     fn set(&self, position: u64) {
         self.position.store(position, Ordering::Release);
-        self.flag.iter().for_each(ChangeFlag::raise);
+        self.flag.iter().for_each(DirtyFlag::set);
     }
 }
 
 /// Batches that are acknowledged together.
 #[derive(Default)]
 pub(crate) struct Delivery {
-    /// The pushes for each client.
+    /// The pushes of each client, in configuration order.
     pub(crate) pushes: Vec<Vec<Push>>,
-    /// The positions that hold once all clients are done.
-    marks: Vec<(Arc<Mark>, u64)>,
-    /// True if entries bear times that the collector made up.
-    pub(crate) has_made_up_times: bool,
+    /// The checkpoints to advance, and their new positions, once all clients have finished.
+    checkpoints: Vec<(Arc<Checkpoint>, u64)>,
+    /// Whether the collector generated the timestamp of any entry.
+    pub(crate) has_generated_timestamps: bool,
 }
 
-/// The batch of a tenant for one client.
+/// One tenant's batch, encoded for one client.
 pub(crate) struct Push {
     pub(crate) tenant: String,
     pub(crate) batch: EncodedBatch,
-    /// Bytes of lines and metadata.
+    /// Uncompressed size of the lines and their structured metadata.
     pub(crate) bytes: u64,
 }
 
 impl Delivery {
-    /// Returns a delivery whose lines were acknowledged already, since it was kept on disk.
-    pub(crate) fn kept(pushes: Vec<Vec<Push>>) -> Self {
+    /// Creates a delivery without checkpoints: those advanced when it was written to the spool.
+    pub(crate) fn from_spool(pushes: Vec<Vec<Push>>) -> Self {
         Self { pushes, ..Self::default() }
     }
 
-    /// Notes that all clients are done with it.
+    /// Advances the checkpoints. Call this once all clients have finished, or once the delivery is spooled.
     pub(crate) fn acknowledge(&self) {
-        self.marks.iter().for_each(|(mark, position)| mark.set(*position));
+        self.checkpoints.iter().for_each(|(checkpoint, position)| checkpoint.set(*position));
     }
 }
 
-/// A file whose lines come this way.
+/// The progress of a registered file.
 struct FileProgress {
-    mark: Arc<Mark>,
-    /// Up to where its lines were taken.
-    taken: u64,
-    /// The position in the last delivery.
-    promised: u64,
+    checkpoint: Arc<Checkpoint>,
+    /// The position up to which lines have entered the pipeline.
+    consumed: u64,
+    /// The position that the last sealed batch acknowledges.
+    batched: u64,
 }
 
-/// Takes the lines of a job.
+/// Turns the lines of one job into deliveries. The job's source writes to it through a [`LineWriter`].
 pub(crate) struct Feed {
     pipeline: Pipeline,
-    pub(crate) names: Names,
+    pub(crate) names: NameInterner,
     batch: Batch,
     metrics: Metrics,
-    /// The limit on lines of all jobs, and true if it drops.
-    line_limit: Option<(Arc<Mutex<RateLimit>>, bool)>,
+    /// The line rate limiter shared by all jobs, and whether it drops excess lines instead of throttling.
+    line_limit: Option<(Arc<Mutex<RateLimiter>>, bool)>,
     files: FxHashMap<u32, FileProgress>,
-    /// The files whose lines were taken beyond what the last delivery has promised.
-    moved: Vec<u32>,
+    /// IDs of the files whose `consumed` position is ahead of `batched`.
+    advanced_files: Vec<u32>,
     ready: VecDeque<Delivery>,
     buffers: Buffers,
-    /// The time until which a limit wants the source to wait.
-    wait_until: Timestamp,
-    label_sets: u32,
+    /// The time until which a rate limit throttles the source.
+    throttled_until: Timestamp,
+    last_label_set_id: u32,
 }
 
 impl Feed {
     pub(crate) fn new(
         pipeline: Pipeline,
-        names: Names,
-        rules: Arc<BatchRules>,
-        line_limit: Option<(Arc<Mutex<RateLimit>>, bool)>,
+        names: NameInterner,
+        config: Arc<BatchConfig>,
+        line_limit: Option<(Arc<Mutex<RateLimiter>>, bool)>,
         metrics: Metrics,
     ) -> Self {
-        let batch = Batch::new(rules, names.clone(), metrics.clients.clone());
+        let batch = Batch::new(config, names.clone(), metrics.clients.clone());
         Self {
             pipeline,
             names,
@@ -129,223 +131,233 @@ impl Feed {
             metrics,
             line_limit,
             files: FxHashMap::default(),
-            moved: vec![],
+            advanced_files: vec![],
             ready: VecDeque::new(),
             buffers: Buffers::default(),
-            wait_until: 0,
-            label_sets: 0,
+            throttled_until: 0,
+            last_label_set_id: 0,
         }
     }
 
-    /// Returns the labels with which lines of a target begin.
-    pub(crate) fn label_set<'a>(
+    /// Creates the initial label set for the lines of a target.
+    pub(crate) fn new_label_set<'a>(
         &mut self,
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Arc<LabelSet> {
-        self.label_sets = self.label_sets.wrapping_add(1);
-        Arc::new(LabelSet::new(self.label_sets, &self.names, pairs))
+        self.last_label_set_id = self.last_label_set_id.wrapping_add(1);
+        Arc::new(LabelSet::new(self.last_label_set_id, &self.names, pairs))
     }
 
-    /// Begins to take lines of a file from its mark on.
-    pub(crate) fn open_file(&mut self, file: u32, mark: Arc<Mark>) {
-        let position = mark.position();
-        self.files.insert(file, FileProgress { mark, taken: position, promised: position });
+    /// Starts tracking a file's progress from its checkpoint.
+    pub(crate) fn register_file(&mut self, file_id: u32, checkpoint: Arc<Checkpoint>) {
+        let position = checkpoint.position();
+        self.files.insert(file_id, FileProgress { checkpoint, consumed: position, batched: position });
     }
 
-    /// Begins to take lines of a source, unless it does so already.
-    pub(crate) fn know_file(&mut self, file: u32, mark: &Arc<Mark>) {
-        if !self.files.contains_key(&file) {
-            self.open_file(file, mark.clone());
+    /// Like [`Feed::register_file`], but does nothing if `file_id` is already registered.
+    pub(crate) fn ensure_registered(&mut self, file_id: u32, checkpoint: &Arc<Checkpoint>) {
+        if !self.files.contains_key(&file_id) {
+            self.register_file(file_id, checkpoint.clone());
         }
     }
 
-    /// Forgets a file. Its mark still moves with deliveries that are under way.
-    pub(crate) fn close_file(&mut self, file: u32) {
-        self.files.remove(&file);
-        // After a start, most files are quiet and closed. A large map with few files would be slow.
+    /// Stops tracking a file. Deliveries in flight still advance its checkpoint.
+    pub(crate) fn unregister_file(&mut self, file_id: u32) {
+        self.files.remove(&file_id);
+        // Most files become idle and are unregistered soon after startup. A large, sparse map would be slow.
         if self.files.len() < self.files.capacity() / 16 {
             self.files.shrink_to(2 * self.files.len());
         }
     }
 
-    /// Prepares for lines that lie in `source`.
-    pub(crate) fn lines<'f, 's>(
+    /// Returns a writer for the lines in the buffer `source`.
+    pub(crate) fn line_writer<'f, 's>(
         &'f mut self,
         source: &'s [u8],
         labels: &Arc<LabelSet>,
         now: Timestamp,
-    ) -> Lines<'f, 's> {
+    ) -> LineWriter<'f, 's> {
         let entry = Entry::new(source, labels.clone(), std::mem::take(&mut self.buffers));
-        Lines { feed: self, entry: Some(entry), now }
+        LineWriter { feed: self, entry: Some(entry), now }
     }
 
-    /// Returns true if no more lines should come for now.
+    /// Backpressure signal: returns `true` if the source should stop reading until a delivery has been
+    /// popped.
     pub(crate) fn is_full(&self) -> bool {
-        self.ready.len() >= READY_MAX
+        self.ready.len() >= MAX_READY_DELIVERIES
     }
 
-    /// Returns the time until which a limit wants the source to wait.
-    pub(crate) fn wait_until(&self) -> Timestamp {
-        self.wait_until
+    /// Returns the time until which a rate limit throttles the source.
+    pub(crate) fn throttled_until(&self) -> Timestamp {
+        self.throttled_until
     }
 
-    /// Returns true if [`Feed::take`] has a delivery.
+    /// Returns `true` if [`Feed::pop_delivery`] would return a delivery.
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Takes the next delivery.
-    pub(crate) fn take(&mut self) -> Option<Delivery> {
+    /// Removes and returns the oldest queued delivery.
+    pub(crate) fn pop_delivery(&mut self) -> Option<Delivery> {
         self.ready.pop_front()
     }
 
-    /// Lets entries go that have waited long enough, and ends the batch if it is old enough.
+    /// Flushes buffered entries whose timeout has expired, and seals the batch if its deadline has passed.
     pub(crate) fn tick(&mut self, now: Timestamp) {
-        if self.pipeline.next_release().is_some_and(|time| time <= now) {
-            self.release(Some(now), now);
+        if self.pipeline.next_flush_deadline().is_some_and(|time| time <= now) {
+            self.flush_pipeline(Some(now), now);
         }
         if self.batch.deadline().is_some_and(|time| time <= now) && !self.is_full() {
-            self.end_batch();
+            self.seal_batch();
         }
     }
 
-    /// Lets everything go that waits for a time which the clock will show much later than was thought.
-    pub(crate) fn clock_went_back(&mut self, now: Timestamp) {
-        self.wait_until = self.wait_until.min(now);
-        self.release(None, now);
+    /// Flushes everything after the wall clock was set back, because pending deadlines are now too far in the
+    /// future.
+    pub(crate) fn on_clock_rollback(&mut self, now: Timestamp) {
+        self.throttled_until = self.throttled_until.min(now);
+        self.flush_pipeline(None, now);
         if !self.is_full() {
-            self.end_batch();
+            self.seal_batch();
         }
     }
 
-    /// Returns the time at which [`Feed::tick`] has something to do.
+    /// Returns the earliest deadline that [`Feed::tick`] acts on.
     pub(crate) fn next_tick(&self) -> Option<Timestamp> {
         let batch = self.batch.deadline().filter(|_| !self.is_full());
-        self.pipeline.next_release().into_iter().chain(batch).min()
+        self.pipeline.next_flush_deadline().into_iter().chain(batch).min()
     }
 
-    /// Lets all entries go that wait, and ends the batch.
+    /// Flushes all buffered entries and seals the batch.
     pub(crate) fn finish(&mut self, now: Timestamp) {
-        self.release(None, now);
-        self.end_batch();
+        self.flush_pipeline(None, now);
+        self.seal_batch();
     }
 
-    fn release(&mut self, until: Option<Timestamp>, now: Timestamp) {
-        let nothing = Arc::new(LabelSet::default());
-        let mut entry = Entry::new(&[], nothing, std::mem::take(&mut self.buffers));
-        let mut context = Context { now, metrics: &self.metrics.lines, released: vec![], wait_until: 0 };
+    fn flush_pipeline(&mut self, until: Option<Timestamp>, now: Timestamp) {
+        let no_labels = Arc::new(LabelSet::default());
+        let mut entry = Entry::new(&[], no_labels, std::mem::take(&mut self.buffers));
+        let mut context = Context { now, metrics: &self.metrics.lines, flushed: vec![], throttled_until: 0 };
         let batch = &mut self.batch;
         self.pipeline
-            .release(until, &mut entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
+            .flush(until, &mut entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
         self.buffers = entry.into_buffers();
     }
 
-    /// Notes that the lines of a file were taken up to `next`.
-    fn note_taken(&mut self, number: u32, next: u64, now: Timestamp) {
-        let Some(file) = self.files.get_mut(&number) else { return };
-        if next > file.taken && file.taken == file.promised {
-            self.moved.push(number);
+    /// Records that the lines of a file have been consumed up to `next_position`.
+    fn record_consumed(&mut self, file_id: u32, next_position: u64, now: Timestamp) {
+        let Some(file) = self.files.get_mut(&file_id) else { return };
+        if next_position > file.consumed && file.consumed == file.batched {
+            self.advanced_files.push(file_id);
         }
-        file.taken = file.taken.max(next);
-        self.batch.touch(now);
+        file.consumed = file.consumed.max(next_position);
+        self.batch.start_timer(now);
     }
 
-    fn end_batch(&mut self) {
-        let mut waiting: FxHashMap<u32, u64> = FxHashMap::default();
-        self.pipeline.each_held(&mut |Origin { file, start }| {
-            let first = waiting.entry(file).or_insert(start);
+    fn seal_batch(&mut self) {
+        let mut first_buffered: FxHashMap<u32, u64> = FxHashMap::default();
+        self.pipeline.for_each_buffered(&mut |Origin { file, start }| {
+            let first = first_buffered.entry(file).or_insert(start);
             *first = start.min(*first);
         });
-        let mut marks = vec![];
-        self.moved.retain(|number| {
-            let Some(file) = self.files.get_mut(number) else { return false };
-            let safe = waiting.get(number).map_or(file.taken, |first| file.taken.min(*first));
-            if safe != file.promised {
-                file.promised = safe;
-                marks.push((file.mark.clone(), safe));
+        let mut checkpoints = vec![];
+        self.advanced_files.retain(|file_id| {
+            let Some(file) = self.files.get_mut(file_id) else { return false };
+            let position =
+                first_buffered.get(file_id).map_or(file.consumed, |first| file.consumed.min(*first));
+            if position != file.batched {
+                file.batched = position;
+                checkpoints.push((file.checkpoint.clone(), position));
             }
-            file.promised != file.taken
+            file.batched != file.consumed
         });
-        let (pushes, has_made_up_times) = self.batch.end();
-        if !marks.is_empty() || pushes.iter().any(|pushes| !pushes.is_empty()) {
-            self.ready.push_back(Delivery { pushes, marks, has_made_up_times });
+        let (pushes, has_generated_timestamps) = self.batch.seal();
+        if !checkpoints.is_empty() || pushes.iter().any(|pushes| !pushes.is_empty()) {
+            self.ready.push_back(Delivery { pushes, checkpoints, has_generated_timestamps });
         }
     }
 }
 
-/// Takes the lines of one buffer.
-pub(crate) struct Lines<'f, 's> {
+/// Pushes the lines of one buffer into a [`Feed`].
+pub(crate) struct LineWriter<'f, 's> {
     feed: &'f mut Feed,
-    /// Present until the end.
+    /// `None` only during `drop`.
     entry: Option<Entry<'s>>,
     now: Timestamp,
 }
 
-impl Lines<'_, '_> {
-    /// Takes the line that lies at these places of the buffer; `next` is the position of the one after it. Returns false if
-    /// no further line should come for now.
-    pub(crate) fn take(
+impl LineWriter<'_, '_> {
+    /// Pushes the line at `from..to` of the buffer. `next_position` is the file position of the following
+    /// line.
+    ///
+    /// Returns `false` if the caller should stop because of backpressure or a rate limit.
+    pub(crate) fn push(
         &mut self,
         from: usize,
         to: usize,
         timestamp: Timestamp,
         origin: Origin,
-        next: u64,
+        next_position: u64,
     ) -> bool {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return false };
         let mut context = Context {
             now: *now,
             metrics: &feed.metrics.lines,
-            released: vec![],
-            wait_until: feed.wait_until,
+            flushed: vec![],
+            throttled_until: feed.throttled_until,
         };
-        if feed.line_limit.as_ref().is_none_or(|(limit, drops)| passes(limit, *drops, &mut context)) {
-            entry.begin(from, to, timestamp, origin);
+        if feed
+            .line_limit
+            .as_ref()
+            .is_none_or(|(limit, drop_excess)| apply_rate_limit(limit, *drop_excess, &mut context))
+        {
+            entry.start_line(from, to, timestamp, origin);
             let batch = &mut feed.batch;
             feed.pipeline.run(entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
         }
-        feed.wait_until = context.wait_until;
-        feed.note_taken(origin.file, next, *now);
+        feed.throttled_until = context.throttled_until;
+        feed.record_consumed(origin.file, next_position, *now);
         if feed.batch.is_full() {
-            feed.end_batch();
+            feed.seal_batch();
         }
-        !feed.is_full() && feed.wait_until <= *now
+        !feed.is_full() && feed.throttled_until <= *now
     }
 
-    /// Takes the whole buffer as one line with structured metadata. `next` is the position behind it.
-    pub(crate) fn take_with(
+    /// Pushes the entire buffer as one line with structured metadata. `next_position` is the position after
+    /// the line.
+    pub(crate) fn push_with_metadata(
         &mut self,
         timestamp: Option<Timestamp>,
         metadata: &[(String, String)],
         origin: Origin,
-        next: u64,
+        next_position: u64,
     ) {
         let Self { feed, entry, now } = self;
         let Some(entry) = entry else { return };
         let mut context = Context {
             now: *now,
             metrics: &feed.metrics.lines,
-            released: vec![],
-            wait_until: feed.wait_until,
+            flushed: vec![],
+            throttled_until: feed.throttled_until,
         };
-        entry.begin(0, entry.source_len(), timestamp.unwrap_or(*now), origin);
-        entry.time_is_made_up = timestamp.is_none();
+        entry.start_line(0, entry.source_len(), timestamp.unwrap_or(*now), origin);
+        entry.has_generated_timestamp = timestamp.is_none();
         for (name, value) in metadata {
-            let (name, value) = (feed.names.number(name), entry.keep(value.as_bytes()));
+            let (name, value) = (feed.names.intern(name), entry.alloc(value.as_bytes()));
             entry.add_metadata(name, value);
         }
         let batch = &mut feed.batch;
         feed.pipeline.run(entry, &mut context, &mut |entry, context| batch.add(entry, context.now));
-        feed.wait_until = context.wait_until;
-        feed.note_taken(origin.file, next, *now);
+        feed.throttled_until = context.throttled_until;
+        feed.record_consumed(origin.file, next_position, *now);
         if feed.batch.is_full() {
-            feed.end_batch();
+            feed.seal_batch();
         }
     }
 }
 
-impl Drop for Lines<'_, '_> {
+impl Drop for LineWriter<'_, '_> {
     fn drop(&mut self) {
         if let Some(entry) = self.entry.take() {
             self.feed.buffers = entry.into_buffers();
@@ -353,16 +365,16 @@ impl Drop for Lines<'_, '_> {
     }
 }
 
-/// Applies the limit on lines. Returns false if the line is dropped.
-fn passes(limit: &Mutex<RateLimit>, drops: bool, context: &mut Context<'_>) -> bool {
+/// Applies the global line rate limit. Returns `false` if the line must be dropped.
+fn apply_rate_limit(limit: &Mutex<RateLimiter>, drop_excess: bool, context: &mut Context<'_>) -> bool {
     let mut limit = limit.lock();
-    if !drops {
-        context.wait_until = context.wait_until.max(limit.pass(context.now));
+    if !drop_excess {
+        context.throttled_until = context.throttled_until.max(limit.reserve(context.now));
         return true;
     }
-    let passes = limit.try_pass(context.now);
-    if !passes {
-        context.metrics.dropped("global_rate_limiter_drop");
+    let is_allowed = limit.try_acquire(context.now);
+    if !is_allowed {
+        context.metrics.record_dropped("global_rate_limiter_drop");
     }
-    passes
+    is_allowed
 }

@@ -1,17 +1,20 @@
-//! Lines from files.
+//! The file source: scans for files that match a job's targets, and runs one tailer per path and target.
+//!
+//! Active files are polled. An idle file is parked until a file event reports a change. All intervals and
+//! thresholds in this module are in nanoseconds.
 
-mod archive;
 mod content;
+mod decompressor;
+mod dir_cache;
 mod encoding;
-mod folders;
+mod events;
 mod glob;
-mod notices;
 mod open_file;
 mod positions;
 mod record;
 mod rotation;
-mod search;
-mod tail;
+mod scanner;
+mod tailer;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
@@ -22,464 +25,477 @@ use std::time::SystemTime;
 
 use skald_model::Timestamp;
 
+pub(crate) use dir_cache::DirCache;
 pub(crate) use encoding::LineEncoding;
-pub(crate) use folders::Folders;
-pub(crate) use glob::{Exclusion, Pattern};
+pub(crate) use glob::{ExcludePattern, GlobPattern};
 pub(crate) use positions::Positions;
 pub(crate) use record::FileId;
 
 use crate::config::{Config, Decompression, ScrapeConfig};
 use crate::feed::Feed;
-use crate::job::{Source, Turn};
+use crate::job::{PollResult, Source};
 use crate::metrics::FileMetrics;
-use crate::targets::{FileProgress, FileTarget, TargetBoard};
-use archive::Archive;
+use crate::targets::{FileProgress, FileTarget, TargetRegistry};
 use content::Compression;
-use notices::Notices;
-use open_file::Shared;
-use rotation::{modified, rotated_from};
-use search::Search;
-use tail::{Look, Tail};
+use decompressor::Decompressor;
+use events::FileWatcher;
+use open_file::ReadContext;
+use rotation::{list_rotated, mtime};
+use scanner::Scanner;
+use tailer::{Tailer, TailerStatus};
 
-/// Names a file: its path, and the hash of the target that it is read for.
-type TailKey = (Arc<Path>, u64);
+/// Identifies a tailer by its path and the hash of its target.
+type TailerKey = (Arc<Path>, u64);
 
-/// The size of the buffer that files are read into.
+/// Size of the shared read buffer.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A turn ends after so many lines, so that others get theirs.
-const LINES_OF_TURN: u64 = 20_000;
+/// A poll of the source yields after this many lines, so that other work is not starved.
+const MAX_LINES_PER_POLL: u64 = 20_000;
 
-/// A path that has been quiet for so long waits for a notice of the kernel, or is looked at less often.
-const QUIET: i64 = 10_000_000_000;
+/// A file without new lines for this long is idle: it is parked, or polled less often if it cannot be
+/// watched.
+const IDLE_THRESHOLD: i64 = 10_000_000_000;
 
-/// The time between two looks at a quiet path of which the kernel gives no notice.
-const QUIET_LOOKS: i64 = 1_000_000_000;
+/// Poll interval for idle files that cannot be watched.
+const IDLE_POLL_INTERVAL: i64 = 1_000_000_000;
 
-/// The time between two looks at a quiet path of which the kernel gives notice: not all file systems know of all changes.
-const RESTING_LOOKS: i64 = 600_000_000_000;
+/// Poll interval for parked files. This is a fallback for file systems that do not report every change.
+const PARKED_POLL_INTERVAL: i64 = 600_000_000_000;
 
-/// Most quiet files that stay open. Their last lines are read even if they are deleted at once.
-const RESTING_OPEN_MAX: usize = 1_000;
+/// Maximum number of parked files that stay open. Their last lines can be read even if they are deleted
+/// immediately.
+const MAX_PARKED_OPEN_FILES: usize = 1_000;
 
-/// Most files that are taken up in one turn.
-const TAKEN_UP_MAX: usize = 200;
+/// Maximum number of tailers started in one poll of the source.
+const MAX_NEW_TAILERS_PER_POLL: usize = 200;
 
-/// The time between two looks for new files, however many come.
-const SYNC_PAUSE: i64 = 100_000_000;
+/// Minimum interval between scans, regardless of the rate of file events.
+const MIN_SCAN_INTERVAL: i64 = 100_000_000;
 
-/// Reads the files of a job.
-pub(crate) struct FilesSource {
-    board: Arc<TargetBoard>,
+/// Tails the files of one job.
+pub(crate) struct FileSource {
+    registry: Arc<TargetRegistry>,
     positions: Arc<Positions>,
     metrics: FileMetrics,
     encoding: Option<LineEncoding>,
-    archives_of: Option<(Compression, i64)>,
-    look_every: i64,
-    sync_every: i64,
-    /// The version of the targets that the search knows.
-    version: Option<u64>,
-    search: Search,
-    /// The time of the next search for files, and of the last one.
-    next_sync: Timestamp,
-    last_sync: Timestamp,
-    /// The folders in which rotated files are looked for.
-    siblings: Folders,
-    notices: Notices,
-    /// Files that are not taken up yet, with their targets and the times of their last change, the latest one at the end.
-    found: Vec<(SystemTime, TailKey, Arc<FileTarget>)>,
-    tails: BTreeMap<TailKey, Tail>,
-    /// Quiet files, which cost nothing until the kernel gives notice of them.
-    resting: BTreeMap<TailKey, RestingTail>,
-    archives: BTreeMap<TailKey, Archive>,
-    /// The path after which the next turn begins, if the last one ended before all had theirs.
-    turn_after: Option<TailKey>,
+    /// The format and initial delay, if the job reads compressed files.
+    decompression: Option<(Compression, i64)>,
+    poll_interval: i64,
+    scan_interval: i64,
+    /// The version of the target set that the scanner has.
+    targets_version: Option<u64>,
+    scanner: Scanner,
+    next_scan: Timestamp,
+    last_scan: Timestamp,
+    /// Directory listings for finding rotated files.
+    dir_cache: DirCache,
+    watcher: FileWatcher,
+    /// Files that a scan found but that have no reader yet, sorted by ascending mtime.
+    pending_files: Vec<(SystemTime, TailerKey, Arc<FileTarget>)>,
+    tailers: BTreeMap<TailerKey, Tailer>,
+    /// Idle tailers, which are skipped until a file event arrives.
+    parked: BTreeMap<TailerKey, ParkedTailer>,
+    decompressors: BTreeMap<TailerKey, Decompressor>,
+    /// Round-robin cursor: the last tailer that was read, if the previous poll yielded early.
+    resume_after: Option<TailerKey>,
     buffer: Vec<u8>,
-    next_number: u32,
-    /// Most files that are open for reading.
-    open_max: usize,
-    /// Tells the job that files with lines that are not acknowledged may be deleted soon.
-    is_urgent: Arc<AtomicBool>,
+    last_feed_id: u32,
+    /// Limit on the files that active tailers keep open.
+    max_open_files: usize,
+    /// Signals the job's spool that a rotated or deleted file has unacknowledged lines.
+    files_at_risk: Arc<AtomicBool>,
 }
 
-/// A file that has been quiet.
-struct RestingTail {
-    tail: Tail,
-    next_look: Timestamp,
+/// An idle tailer that waits for a file event.
+struct ParkedTailer {
+    tailer: Tailer,
+    next_poll: Timestamp,
 }
 
-impl FilesSource {
+impl FileSource {
     pub(crate) fn new(
         scrape: &ScrapeConfig,
         config: &Config,
-        board: Arc<TargetBoard>,
+        registry: Arc<TargetRegistry>,
         positions: Arc<Positions>,
         metrics: FileMetrics,
-        is_urgent: Arc<AtomicBool>,
+        files_at_risk: Arc<AtomicBool>,
     ) -> Result<Self, String> {
         let encoding = match scrape.encoding.as_str() {
             "" => None,
-            name => LineEncoding::named(name)?,
+            name => LineEncoding::from_name(name)?,
         };
-        let archives_of = match &scrape.decompression {
+        let decompression = match &scrape.decompression {
             Some(Decompression { enabled: true, initial_delay, format }) => {
-                Some((Compression::named(format)?, initial_delay.0.as_nanos() as i64))
+                Some((Compression::from_name(format)?, initial_delay.0.as_nanos() as i64))
             }
             _ => None,
         };
         Ok(Self {
-            board,
+            registry,
             positions,
             metrics,
             encoding,
-            archives_of,
-            look_every: config
+            decompression,
+            poll_interval: config
                 .global
                 .file_watch_config
                 .min_poll_frequency
                 .0
                 .as_nanos()
                 .clamp(1_000_000, 60_000_000_000) as i64,
-            sync_every: config.target_config.sync_period.0.as_nanos().clamp(10_000_000, 3_600_000_000_000)
+            scan_interval: config.target_config.sync_period.0.as_nanos().clamp(10_000_000, 3_600_000_000_000)
                 as i64,
-            version: None,
-            search: Search::default(),
-            next_sync: 0,
-            last_sync: 0,
-            siblings: Folders::default(),
-            notices: Notices::new(),
-            found: vec![],
-            tails: BTreeMap::new(),
-            resting: BTreeMap::new(),
-            archives: BTreeMap::new(),
-            turn_after: None,
+            targets_version: None,
+            scanner: Scanner::default(),
+            next_scan: 0,
+            last_scan: 0,
+            dir_cache: DirCache::default(),
+            watcher: FileWatcher::new(),
+            pending_files: vec![],
+            tailers: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            decompressors: BTreeMap::new(),
+            resume_after: None,
             buffer: vec![0; BUFFER_BYTES],
-            next_number: 0,
-            open_max: open_max(),
-            is_urgent,
+            last_feed_id: 0,
+            max_open_files: max_open_files(),
+            files_at_risk,
         })
     }
 
-    /// Takes the targets that discovery has found.
+    /// Applies the latest discovery result.
     fn set_targets(&mut self, targets: Arc<Vec<Arc<FileTarget>>>, feed: &mut Feed, now: Timestamp) {
-        // Files whose target is gone are still read to their end.
-        self.take_up(usize::MAX, feed, now);
-        let Self { search, resting, .. } = self;
-        if search.set_targets(targets) {
-            let unwanted = resting.keys().filter(|(_, target)| !search.wants(*target));
-            let unwanted: Vec<TailKey> = unwanted.cloned().collect();
-            unwanted.iter().for_each(|key| self.rouse(key, feed));
-            self.retain_archives(feed, |(_, target), search| search.wants(*target));
+        // Start pending files first, so that they are read to the end even if their target has been removed.
+        self.start_pending(usize::MAX, feed, now);
+        let Self { scanner, parked, .. } = self;
+        if scanner.set_targets(targets) {
+            let orphaned = parked.keys().filter(|(_, target)| !scanner.has_target(*target));
+            let orphaned: Vec<TailerKey> = orphaned.cloned().collect();
+            orphaned.iter().for_each(|key| self.unpark(key, feed));
+            self.retain_decompressors(feed, |(_, target), scanner| scanner.has_target(*target));
         }
-        for ((path, target), tail) in &mut self.tails {
-            let is_wanted = self.search.wants(*target);
-            tail.leaves_since = if is_wanted { None } else { tail.leaves_since.or(Some(now)) };
-            if std::mem::take(&mut tail.is_replaced) {
-                // The target that waited for the path may be gone, too.
-                self.search.note(path.to_path_buf());
+        for ((path, target), tailer) in &mut self.tailers {
+            let has_target = self.scanner.has_target(*target);
+            tailer.draining_since = if has_target { None } else { tailer.draining_since.or(Some(now)) };
+            if std::mem::take(&mut tailer.has_successor) {
+                // The successor's target may have been removed too. Rescan the path to find out.
+                self.scanner.mark_dirty(path.to_path_buf());
             }
         }
     }
 
-    /// Looks for files that came.
-    fn sync(&mut self, feed: &mut Feed, now: Timestamp) {
-        (self.last_sync, self.next_sync) = (now, now + self.sync_every);
-        let is_for_all = self.search.is_for_all(now);
-        let found = self.search.run(&mut self.notices, now);
+    /// Scans for new files and adds them to `pending_files`.
+    fn scan(&mut self, feed: &mut Feed, now: Timestamp) {
+        (self.last_scan, self.next_scan) = (now, now + self.scan_interval);
+        let is_full_scan = self.scanner.is_full_scan_due(now);
+        let found = self.scanner.scan(&mut self.watcher, now);
         let found = found.into_iter().map(|(path, target)| ((path.into(), target.hash), target));
-        let found: Vec<(TailKey, _)> = found.collect();
-        if is_for_all {
-            self.check_resting(feed, now);
-            let archives: HashSet<&TailKey> = found.iter().map(|(key, _)| key).collect();
-            self.retain_archives(feed, |key, _| archives.contains(key));
+        let found: Vec<(TailerKey, _)> = found.collect();
+        if is_full_scan {
+            self.poll_parked(feed, now);
+            let found_keys: HashSet<&TailerKey> = found.iter().map(|(key, _)| key).collect();
+            self.retain_decompressors(feed, |key, _| found_keys.contains(key));
         }
         let is_new =
-            |(key, _): &(TailKey, _)| !self.tails.contains_key(key) && !self.resting.contains_key(key);
-        let changed = |path: &Path| fs::metadata(path).map_or(SystemTime::UNIX_EPOCH, |file| modified(&file));
-        let new = found.into_iter().filter(is_new).map(|(key, target)| (changed(&key.0), key, target));
-        self.found.extend(new);
-        self.found
-            .sort_by(|(changed, key, _), (other, other_key, _)| (changed, key).cmp(&(other, other_key)));
-        // Two searches may have found the same file before it was taken up.
-        self.found.dedup_by(|(_, key, _), (_, other, _)| key == other);
-        self.publish();
+            |(key, _): &(TailerKey, _)| !self.tailers.contains_key(key) && !self.parked.contains_key(key);
+        let file_mtime = |path: &Path| fs::metadata(path).map_or(SystemTime::UNIX_EPOCH, |file| mtime(&file));
+        let new = found.into_iter().filter(is_new).map(|(key, target)| (file_mtime(&key.0), key, target));
+        self.pending_files.extend(new);
+        self.pending_files
+            .sort_by(|(modified, key, _), (other, other_key, _)| (modified, key).cmp(&(other, other_key)));
+        // Two scans may have found the same file before its reader was started.
+        self.pending_files.dedup_by(|(_, key, _), (_, other, _)| key == other);
+        self.publish_progress();
     }
 
-    /// Takes up files, first those that were written last. Their lines are wanted most, and what is known of the files that are
-    /// still written lies together in memory, which makes each look at them faster.
-    fn take_up(&mut self, number_max: usize, feed: &mut Feed, now: Timestamp) {
-        let first = self.found.len().saturating_sub(number_max);
-        for (_, key, target) in self.found.split_off(first).into_iter().rev() {
-            self.open(key, &target, feed, now);
+    /// Starts readers for up to `limit` pending files, most recently modified first. Their lines matter most,
+    /// and this order keeps the state of active files close together in memory, which speeds up polling.
+    fn start_pending(&mut self, limit: usize, feed: &mut Feed, now: Timestamp) {
+        let first = self.pending_files.len().saturating_sub(limit);
+        for (_, key, target) in self.pending_files.split_off(first).into_iter().rev() {
+            self.start_reader(key, &target, feed, now);
         }
     }
 
-    /// Rouses quiet files whose changes were not noticed.
-    fn check_resting(&mut self, feed: &mut Feed, now: Timestamp) {
-        let mut due = vec![];
-        for (key, resting) in self.resting.iter_mut().filter(|(_, resting)| resting.next_look <= now) {
-            if resting.tail.is_unchanged() {
-                resting.next_look = now + RESTING_LOOKS;
+    /// Unparks tailers whose files changed without a file event.
+    fn poll_parked(&mut self, feed: &mut Feed, now: Timestamp) {
+        let mut changed = vec![];
+        for (key, parked) in self.parked.iter_mut().filter(|(_, parked)| parked.next_poll <= now) {
+            if parked.tailer.is_unchanged() {
+                parked.next_poll = now + PARKED_POLL_INTERVAL;
             } else {
-                due.push(key.clone());
+                changed.push(key.clone());
             }
         }
-        due.iter().for_each(|key| self.rouse(key, feed));
+        changed.iter().for_each(|key| self.unpark(key, feed));
     }
 
-    /// Forgets compressed files that are gone.
-    fn retain_archives(&mut self, feed: &mut Feed, keeps: impl Fn(&TailKey, &Search) -> bool) {
-        let Self { archives, search, metrics, positions, board, .. } = self;
-        archives.retain(|key, archive| {
-            let keeps = keeps(key, search);
-            if !keeps {
-                archive.close(feed);
-                metrics.remove(&archive.name);
-                positions.remove(&archive.name);
-                board.hide_file(key.1, &archive.name, &metrics.active);
+    /// Removes the decompressors for which `predicate` returns `false`, along with their metrics and
+    /// positions.
+    fn retain_decompressors(&mut self, feed: &mut Feed, predicate: impl Fn(&TailerKey, &Scanner) -> bool) {
+        let Self { decompressors, scanner, metrics, positions, registry, .. } = self;
+        decompressors.retain(|key, decompressor| {
+            let should_keep = predicate(key, scanner);
+            if !should_keep {
+                decompressor.unregister(feed);
+                metrics.remove(&decompressor.name);
+                positions.remove(&decompressor.name);
+                registry.remove_file(key.1, &decompressor.name, &metrics.active);
             }
-            keeps
+            should_keep
         });
     }
 
-    /// Begins to read a file, unless it is read already.
-    fn open(&mut self, key: TailKey, target: &FileTarget, feed: &mut Feed, now: Timestamp) {
-        if self.tails.contains_key(&key)
-            || self.resting.contains_key(&key)
-            || self.archives.contains_key(&key)
+    /// Starts a tailer or decompressor for `key`, unless there already is one.
+    fn start_reader(&mut self, key: TailerKey, target: &FileTarget, feed: &mut Feed, now: Timestamp) {
+        if self.tailers.contains_key(&key)
+            || self.parked.contains_key(&key)
+            || self.decompressors.contains_key(&key)
         {
             return;
         }
-        // The file may be read with the labels of another target that has just gone. That goes on until the lines that
-        // were read are acknowledged, so that none comes twice.
-        let others = (key.0.clone(), 0)..=(key.0.clone(), u64::MAX);
-        let mut is_taken = false;
-        for (_, other) in self.tails.range_mut(others).filter(|(_, other)| other.leaves_since.is_some()) {
-            (other.is_replaced, is_taken) = (true, true);
+        // A tailer for a removed target may still be draining this path. To avoid duplicates, wait until the
+        // lines that it has read are acknowledged.
+        let same_path = (key.0.clone(), 0)..=(key.0.clone(), u64::MAX);
+        let mut is_draining = false;
+        for (_, other) in
+            self.tailers.range_mut(same_path).filter(|(_, other)| other.draining_since.is_some())
+        {
+            (other.has_successor, is_draining) = (true, true);
         }
-        if is_taken {
+        if is_draining {
             return;
         }
         let name: Arc<str> = key.0.to_string_lossy().into();
-        let own = target.labels.iter().filter(|(label, _)| *label != "filename");
-        let pairs = own.map(|(label, value)| (label.as_str(), value.as_str()));
-        let labels = feed.label_set(pairs.chain([("filename", &*name)]));
-        let counts = self.metrics.of(&name);
-        self.board.show_file(key.1, &name, FileProgress::default(), &self.metrics.active);
-        // Instructions for Promtail tell people to look for these words.
+        let target_labels = target.labels.iter().filter(|(label, _)| *label != "filename");
+        let pairs = target_labels.map(|(label, value)| (label.as_str(), value.as_str()));
+        let labels = feed.new_label_set(pairs.chain([("filename", &*name)]));
+        let counters = self.metrics.for_path(&name);
+        self.registry.update_file(key.1, &name, FileProgress::default(), &self.metrics.active);
+        // Promtail's troubleshooting guides tell users to search for this exact message.
         tracing::info!(key = &*name, "Adding target");
-        match self.archives_of {
+        match self.decompression {
             Some((compression, delay)) => {
-                let archive = Archive::new(key.clone(), name, counts, labels, compression, now + delay);
-                self.archives.insert(key, archive);
+                let decompressor =
+                    Decompressor::new(key.clone(), name, counters, labels, compression, now + delay);
+                self.decompressors.insert(key, decompressor);
             }
             None => {
-                let tail = Tail::new(key.clone(), name, counts, labels);
-                self.tails.insert(key, tail);
+                let tailer = Tailer::new(key.clone(), name, counters, labels);
+                self.tailers.insert(key, tailer);
             }
         }
     }
 
-    /// Looks at a resting file again.
-    fn rouse(&mut self, key: &TailKey, feed: &mut Feed) {
-        if let Some(RestingTail { mut tail, .. }) = self.resting.remove(key) {
-            (tail.next_look, tail.next_path_look, tail.is_watched) = (0, 0, false);
-            tail.open(feed);
-            self.tails.insert(key.clone(), tail);
-        } else if let Some(tail) = self.tails.get_mut(key) {
-            (tail.next_path_look, tail.is_watched) = (0, false);
+    /// Handles a file event: reactivates the tailer if it is parked, and forces a path check.
+    fn unpark(&mut self, key: &TailerKey, feed: &mut Feed) {
+        if let Some(ParkedTailer { mut tailer, .. }) = self.parked.remove(key) {
+            (tailer.next_poll, tailer.next_path_check, tailer.is_watched) = (0, 0, false);
+            tailer.register(feed);
+            self.tailers.insert(key.clone(), tailer);
+        } else if let Some(tailer) = self.tailers.get_mut(key) {
+            (tailer.next_path_check, tailer.is_watched) = (0, false);
         }
     }
 
-    /// Shows what is read, on pages and in metrics. That of quiet files was shown before.
-    fn publish(&mut self) {
-        let Self { tails, archives, board, metrics, .. } = self;
-        tails.values_mut().for_each(|tail| show(tail, board, metrics));
-        for ((_, target), archive) in archives {
-            let progress = FileProgress { position: archive.position(), ..FileProgress::default() };
-            board.show_file(*target, &archive.name, progress, &metrics.active);
+    /// Publishes read progress to the status pages and metrics. Parked tailers published theirs when they
+    /// were parked.
+    fn publish_progress(&mut self) {
+        let Self { tailers, decompressors, registry, metrics, .. } = self;
+        tailers.values_mut().for_each(|tailer| publish_tailer_progress(tailer, registry, metrics));
+        for ((_, target), decompressor) in decompressors {
+            let progress = FileProgress { position: decompressor.position(), ..FileProgress::default() };
+            registry.update_file(*target, &decompressor.name, progress, &metrics.active);
         }
     }
 
-    /// Looks at the paths whose time has come, and lets go of those that are done. This goes on while nothing can be sent, so
-    /// that no rotation is missed.
-    fn look(&mut self, feed: &mut Feed, now: Timestamp) {
-        let Self { tails, positions, buffer, next_number, encoding, notices, siblings, .. } = self;
-        siblings.begin_round();
-        let mut shared =
-            Shared { feed, positions, buffer, next_number, encoding: encoding.as_ref(), siblings };
-        let (mut gone, mut left, mut resting, mut has_looked) = (vec![], vec![], vec![], false);
-        let open: usize = tails.values().map(Tail::open_files).sum();
-        let mut room = self.open_max.saturating_sub(open);
-        for (key, tail) in tails.iter_mut().filter(|(_, tail)| tail.next_look <= now) {
-            has_looked = true;
-            if tail.is_new() {
-                if room == 0 {
-                    // It has to wait until others were read to their end and closed.
+    /// Polls the tailers that are due, stops finished ones and parks idle ones. This also runs under
+    /// backpressure, so that no rotation is missed.
+    fn poll_tailers(&mut self, feed: &mut Feed, now: Timestamp) {
+        let Self { tailers, positions, buffer, last_feed_id, encoding, watcher, dir_cache, .. } = self;
+        dir_cache.start_round();
+        let mut context =
+            ReadContext { feed, positions, buffer, last_feed_id, encoding: encoding.as_ref(), dir_cache };
+        let (mut deleted, mut drained, mut to_park) = (vec![], vec![], vec![]);
+        let mut has_polled = false;
+        let open_files: usize = tailers.values().map(Tailer::open_file_count).sum();
+        let mut capacity = self.max_open_files.saturating_sub(open_files);
+        for (key, tailer) in tailers.iter_mut().filter(|(_, tailer)| tailer.next_poll <= now) {
+            has_polled = true;
+            if tailer.is_new() {
+                if capacity == 0 {
+                    // The open file limit is reached. Wait until other files have been drained and closed.
                     continue;
                 }
-                room -= 1;
+                capacity -= 1;
             }
-            if tail.look(&mut shared, now) == Look::Gone {
-                gone.push(key.clone());
+            if tailer.poll(&mut context, now) == TailerStatus::Deleted {
+                deleted.push(key.clone());
                 continue;
             }
-            if tail.has_left(now) {
-                left.push(key.clone());
+            if tailer.is_drained(now) {
+                drained.push(key.clone());
                 continue;
             }
-            let is_quiet = !tail.has_more && tail.quiet(now) > QUIET;
-            if is_quiet && tail.is_watched && tail.may_rest() {
-                resting.push(key.clone());
-            } else if is_quiet && !tail.is_watched {
-                // It is looked at and read once more, since it may have changed before it was watched.
-                tail.is_watched = notices.watch_file(key);
-                tail.has_more = true;
+            let is_idle = !tailer.has_more && tailer.idle_nanos(now) > IDLE_THRESHOLD;
+            if is_idle && tailer.is_watched && tailer.can_park() {
+                to_park.push(key.clone());
+            } else if is_idle && !tailer.is_watched {
+                // Poll and read once more, because the file may have changed before the watch was added.
+                tailer.is_watched = watcher.watch_file(key);
+                tailer.has_more = true;
             }
-            tail.has_more |= tail.may_have_more();
-            let pause = if is_quiet && !tail.is_watched { QUIET_LOOKS } else { 0 };
-            tail.next_look = now + self.look_every.max(pause);
+            tailer.has_more |= tailer.may_have_more();
+            let min_interval = if is_idle && !tailer.is_watched { IDLE_POLL_INTERVAL } else { 0 };
+            tailer.next_poll = now + self.poll_interval.max(min_interval);
         }
-        if has_looked {
-            self.board.set_waits_since(tails.values_mut().filter_map(Tail::waits_since).min());
-            self.is_urgent.store(tails.values().any(Tail::is_urgent), Ordering::Relaxed);
+        if has_polled {
+            self.registry.set_unacknowledged_since(
+                tailers.values_mut().filter_map(Tailer::unacknowledged_since).min(),
+            );
+            self.files_at_risk.store(tailers.values().any(Tailer::has_files_at_risk), Ordering::Relaxed);
         }
-        gone.iter().for_each(|key| self.close(key, false, feed));
-        left.iter().for_each(|key| self.close(key, true, feed));
-        resting.into_iter().for_each(|key| self.rest(key, feed, now));
+        deleted.iter().for_each(|key| self.stop_tailer(key, false, feed));
+        drained.iter().for_each(|key| self.stop_tailer(key, true, feed));
+        to_park.into_iter().for_each(|key| self.park(key, feed, now));
     }
 
-    /// Reads files, beginning behind the one where the last turn ended. Returns true if there may be more.
+    /// Reads the files round-robin, starting after `resume_after`. Returns `true` if more lines may be
+    /// available.
     fn read(&mut self, feed: &mut Feed, now: Timestamp) -> bool {
-        let Self { tails, archives, positions, buffer, next_number, encoding, siblings, .. } = self;
-        let mut shared =
-            Shared { feed, positions, buffer, next_number, encoding: encoding.as_ref(), siblings };
-        let (mut lines, mut is_more) = (0, false);
-        let after = self.turn_after.take();
-        let is_later = |key: &TailKey| after.as_ref().is_none_or(|after| key > after);
-        let with_more = tails.iter_mut().filter(|(_, tail)| tail.has_more);
-        let (later, earlier): (Vec<_>, Vec<_>) = with_more.partition(|(key, _)| is_later(key));
+        let Self { tailers, decompressors, positions, buffer, last_feed_id, encoding, dir_cache, .. } = self;
+        let mut context =
+            ReadContext { feed, positions, buffer, last_feed_id, encoding: encoding.as_ref(), dir_cache };
+        let mut lines = 0;
+        let mut has_more = false;
+        let after = self.resume_after.take();
+        let is_later = |key: &TailerKey| after.as_ref().is_none_or(|after| key > after);
+        let readable = tailers.iter_mut().filter(|(_, tailer)| tailer.has_more);
+        let (later, earlier): (Vec<_>, Vec<_>) = readable.partition(|(key, _)| is_later(key));
         let mut last = after.as_ref();
-        for (key, tail) in later.into_iter().chain(earlier) {
-            if lines >= LINES_OF_TURN || shared.feed.is_full() || shared.feed.wait_until() > now {
-                (self.turn_after, is_more) = (last.cloned(), true);
+        for (key, tailer) in later.into_iter().chain(earlier) {
+            if lines >= MAX_LINES_PER_POLL || context.feed.is_full() || context.feed.throttled_until() > now {
+                (self.resume_after, has_more) = (last.cloned(), true);
                 break;
             }
             last = Some(key);
-            let read = tail.read(&mut shared, now);
+            let read = tailer.read(&mut context, now);
             if read > 0 {
-                tail.counts.add_lines(read);
+                tailer.counters.add_lines(read);
             }
-            tail.has_more = read > 0 && tail.is_behind();
-            (lines, is_more) = (lines + read, is_more || tail.has_more);
+            tailer.has_more = read > 0 && tailer.is_behind();
+            lines += read;
+            has_more |= tailer.has_more;
         }
-        for archive in archives.values_mut() {
-            match archive.read(&mut shared, now) {
+        for decompressor in decompressors.values_mut() {
+            match decompressor.read(&mut context, now) {
                 Ok(0) => {}
                 Ok(read) => {
-                    archive.counts.add_lines(read);
-                    is_more = true;
+                    decompressor.counters.add_lines(read);
+                    has_more = true;
                 }
                 Err(error) => {
-                    tracing::warn!(path = &*archive.name, %error, "failed to read a compressed file")
+                    tracing::warn!(path = &*decompressor.name, %error, "failed to read compressed file")
                 }
             }
         }
-        is_more
+        has_more
     }
 
-    /// Stops reading a path. Its position stays if the file does.
-    fn close(&mut self, key: &TailKey, keeps_position: bool, feed: &mut Feed) {
-        let Some(tail) = self.tails.remove(key) else { return };
-        tail.close(feed);
-        self.board.hide_file(tail.target, &tail.name, &self.metrics.active);
-        self.metrics.remove(&tail.name);
-        if keeps_position {
-            tail.keep(&self.positions);
-            // Another target may wait for the file.
-            self.search.note(tail.path.to_path_buf());
+    /// Stops a tailer. `keep_position` is `false` if its file was deleted.
+    fn stop_tailer(&mut self, key: &TailerKey, keep_position: bool, feed: &mut Feed) {
+        let Some(tailer) = self.tailers.remove(key) else { return };
+        tailer.unregister(feed);
+        self.registry.remove_file(tailer.target, &tailer.name, &self.metrics.active);
+        self.metrics.remove(&tailer.name);
+        if keep_position {
+            tailer.retain_positions(&self.positions);
+            // Another target may be waiting for this path.
+            self.scanner.mark_dirty(tailer.path.to_path_buf());
         } else {
-            tracing::info!(path = &*tail.name, "the file is gone");
-            self.positions.remove(&tail.name);
-            // If the path comes back, they must not be read again.
-            if !rotated_from(&tail.path, &mut self.siblings).is_empty() {
-                tail.keep(&self.positions);
+            tracing::info!(path = &*tailer.name, "file was deleted, stopping tailer");
+            self.positions.remove(&tailer.name);
+            // Keep the records of rotated files, so that they are not read again if the path reappears.
+            if !list_rotated(&tailer.path, &mut self.dir_cache).is_empty() {
+                tailer.retain_positions(&self.positions);
             }
         }
     }
 
-    fn rest(&mut self, key: TailKey, feed: &mut Feed, now: Timestamp) {
-        let Some(mut tail) = self.tails.remove(&key) else { return };
-        show(&mut tail, &self.board, &self.metrics);
-        tail.close(feed);
-        if self.resting.len() >= RESTING_OPEN_MAX {
-            tail.close_files();
+    fn park(&mut self, key: TailerKey, feed: &mut Feed, now: Timestamp) {
+        let Some(mut tailer) = self.tailers.remove(&key) else { return };
+        publish_tailer_progress(&mut tailer, &self.registry, &self.metrics);
+        tailer.unregister(feed);
+        if self.parked.len() >= MAX_PARKED_OPEN_FILES {
+            tailer.close_files();
         }
-        self.resting.insert(key, RestingTail { tail, next_look: now + RESTING_LOOKS });
+        self.parked.insert(key, ParkedTailer { tailer, next_poll: now + PARKED_POLL_INTERVAL });
     }
 }
 
-/// Returns half of the files that the process may open.
-fn open_max() -> usize {
+/// Returns half of the process's file descriptor limit.
+fn max_open_files() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     limit.and_then(|limit| usize::try_from(limit).ok()).map_or(usize::MAX, |limit| limit / 2)
 }
 
-/// Shows how far a file was read, on pages and in metrics.
-fn show(tail: &mut Tail, board: &TargetBoard, metrics: &FileMetrics) {
-    let (position, size) = tail.progress();
-    tail.counts.set_bytes(position, size);
-    let progress = FileProgress { position, size, waits_since: tail.waits_since() };
-    board.show_file(tail.target, &tail.name, progress, &metrics.active);
+/// Publishes a tailer's read progress to the status pages and metrics.
+fn publish_tailer_progress(tailer: &mut Tailer, registry: &TargetRegistry, metrics: &FileMetrics) {
+    let (position, size) = tailer.progress();
+    tailer.counters.set_bytes(position, size);
+    let progress = FileProgress { position, size, unacknowledged_since: tailer.unacknowledged_since() };
+    registry.update_file(tailer.target, &tailer.name, progress, &metrics.active);
 }
 
-impl Source for FilesSource {
-    fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn {
-        let noticed = self.notices.take();
-        noticed.files.iter().for_each(|key| self.rouse(key, feed));
-        for place in noticed.places {
-            let place: Arc<Path> = place.into();
-            for (_, tail) in self.tails.range_mut((place.clone(), 0)..=(place.clone(), u64::MAX)) {
-                (tail.next_look, tail.next_path_look) = (0, 0);
+impl Source for FileSource {
+    fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
+        let events = self.watcher.take_events();
+        events.files.iter().for_each(|key| self.unpark(key, feed));
+        for path in events.paths {
+            let path: Arc<Path> = path.into();
+            for (_, tailer) in self.tailers.range_mut((path.clone(), 0)..=(path.clone(), u64::MAX)) {
+                (tailer.next_poll, tailer.next_path_check) = (0, 0);
             }
-            self.search.note(place.to_path_buf());
+            self.scanner.mark_dirty(path.to_path_buf());
         }
-        if noticed.has_lost {
-            self.search.want_all();
+        if events.has_overflowed {
+            self.scanner.request_full_scan();
         }
-        let (version, targets) = self.board.targets();
-        if self.version != Some(version) {
-            self.version = Some(version);
+        let (version, targets) = self.registry.targets();
+        if self.targets_version != Some(version) {
+            self.targets_version = Some(version);
             self.set_targets(targets, feed, now);
         }
-        if self.search.is_urgent {
-            self.next_sync = self.next_sync.min(self.last_sync + SYNC_PAUSE);
+        if self.scanner.needs_scan {
+            self.next_scan = self.next_scan.min(self.last_scan + MIN_SCAN_INTERVAL);
         }
-        if now >= self.next_sync {
-            self.sync(feed, now);
+        if now >= self.next_scan {
+            self.scan(feed, now);
         }
-        self.take_up(TAKEN_UP_MAX, feed, now);
-        self.look(feed, now);
-        if self.read(feed, now) || !self.found.is_empty() {
-            return Turn::More;
+        self.start_pending(MAX_NEW_TAILERS_PER_POLL, feed, now);
+        self.poll_tailers(feed, now);
+        if self.read(feed, now) || !self.pending_files.is_empty() {
+            return PollResult::More;
         }
-        Turn::Idle(self.next_sync.min(now + self.look_every))
+        PollResult::Idle(self.next_scan.min(now + self.poll_interval))
     }
 
-    fn clock_went_back(&mut self, now: Timestamp) {
-        (self.next_sync, self.last_sync) = (0, 0);
-        self.search.want_all();
-        self.tails.values_mut().for_each(|tail| tail.clock_went_back(now));
-        for resting in self.resting.values_mut() {
-            resting.next_look = now;
-            resting.tail.clock_went_back(now);
+    fn on_clock_rollback(&mut self, now: Timestamp) {
+        (self.next_scan, self.last_scan) = (0, 0);
+        self.scanner.request_full_scan();
+        self.tailers.values_mut().for_each(|tailer| tailer.on_clock_rollback(now));
+        for parked in self.parked.values_mut() {
+            parked.next_poll = now;
+            parked.tailer.on_clock_rollback(now);
         }
     }
 
     fn finish(&mut self) {
-        let resting = self.resting.values().map(|resting| &resting.tail);
-        self.tails.values().chain(resting).for_each(|tail| tail.keep(&self.positions));
-        self.archives.values().for_each(|archive| archive.keep(&self.positions));
+        let parked = self.parked.values().map(|parked| &parked.tailer);
+        self.tailers.values().chain(parked).for_each(|tailer| tailer.retain_positions(&self.positions));
+        self.decompressors.values().for_each(|decompressor| decompressor.retain_position(&self.positions));
     }
 }
 

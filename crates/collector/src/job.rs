@@ -1,8 +1,8 @@
-//! Runs a job: its source, its pipeline, and its deliveries.
+//! The run loop of a job: polls its source, runs its pipeline, and sends its deliveries.
 //!
-//! Reading, stages and compression are plain work on a thread for that, a turn at a time. Between two turns the job waits for
-//! new lines, for a limit, or for a delivery before it. While a delivery is under way the next turns go on, until two more are
-//! ready.
+//! Reading, pipeline stages and compression run on the blocking thread pool, one poll at a time. Between
+//! polls the job waits for new lines, for a rate limit, or for queue capacity. Polling continues while a
+//! delivery is in flight, until the delivery queue fills up and the feed applies backpressure.
 
 mod spool;
 
@@ -21,79 +21,80 @@ use crate::files::Positions;
 
 pub(crate) use spool::DeliverySpool;
 
-/// Lines that tell no time wait for so long while positions cannot be written.
-const NOTE_PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum time for which a delivery with generated timestamps is delayed while positions cannot be saved.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time between two tries to write positions.
-const NOTE_PAUSE: Duration = Duration::from_millis(500);
+/// Delay between attempts to save positions.
+const SAVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A delivery that takes longer means an outage.
-const OUTAGE: Duration = Duration::from_secs(5);
+/// A delivery that takes longer than this indicates an outage.
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// The time between two looks during an outage if files may be deleted.
-const OUTAGE_LOOKS: Duration = Duration::from_millis(250);
+/// Interval at which the sender checks during an outage whether it must spool.
+const SPOOL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Gives lines to the feed of a job.
+/// A source of log lines.
 pub(crate) trait Source: Send + 'static {
-    /// Works for a while: some milliseconds.
-    fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn;
+    /// Pushes available lines into `feed`. Should return within a few milliseconds.
+    fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult;
 
-    /// Called when the clock has been set back: times that were noted lie in the future.
-    fn clock_went_back(&mut self, _now: Timestamp) {}
+    /// Called when the wall clock has been set back, so that stored timestamps may be in the future.
+    fn on_clock_rollback(&mut self, _now: Timestamp) {}
 
-    /// Called once after the last turn, when everything was delivered or given up.
+    /// Called once after the last poll, when all deliveries have completed or were aborted.
     fn finish(&mut self) {}
 }
 
-/// The answer of a source after its turn: when it wants the next one.
+/// The result of [`Source::poll`], which determines when the source is polled next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
-    /// There may be more at once.
+pub(crate) enum PollResult {
+    /// More lines may be available immediately.
     More,
-    /// There is nothing before this time, unless the job is woken.
+    /// No poll is needed before this time, unless the job is woken.
     Idle(Timestamp),
-    /// There will be nothing more.
+    /// The source is exhausted.
     End,
 }
 
-/// A source and the way of its lines.
+/// A source and the feed that processes its lines.
 pub(crate) struct Job<S> {
     pub(crate) source: S,
     pub(crate) feed: Feed,
 }
 
-/// The parts of the process that a job uses.
+/// Shared resources that a job needs to run.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct JobContext {
     pub(crate) clients: Arc<Clients>,
     pub(crate) positions: Arc<Positions>,
-    /// Wakes the job before its time.
+    /// Wakes an idle job early.
     pub(crate) wake: Arc<Notify>,
-    /// Ends tries of deliveries.
-    pub(crate) abandon: CancellationToken,
+    /// Aborts deliveries in flight, including their retries.
+    pub(crate) abort: CancellationToken,
 }
 
-/// Runs a job until its source ends or `stop` is cancelled. What was read by then is delivered. During an outage, the spool
-/// takes deliveries whose files may be deleted.
+/// Runs a job until its source is exhausted or `stop` is cancelled, then delivers the lines already read.
+///
+/// During an outage, deliveries are written to `spool` if their files are at risk of deletion.
 pub(crate) async fn run<S: Source>(
     job: Job<S>,
-    surroundings: Surroundings,
+    context: JobContext,
     spool: Option<DeliverySpool>,
     stop: CancellationToken,
 ) {
     let (deliveries, queue) = mpsc::channel(1);
-    let produce = produce(Box::new(job), SystemClock, deliveries, &surroundings.wake, stop);
-    let deliver = Deliverer { queue, surroundings: &surroundings, held: None }.run(spool);
+    let produce = produce(Box::new(job), SystemClock, deliveries, &context.wake, stop);
+    let deliver = DeliverySender { queue, context: &context, pending: None }.run(spool);
     let (job, ()) = tokio::join!(produce, deliver);
     if let Some(mut job) = job {
         let _ = blocking(move || job.source.finish()).await;
     }
 }
 
-/// Runs the turns of a source and queues their deliveries.
+/// Polls the source and queues the resulting deliveries. Returns the job, or `None` if a poll failed.
 ///
-/// The wall clock is read once per turn, and waits run on the monotonic clock. With a second reading, a clock that is set back
-/// between the two would suspend the job for the size of the jump.
+/// The wall clock is read once per poll, and waits use the monotonic clock. If it were read twice, a rollback
+/// between the two readings would suspend the job for the size of the jump.
 async fn produce<S: Source>(
     mut job: Box<Job<S>>,
     clock: impl Clock,
@@ -101,70 +102,71 @@ async fn produce<S: Source>(
     wake: &Notify,
     stop: CancellationToken,
 ) -> Option<Box<Job<S>>> {
-    let (mut turn, mut last) = (Turn::More, 0);
+    let mut poll_result = PollResult::More;
+    let mut last_poll = 0;
     loop {
-        let is_last = stop.is_cancelled() || turn == Turn::End;
+        let is_last = stop.is_cancelled() || poll_result == PollResult::End;
         let (now, started) = (clock.now(), Instant::now());
-        let worked = blocking(move || {
-            if now < last {
-                job.source.clock_went_back(now);
-                job.feed.clock_went_back(now);
+        let task = blocking(move || {
+            if now < last_poll {
+                job.source.on_clock_rollback(now);
+                job.feed.on_clock_rollback(now);
             }
-            let turn = if is_last { Turn::End } else { job.source.turn(&mut job.feed, now) };
+            let poll_result = if is_last { PollResult::End } else { job.source.poll(&mut job.feed, now) };
             if is_last {
                 job.feed.finish(now);
             } else {
                 job.feed.tick(now);
             }
-            (job, turn)
+            (job, poll_result)
         });
-        match worked.await {
-            Ok((worked, next)) => (job, turn, last) = (worked, next, now),
+        match task.await {
+            Ok((polled_job, next)) => (job, poll_result, last_poll) = (polled_job, next, now),
             Err(error) => {
-                tracing::error!(%error, "a job has failed and ends");
+                tracing::error!(%error, "job failed, stopping it");
                 return None;
             }
         }
         if is_last {
-            while let Some(delivery) = job.feed.take() {
+            while let Some(delivery) = job.feed.pop_delivery() {
                 let _ = deliveries.send(delivery).await;
             }
             return Some(job);
         }
-        while let Ok(place) = deliveries.try_reserve() {
-            let Some(delivery) = job.feed.take() else { break };
-            place.send(delivery);
+        while let Ok(permit) = deliveries.try_reserve() {
+            let Some(delivery) = job.feed.pop_delivery() else { break };
+            permit.send(delivery);
         }
-        let limit = job.feed.wait_until();
-        let until = match turn {
-            _ if limit > now => limit,
-            // Rotations have to be noticed while deliveries wait.
+        let throttled_until = job.feed.throttled_until();
+        let until = match poll_result {
+            _ if throttled_until > now => throttled_until,
+            // Keep polling under backpressure, so that rotations are detected.
             _ if job.feed.is_full() => now + 250_000_000,
-            Turn::More | Turn::End => continue,
-            Turn::Idle(until) => job.feed.next_tick().map_or(until, |tick| tick.min(until)),
+            PollResult::More | PollResult::End => continue,
+            PollResult::Idle(until) => job.feed.next_tick().map_or(until, |tick| tick.min(until)),
         };
         let wait = Duration::from_nanos(u64::try_from(until - now).unwrap_or(0));
-        let pause = wait.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
+        let delay = wait.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
         let has_ready = job.feed.has_ready();
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             Ok(_) = deliveries.reserve(), if has_ready => {}
-            () = wake.notified(), if limit <= now => {}
-            () = tokio::time::sleep(pause) => {}
+            () = wake.notified(), if throttled_until <= now => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
-/// Sends deliveries one after the other.
-struct Deliverer<'s> {
+/// Sends deliveries sequentially, so that checkpoints advance in order.
+struct DeliverySender<'s> {
     queue: mpsc::Receiver<Delivery>,
-    surroundings: &'s Surroundings,
-    /// A delivery that could not be kept on disk.
-    held: Option<Delivery>,
+    context: &'s JobContext,
+    /// A delivery that was received from the queue but has not been spooled or sent yet.
+    pending: Option<Delivery>,
 }
 
-impl Deliverer<'_> {
+impl DeliverySender<'_> {
     async fn run(mut self, mut spool: Option<DeliverySpool>) {
         loop {
             if let Some(spool) = spool.as_mut().filter(|spool| !spool.is_empty()) {
@@ -173,99 +175,105 @@ impl Deliverer<'_> {
                 }
                 continue;
             }
-            let next = match self.held.take() {
+            let next = match self.pending.take() {
                 Some(delivery) => Some(delivery),
                 None => self.queue.recv().await,
             };
-            // Later deliveries must not be acknowledged before one that is not.
             let Some(delivery) = next else { return };
-            note_times(&delivery, self.surroundings).await;
-            if !self.send_or_keep(&delivery, spool.as_mut()).await {
+            persist_read_times(&delivery, self.context).await;
+            if !self.send_or_spool(&delivery, spool.as_mut()).await {
+                // Stop: no later delivery may be acknowledged while this one is not.
                 return;
             }
             delivery.acknowledge();
         }
     }
 
-    /// Sends a delivery, or writes it to the spool if that takes long and is urgent. Returns false if the job has to end before.
-    async fn send_or_keep(&self, delivery: &Delivery, mut spool: Option<&mut DeliverySpool>) -> bool {
-        let Surroundings { clients, abandon, .. } = self.surroundings;
+    /// Sends a delivery, or spools it if there is an outage and its files are at risk. Returns `false` if
+    /// aborted.
+    async fn send_or_spool(&self, delivery: &Delivery, mut spool: Option<&mut DeliverySpool>) -> bool {
+        let JobContext { clients, abort, .. } = self.context;
         loop {
             tokio::select! {
                 biased;
-                sent = clients.deliver(delivery, abandon) => return sent,
-                () = outage(spool.as_deref_mut()) => {}
+                sent = clients.deliver(delivery, abort) => return sent,
+                () = wait_until_spool_needed(spool.as_deref_mut()) => {}
             }
             if let Some(spool) = &mut spool
-                && spool.put(delivery).await
+                && spool.push(delivery).await
             {
                 return true;
             }
         }
     }
 
-    /// Sends the oldest delivery of the spool, which takes further ones meanwhile as long as that is urgent. Returns false if the
-    /// job has to end before.
+    /// Sends the oldest spooled delivery. Meanwhile, spools new deliveries as long as their files are at
+    /// risk. Returns `false` if aborted.
     async fn send_spooled(&mut self, spool: &mut DeliverySpool) -> bool {
-        let Surroundings { clients, abandon, .. } = self.surroundings;
-        let Some(first) = spool.first().await else { return true };
-        let mut sending = pin!(clients.deliver(&first, abandon));
-        let mut has_ended = false;
+        let JobContext { clients, abort, .. } = self.context;
+        let Some(oldest) = spool.read_oldest().await else { return true };
+        let mut sending = pin!(clients.deliver(&oldest, abort));
+        let mut is_queue_closed = false;
         loop {
-            if let Some(delivery) = self.held.take_if(|_| spool.is_wanted()) {
-                note_times(&delivery, self.surroundings).await;
-                if spool.put(&delivery).await {
+            if let Some(delivery) = self.pending.take_if(|_| spool.should_spool()) {
+                persist_read_times(&delivery, self.context).await;
+                if spool.push(&delivery).await {
                     delivery.acknowledge();
                 } else {
-                    self.held = Some(delivery);
-                    tokio::time::sleep(OUTAGE_LOOKS).await;
+                    self.pending = Some(delivery);
+                    tokio::time::sleep(SPOOL_CHECK_INTERVAL).await;
                 }
             }
-            let takes = !has_ended && self.held.is_none() && spool.is_wanted();
+            let should_receive = !is_queue_closed && self.pending.is_none() && spool.should_spool();
             tokio::select! {
                 biased;
                 sent = &mut sending => {
                     if sent {
-                        spool.remove_first().await;
+                        spool.remove_oldest().await;
                     }
                     return sent;
                 }
-                // Nothing more may be awaited in this branch: if another one is ready first, what it has taken is lost.
-                next = self.queue.recv(), if takes => {
-                    self.held = next;
-                    has_ended = self.held.is_none();
+                // Cancellation safety: this future must await nothing after `recv`, or the delivery is lost
+                // when another branch completes first.
+                next = self.queue.recv(), if should_receive => {
+                    self.pending = next;
+                    is_queue_closed = self.pending.is_none();
                 }
-                () = tokio::time::sleep(OUTAGE_LOOKS), if !takes => {}
+                () = tokio::time::sleep(SPOOL_CHECK_INTERVAL), if !should_receive => {}
             }
         }
     }
 }
 
-/// Waits until there is an outage during which deliveries have to be kept on disk.
-async fn outage(spool: Option<&mut DeliverySpool>) {
+/// Completes once an outage has lasted [`OUTAGE_THRESHOLD`] and the spool should be used. Never completes
+/// without a spool.
+async fn wait_until_spool_needed(spool: Option<&mut DeliverySpool>) {
     let Some(spool) = spool else { return std::future::pending().await };
-    tokio::time::sleep(OUTAGE).await;
-    while !spool.is_wanted() {
-        tokio::time::sleep(OUTAGE_LOOKS).await;
+    tokio::time::sleep(OUTAGE_THRESHOLD).await;
+    while !spool.should_spool() {
+        tokio::time::sleep(SPOOL_CHECK_INTERVAL).await;
     }
 }
 
-/// Writes down which times lines got, before they are sent. Where that is not possible, delivery waits, but not for ever: then a
-/// line that has to be sent again will arrive twice.
-async fn note_times(delivery: &Delivery, surroundings: &Surroundings) {
-    if !delivery.has_made_up_times {
+/// Persists generated timestamps before they are sent, so that lines resent after a restart can be
+/// deduplicated.
+///
+/// Retries for up to [`SAVE_TIMEOUT`]. After that the delivery proceeds, and a restart may produce
+/// duplicates.
+async fn persist_read_times(delivery: &Delivery, context: &JobContext) {
+    if !delivery.has_generated_timestamps {
         return;
     }
-    let end = Instant::now() + NOTE_PATIENCE;
+    let deadline = Instant::now() + SAVE_TIMEOUT;
     loop {
-        let positions = surroundings.positions.clone();
-        let saved = blocking(move || positions.save_times()).await;
-        if saved.unwrap_or(true) || Instant::now() > end {
+        let positions = context.positions.clone();
+        let saved = blocking(move || positions.save_read_times()).await;
+        if saved.unwrap_or(true) || Instant::now() > deadline {
             return;
         }
         tokio::select! {
-            () = surroundings.abandon.cancelled() => return,
-            () = tokio::time::sleep(NOTE_PAUSE) => {}
+            () = context.abort.cancelled() => return,
+            () = tokio::time::sleep(SAVE_RETRY_DELAY) => {}
         }
     }
 }
@@ -276,53 +284,55 @@ mod tests {
     use skald_runtime::clock::ManualClock;
 
     use super::*;
-    use crate::feed::{BatchRules, ClientLabels};
+    use crate::feed::{BatchConfig, ClientLabels};
     use crate::metrics::Metrics;
-    use crate::pipeline::{Names, Origin, Pipeline};
+    use crate::pipeline::{NameInterner, Origin, Pipeline};
 
-    impl<F: FnMut(&mut Feed, Timestamp) -> Turn + Send + 'static> Source for F {
-        fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn {
+    impl<F: FnMut(&mut Feed, Timestamp) -> PollResult + Send + 'static> Source for F {
+        fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
             self(feed, now)
         }
     }
 
-    /// Returns a job that makes one delivery per line.
+    /// Creates a job that produces one delivery per line.
     fn job<S>(source: S) -> Box<Job<S>> {
-        let (metrics, names) = (Metrics::new().unwrap(), Names::default());
-        let rules =
-            BatchRules { clients: vec![ClientLabels::default()], bytes_max: 1, ..BatchRules::default() };
+        let (metrics, names) = (Metrics::new().unwrap(), NameInterner::default());
+        let batch_config =
+            BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1, ..BatchConfig::default() };
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
-        Box::new(Job { source, feed: Feed::new(pipeline, names, Arc::new(rules), None, metrics) })
+        Box::new(Job { source, feed: Feed::new(pipeline, names, Arc::new(batch_config), None, metrics) })
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_set_back_during_a_turn_does_not_delay_the_next_turn() {
+    async fn clock_rollback_during_poll_does_not_delay_next_poll() {
         let clock = ManualClock::new(1000 * SECOND);
-        let set_back = clock.clone();
+        let source_clock = clock.clone();
         let source = move |_: &mut Feed, now: Timestamp| {
-            set_back.set(SECOND);
-            if now == SECOND { Turn::End } else { Turn::Idle(now + SECOND) }
+            source_clock.set(SECOND);
+            if now == SECOND { PollResult::End } else { PollResult::Idle(now + SECOND) }
         };
-        let ((deliveries, _queue), started) = (mpsc::channel(1), Instant::now());
+        let (deliveries, _queue) = mpsc::channel(1);
+        let started = Instant::now();
         produce(job(source), clock, deliveries, &Notify::new(), CancellationToken::new()).await;
         assert_eq!(started.elapsed().as_secs(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delivery_that_found_the_queue_full_is_queued_without_another_line() {
+    async fn queues_blocked_delivery_without_new_input() {
         let mut lines = 0..2;
         let source = move |feed: &mut Feed, now: Timestamp| {
-            let labels = feed.label_set([("job", "a")]);
+            let labels = feed.new_label_set([("job", "a")]);
             for start in lines.by_ref() {
-                feed.lines(b"line", &labels, now).take(0, 4, now, Origin { file: 0, start }, start + 1);
+                feed.line_writer(b"line", &labels, now).push(0, 4, now, Origin { file: 0, start }, start + 1);
             }
-            Turn::Idle(Timestamp::MAX)
+            PollResult::Idle(Timestamp::MAX)
         };
-        let ((deliveries, mut queue), wake, stop) =
-            (mpsc::channel(1), Notify::new(), CancellationToken::new());
+        let (deliveries, mut queue) = mpsc::channel(1);
+        let wake = Notify::new();
+        let stop = CancellationToken::new();
         let receive = async {
             for _ in 0..2 {
-                tokio::time::sleep(OUTAGE).await;
+                tokio::time::sleep(OUTAGE_THRESHOLD).await;
                 assert!(queue.try_recv().is_ok());
             }
             stop.cancel();

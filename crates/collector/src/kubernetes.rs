@@ -1,7 +1,7 @@
-//! The objects of Kubernetes that the collector looks at, and the requests for them.
+//! Kubernetes API access: client setup, object types, informers and leader election.
 
-pub(crate) mod lease;
-pub(crate) mod mirror;
+pub(crate) mod informer;
+pub(crate) mod leader_election;
 pub(crate) mod objects;
 
 use std::path::Path;
@@ -11,19 +11,20 @@ use http::HeaderMap;
 use skald_kubernetes::{Client, READ_TIMEOUT};
 use url::Url;
 
+use crate::app::EnvLookup;
 use crate::config::HttpConfig;
-use crate::program::Environment;
 
-/// The place of an API server in a configuration.
-pub(crate) struct ApiServer<'c> {
+/// The settings for connecting to an API server.
+pub(crate) struct ApiServerConfig<'c> {
     pub(crate) api_server: &'c str,
     pub(crate) kubeconfig_file: &'c str,
     pub(crate) http: HttpConfig,
 }
 
-impl ApiServer<'_> {
-    /// Sets up a client for this server. If the configuration names none, it is that of the cluster that this process runs in.
-    pub(crate) fn client(&self, environment: Environment) -> Result<Arc<Client>, String> {
+impl ApiServerConfig<'_> {
+    /// Creates a client from `kubeconfig_file` or else `api_server`. If neither is set, uses the in-cluster
+    /// configuration.
+    pub(crate) fn client(&self, environment: EnvLookup) -> Result<Arc<Client>, String> {
         let client = match (self.kubeconfig_file, self.api_server) {
             ("", "") => Client::in_cluster(environment),
             ("", server) => {

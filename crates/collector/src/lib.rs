@@ -1,36 +1,50 @@
-//! The collector: reads logs as Promtail's configuration says, and pushes them.
+//! A Promtail-compatible log shipper.
 //!
-//! It owns the way of a line from where it is written to the store: discovery of targets, sources, the stages of pipelines,
-//! and delivery. It promises that a line that was written arrives, once: a position moves only when the store has
-//! acknowledged the lines before it, rotated files are read to their end, and a batch that is sent again is the same batch.
-//! Names, settings, errors and metrics are Promtail's, so that its configurations run as they are.
+//! The collector discovers targets, tails files and other sources, runs each line through a pipeline of
+//! stages, and pushes batches to Skald or Loki. Settings, errors and metrics match Promtail's, so Promtail
+//! configurations run unchanged.
 //!
-//! It never keeps lines of files anywhere else: the files are its buffer, and while nothing can be sent nothing is read.
+//! # Guarantees
+//! - Delivery is at least once. Lines that are sent again keep their timestamps, so Skald deduplicates them.
+//! - A file's position advances when all clients have finished with the batch, or when the batch is in the
+//!   disk spool. A client drops a batch after a permanent error or after its last retry.
+//! - Rotated files are read to the end, even if they were compressed or copied and truncated.
+//! - During an outage the collector applies backpressure and stops reading files. It spools their lines only
+//!   if a file with unsent lines was rotated or deleted.
+//!
+//! The crate is not a library for pushing logs (see [`skald_push`]). Its only entry point is [`run`].
+//!
+//! # Example
+//! ```no_run
+//! let arguments = ["-config.file=promtail.yaml".to_owned()];
+//! let exit_code = skald_collector::run(arguments, |name| std::env::var(name).ok());
+//! assert_eq!(exit_code, std::process::ExitCode::SUCCESS);
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the clock directly")
 )]
 
-mod changes;
+mod app;
 mod cli;
 mod clients;
 mod config;
+mod dirty;
 mod discovery;
 mod feed;
 mod files;
+mod http_client;
+mod http_server;
 mod job;
 mod kubernetes;
 mod metrics;
-mod pages;
 mod pipeline;
-mod program;
-mod requests;
 mod service;
 mod sources;
 mod status;
 mod targets;
 mod yaml;
 
-pub use program::{Environment, run};
+pub use app::{EnvLookup, run};
 use skald_model::relabel;

@@ -1,32 +1,32 @@
-//! The binary of the collector.
+//! The `skald-collector` binary.
 
 use std::process::ExitCode;
 
-/// mimalloc is quicker than the system's allocator, and gives freed memory back sooner.
+/// mimalloc is faster than the system allocator and returns freed memory to the OS sooner.
 #[global_allocator]
 static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 
-#[expect(clippy::disallowed_methods, reason = "configurations may name variables of the environment")]
+#[expect(clippy::disallowed_methods, reason = "the configuration may reference environment variables")]
 fn main() -> ExitCode {
-    skald_allocator::give_memory_back_soon();
+    skald_allocator::configure();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    find_hosts_without_libraries();
+    disable_nss_plugins();
     skald_collector::run(std::env::args().skip(1), |name| std::env::var(name).ok())
 }
 
-/// Makes glibc find hosts by `/etc/hosts` and DNS alone.
+/// Restricts glibc's host name resolution to `/etc/hosts` and DNS.
 ///
-/// `/etc/nsswitch.conf` may name other ways. For these glibc loads libraries of the system, also into a program that is linked
-/// statically, and those of another version can crash it.
+/// `/etc/nsswitch.conf` may list other NSS services. glibc loads those as shared libraries, even into a
+/// statically linked binary, and a library built for another glibc version can crash the process.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-#[expect(unsafe_code, reason = "only glibc itself can set this")]
-fn find_hosts_without_libraries() {
+#[expect(unsafe_code, reason = "glibc has no safe API for this")]
+fn disable_nss_plugins() {
     unsafe extern "C" {
         fn __nss_configure_lookup(
             database: *const std::ffi::c_char,
-            ways: *const std::ffi::c_char,
+            services: *const std::ffi::c_char,
         ) -> std::ffi::c_int;
     }
-    // SAFETY: both are texts that end with a zero, and no other thread runs yet.
+    // SAFETY: both arguments are NUL-terminated strings, and no other thread is running yet.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }

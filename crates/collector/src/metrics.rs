@@ -1,4 +1,4 @@
-//! All metrics of the collector, under Promtail's names.
+//! Prometheus metrics of the collector, with Promtail's metric names.
 
 mod files;
 
@@ -9,11 +9,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus::{Encoder as _, HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry, TextEncoder};
 use skald_model::Timestamp;
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-pub(crate) use files::{FileCounts, FileMetrics};
+pub(crate) use files::{FileCounters, FileMetrics};
 
-/// All metrics.
+/// The registry and all instruments.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) registry: Registry,
@@ -22,10 +22,10 @@ pub(crate) struct Metrics {
     pub(crate) clients: ClientMetrics,
     pub(crate) custom: CustomMetrics,
     pub(crate) targets_active: IntGauge,
-    /// The age in seconds of the oldest line that is not acknowledged.
-    pub(crate) oldest_waiting: IntGauge,
+    /// Age in seconds of the oldest unacknowledged line.
+    pub(crate) oldest_unacknowledged: IntGauge,
     pub(crate) reloads: IntCounter,
-    pub(crate) reloads_failed: IntCounter,
+    pub(crate) reload_failures: IntCounter,
     pub(crate) syslog_entries: IntCounter,
     pub(crate) syslog_errors: IntCounter,
     pub(crate) syslog_empty: IntCounter,
@@ -36,14 +36,14 @@ pub(crate) struct Metrics {
     pub(crate) docker_entries: IntCounter,
 }
 
-/// Lines that stages dropped.
+/// Counters of lines dropped by pipeline stages.
 #[derive(Clone)]
 pub(crate) struct LineMetrics {
     dropped: IntCounterVec,
     dropped_by_label: IntCounterVec,
 }
 
-/// The metrics of clients: how much each server got.
+/// Push metrics, labeled by client host.
 #[derive(Clone)]
 pub(crate) struct ClientMetrics {
     pub(crate) encoded_bytes: IntCounterVec,
@@ -54,111 +54,133 @@ pub(crate) struct ClientMetrics {
     pub(crate) mutated_bytes: IntCounterVec,
     pub(crate) mutated_entries: IntCounterVec,
     pub(crate) retries: IntCounterVec,
-    pub(crate) request_seconds: HistogramVec,
-    /// The last error of each client, by its host.
+    pub(crate) request_duration: HistogramVec,
+    /// The most recent error of each client, keyed by host.
     pub(crate) last_errors: Arc<Mutex<BTreeMap<String, LastError>>>,
 }
 
-/// An error that a client has met.
+/// A client's most recent push error.
 #[derive(Clone, Debug)]
 pub(crate) struct LastError {
     pub(crate) time: Timestamp,
-    pub(crate) text: String,
+    pub(crate) message: String,
 }
 
-/// The reasons for which a client drops or changes entries.
-pub(crate) const REASONS: [&str; 4] = ["ingester_error", "rate_limited", "stream_limited", "line_too_long"];
+/// Values of the `reason` label for dropped and truncated entries.
+pub(crate) const DROP_REASONS: [&str; 4] =
+    ["ingester_error", "rate_limited", "stream_limited", "line_too_long"];
 
 impl Metrics {
     /// Creates and registers all metrics.
     pub(crate) fn new() -> prometheus::Result<Self> {
         let registry = Registry::new();
         skald_runtime::metrics::register_process(&registry)?;
-        let r = Instruments(&registry);
-        let (host, reasons) = (&["host"], &["host", "reason", "tenant"]);
-        let info = r.gauges(
+        let factory = MetricFactory(&registry);
+        let host = &["host"];
+        let reasons = &["host", "reason", "tenant"];
+        let info = factory.gauge_vec(
             "promtail_build_info",
-            "What this process was built from; always 1.",
+            "Build information; the value is always 1.",
             &["version", "product"],
         )?;
         info.with_label_values(&[env!("CARGO_PKG_VERSION"), "skald-collector"]).set(1);
-        let _ = r.counters("promtail_targets_failed_total", "Targets that cannot be read.", &["reason"])?;
-        let seconds = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+        let _ = factory.counter_vec("promtail_targets_failed_total", "Failed targets.", &["reason"])?;
+        let duration_buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
         Ok(Self {
             lines: LineMetrics {
-                dropped: r.counters(
+                dropped: factory.counter_vec(
                     "logentry_dropped_lines_total",
-                    "Lines that stages dropped.",
+                    "Lines dropped by pipeline stages.",
                     &["reason"],
                 )?,
-                dropped_by_label: r.counters(
+                dropped_by_label: factory.counter_vec(
                     "logentry_dropped_lines_by_label_total",
-                    "Lines that a limit by label dropped.",
+                    "Lines dropped by a per-label rate limit.",
                     &["label_name", "label_value"],
                 )?,
             },
-            files: FileMetrics::new(r.gauge("promtail_files_active_total", "Files that are read.")?),
+            files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),
             clients: ClientMetrics {
-                encoded_bytes: r.counters(
+                encoded_bytes: factory.counter_vec(
                     "promtail_encoded_bytes_total",
                     "Bytes encoded and ready to send.",
                     host,
                 )?,
-                sent_bytes: r.counters("promtail_sent_bytes_total", "Bytes sent.", host)?,
-                sent_entries: r.counters("promtail_sent_entries_total", "Entries sent.", host)?,
-                dropped_bytes: r.counters("promtail_dropped_bytes_total", "Bytes given up on.", reasons)?,
-                dropped_entries: r.counters(
-                    "promtail_dropped_entries_total",
-                    "Entries given up on.",
+                sent_bytes: factory.counter_vec("promtail_sent_bytes_total", "Bytes sent.", host)?,
+                sent_entries: factory.counter_vec("promtail_sent_entries_total", "Entries sent.", host)?,
+                dropped_bytes: factory.counter_vec(
+                    "promtail_dropped_bytes_total",
+                    "Bytes dropped.",
                     reasons,
                 )?,
-                mutated_bytes: r.counters("promtail_mutated_bytes_total", "Bytes cut off.", reasons)?,
-                mutated_entries: r.counters("promtail_mutated_entries_total", "Entries cut.", reasons)?,
-                retries: r.counters(
+                dropped_entries: factory.counter_vec(
+                    "promtail_dropped_entries_total",
+                    "Entries dropped.",
+                    reasons,
+                )?,
+                mutated_bytes: factory.counter_vec(
+                    "promtail_mutated_bytes_total",
+                    "Bytes removed by line truncation.",
+                    reasons,
+                )?,
+                mutated_entries: factory.counter_vec(
+                    "promtail_mutated_entries_total",
+                    "Entries truncated.",
+                    reasons,
+                )?,
+                retries: factory.counter_vec(
                     "promtail_batch_retries_total",
-                    "Batches sent again.",
+                    "Batch retries.",
                     &["host", "tenant"],
                 )?,
                 last_errors: Arc::default(),
-                request_seconds: r.histograms(
+                request_duration: factory.histogram_vec(
                     "promtail_request_duration_seconds",
-                    "Duration of pushes.",
+                    "Duration of push requests.",
                     &["status_code", "host"],
-                    &seconds,
+                    &duration_buckets,
                 )?,
             },
             custom: CustomMetrics::default(),
-            oldest_waiting: r.gauge(
+            oldest_unacknowledged: factory.gauge(
                 "skald_collector_oldest_unacknowledged_seconds",
-                "The age of the oldest line in a file that no server has acknowledged.",
+                "Age of the oldest unacknowledged line in a tailed file.",
             )?,
-            targets_active: r.gauge("promtail_targets_active_total", "Targets that are read.")?,
-            reloads: r.counter("promtail_config_reload_success_total", "Reloads of the configuration.")?,
-            reloads_failed: r.counter("promtail_config_reload_fail_total", "Reloads that failed.")?,
-            syslog_entries: r.counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
-            syslog_errors: r
-                .counter("promtail_syslog_target_parsing_errors_total", "Syslog messages that are none.")?,
-            syslog_empty: r
-                .counter("promtail_syslog_empty_messages_total", "Syslog messages without text.")?,
-            journal_lines: r
+            targets_active: factory.gauge("promtail_targets_active_total", "Active targets.")?,
+            reloads: factory
+                .counter("promtail_config_reload_success_total", "Successful configuration reloads.")?,
+            reload_failures: factory
+                .counter("promtail_config_reload_fail_total", "Failed configuration reloads.")?,
+            syslog_entries: factory
+                .counter("promtail_syslog_target_entries_total", "Syslog messages received.")?,
+            syslog_errors: factory.counter(
+                "promtail_syslog_target_parsing_errors_total",
+                "Syslog messages that failed to parse.",
+            )?,
+            syslog_empty: factory
+                .counter("promtail_syslog_empty_messages_total", "Empty syslog messages.")?,
+            journal_lines: factory
                 .counter("promtail_journal_target_lines_total", "Entries read from the journal.")?,
-            journal_errors: r.counter(
+            journal_errors: factory.counter(
                 "promtail_journal_target_parsing_errors_total",
-                "Entries of the journal without a text or without labels.",
+                "Journal entries without a message or without labels.",
             )?,
-            docker_entries: r.counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
-            gelf_entries: r.counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
-            gelf_errors: r
-                .counter("promtail_gelf_target_parsing_errors_total", "GELF messages that are none.")?,
+            docker_entries: factory
+                .counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
+            gelf_entries: factory.counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
+            gelf_errors: factory.counter(
+                "promtail_gelf_target_parsing_errors_total",
+                "GELF messages that failed to parse.",
+            )?,
             registry,
         })
     }
 
-    /// Returns all metrics as text.
-    pub(crate) fn to_text(&self, now: Timestamp) -> String {
+    /// Encodes all metrics in the Prometheus text exposition format.
+    pub(crate) fn encode_text(&self, now: Timestamp) -> String {
         let mut out = vec![];
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut out) {
-            tracing::warn!(%error, "some metrics cannot be shown");
+            tracing::warn!(%error, "failed to encode metrics");
         }
         let mut out = String::from_utf8_lossy(&out).into_owned();
         self.files.write(&mut out);
@@ -168,44 +190,45 @@ impl Metrics {
 }
 
 impl LineMetrics {
-    /// Counts a line that a stage dropped.
-    pub(crate) fn dropped(&self, reason: &str) {
+    /// Counts a line dropped by a stage.
+    pub(crate) fn record_dropped(&self, reason: &str) {
         self.dropped.with_label_values(&[reason]).inc();
     }
 
-    /// Counts a line that a limit dropped because of a label.
-    pub(crate) fn dropped_by_label(&self, name: &str, value: &str) {
+    /// Counts a line dropped by a per-label rate limit.
+    pub(crate) fn record_dropped_by_label(&self, name: &str, value: &str) {
         self.dropped_by_label.with_label_values(&[name, value]).inc();
     }
 }
 
-/// Returns the value of a label as it stands between quotes.
-pub(crate) fn escaped(value: &str) -> String {
+/// Escapes a label value for the Prometheus text exposition format.
+pub(crate) fn escape_label_value(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
-/// The metrics of `metrics` stages. Their labels are those of the entries, so they differ from series to series.
+/// Metrics defined by `metrics` stages. They take their labels from the entries, so label names vary between
+/// series.
 #[derive(Clone, Default)]
 pub(crate) struct CustomMetrics(Arc<Mutex<BTreeMap<String, Arc<CustomMetric>>>>);
 
-/// The kind of a metric.
+/// The type of a custom metric.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CustomKind {
     Counter,
     Gauge,
-    /// With the upper bounds of its buckets.
+    /// Holds the upper bounds of the buckets.
     Histogram(Vec<f64>),
 }
 
-/// Most series of one metric. Further label sets are not counted.
-const SERIES_MAX: usize = 10_000;
+/// Cardinality limit per metric. Updates for additional label sets are ignored.
+const MAX_SERIES: usize = 10_000;
 
-/// A metric of a `metrics` stage.
+/// A metric defined by a `metrics` stage.
 pub(crate) struct CustomMetric {
     description: String,
     kind: CustomKind,
-    /// Nanoseconds after which a series that does not change is forgotten.
-    idle_max: i64,
+    /// Nanoseconds without an update after which a series expires.
+    max_idle: i64,
     series: Mutex<BTreeMap<String, Series>>,
 }
 
@@ -215,23 +238,24 @@ struct Series {
     value: f64,
     count: u64,
     buckets: Vec<u64>,
-    changed: Timestamp,
+    updated_at: Timestamp,
 }
 
 impl CustomMetrics {
-    /// Returns the metric of that name, which is a new one if there is none of its kind.
-    pub(crate) fn add(
+    /// Returns the existing metric with this name and kind, or registers a new one, replacing any of another
+    /// kind.
+    pub(crate) fn get_or_register(
         &self,
         name: String,
         description: String,
         kind: CustomKind,
-        idle_max: i64,
+        max_idle: i64,
     ) -> Arc<CustomMetric> {
         let mut metrics = self.0.lock();
-        if let Some(known) = metrics.get(&name).filter(|known| known.kind == kind) {
-            return known.clone();
+        if let Some(existing) = metrics.get(&name).filter(|existing| existing.kind == kind) {
+            return existing.clone();
         }
-        let metric = Arc::new(CustomMetric { description, kind, idle_max, series: Mutex::default() });
+        let metric = Arc::new(CustomMetric { description, kind, max_idle, series: Mutex::default() });
         metrics.insert(name, metric.clone());
         metric
     }
@@ -244,36 +268,36 @@ impl CustomMetrics {
 }
 
 impl CustomMetric {
-    /// Changes the value of a series. A histogram takes the value that `change` makes of 0.
-    pub(crate) fn update(&self, labels: &str, now: Timestamp, change: impl FnOnce(&mut f64)) {
-        let mut all = self.series.lock();
-        if !all.contains_key(labels) {
-            if all.len() >= SERIES_MAX {
+    /// Updates a series through `apply`. For a histogram, `apply` starts from 0 and its result is observed.
+    pub(crate) fn update(&self, labels: &str, now: Timestamp, apply: impl FnOnce(&mut f64)) {
+        let mut all_series = self.series.lock();
+        if !all_series.contains_key(labels) {
+            if all_series.len() >= MAX_SERIES {
                 return;
             }
-            all.insert(labels.to_owned(), Series::default());
+            all_series.insert(labels.to_owned(), Series::default());
         }
-        let Some(series) = all.get_mut(labels) else { return };
-        series.changed = now;
+        let Some(series) = all_series.get_mut(labels) else { return };
+        series.updated_at = now;
         match &self.kind {
-            CustomKind::Counter | CustomKind::Gauge => change(&mut series.value),
+            CustomKind::Counter | CustomKind::Gauge => apply(&mut series.value),
             CustomKind::Histogram(bounds) => {
                 let mut value = 0.0;
-                change(&mut value);
+                apply(&mut value);
                 series.value += value;
                 series.count += 1;
                 series.buckets.resize(bounds.len(), 0);
-                let above = bounds.iter().zip(&mut series.buckets).filter(|(bound, _)| value <= **bound);
-                above.for_each(|(_, count)| *count += 1);
+                let matching = bounds.iter().zip(&mut series.buckets).filter(|(bound, _)| value <= **bound);
+                matching.for_each(|(_, count)| *count += 1);
             }
         }
     }
 
-    /// Writes the series; the text fails nowhere, since it is memory.
+    /// Expires idle series and appends the rest to `out`. Writing to a `String` cannot fail.
     fn write(&self, name: &str, out: &mut String, now: Timestamp) {
-        let mut all = self.series.lock();
-        all.retain(|_, series| now.saturating_sub(series.changed) < self.idle_max);
-        if all.is_empty() {
+        let mut all_series = self.series.lock();
+        all_series.retain(|_, series| now.saturating_sub(series.updated_at) < self.max_idle);
+        if all_series.is_empty() {
             return;
         }
         let kind = match &self.kind {
@@ -283,7 +307,7 @@ impl CustomMetric {
         };
         let _ =
             writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", self.description.replace('\n', "\\n"));
-        for (labels, series) in &*all {
+        for (labels, series) in &*all_series {
             let CustomKind::Histogram(bounds) = &self.kind else {
                 let _ = writeln!(out, "{name}{{{labels}}} {}", series.value);
                 continue;

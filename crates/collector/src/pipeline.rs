@@ -1,7 +1,8 @@
-//! Pipelines: the stages that entries run through, compiled once for what they need.
+//! Pipelines: the sequence of stages that processes the entries of a job, as in Promtail's `pipeline_stages`.
 //!
-//! The stages of `match` stand behind it in the same list, and entries that it does not pass go around them. A stage that
-//! takes values out of a line knows which of them a stage or template looks at, and leaves out the rest.
+//! A pipeline is compiled into a flat list. The nested stages of a `match` stage follow it in that list, and
+//! entries that do not match skip them. Compilation also prunes unused outputs: a parsing stage extracts only
+//! the keys that some stage or template reads.
 
 mod capture;
 mod cri;
@@ -11,62 +12,63 @@ mod geoip;
 mod inspect;
 mod json;
 mod labels;
-mod measure;
+mod metrics;
 mod multiline;
 mod stage;
 mod template;
-mod time;
+mod timestamp;
 mod training;
 
 use rustc_hash::FxHashSet;
 use serde_yaml_ng::Value as Yaml;
 use skald_model::Timestamp;
 
-pub(crate) use entry::{Buffers, Entry, HeldEntry, LabelSet, Names, Origin};
-pub(crate) use filter::RateLimit;
+pub(crate) use entry::{BufferedEntry, Buffers, Entry, LabelSet, NameInterner, Origin};
+pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
 pub(crate) use stage::Context;
-pub(crate) use time::rfc3339;
+pub(crate) use timestamp::parse_rfc3339;
 
 use crate::metrics::Metrics;
 use inspect::InspectedStage;
 use stage::{Flow, Stage};
 
-/// The deepest nesting of `match` stages.
-const DEPTH_MAX: usize = 50;
+/// The maximum nesting depth of `match` stages.
+const MAX_DEPTH: usize = 50;
 
 /// A compiled pipeline.
 pub(crate) struct Pipeline(Vec<Box<dyn Stage>>);
 
 impl Pipeline {
-    /// Compiles the stages of a scrape configuration. Each stage shows what it does if `inspects` is true.
+    /// Compiles the stages of a scrape config. If `inspect` is set, each stage prints its changes to stderr.
     pub(crate) fn compile(
         stages: &[Yaml],
-        names: &Names,
+        names: &NameInterner,
         metrics: &Metrics,
-        inspects: bool,
+        inspect: bool,
     ) -> Result<Self, String> {
-        let mut compiler = Compiler { stages: vec![], names, metrics, inspects };
+        let mut compiler = Compiler { stages: vec![], names, metrics, inspect };
         compiler.add_all(stages, 0)?;
         let mut needed = FxHashSet::default();
-        let mut known = true;
+        let mut inputs_known = true;
         for stage in &compiler.stages {
-            known &= stage.reads(&mut |name| needed.extend([name]));
+            inputs_known &= stage.visit_inputs(&mut |name| needed.extend([name]));
         }
-        if known {
-            compiler.stages.iter_mut().for_each(|stage| stage.extract_only(&needed));
+        if inputs_known {
+            compiler.stages.iter_mut().for_each(|stage| stage.prune_outputs(&needed));
         }
         Ok(Self(compiler.stages))
     }
 
-    /// Runs an entry through the stages. `done` gets what comes out, which may also be entries that have waited.
+    /// Runs an entry through the stages. Calls `emit` for each resulting entry, including buffered entries
+    /// that a stage flushes.
     pub(crate) fn run(
         &mut self,
         entry: &mut Entry<'_>,
         context: &mut Context<'_>,
-        done: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
-        self.run_from(0, entry, context, done);
+        self.run_from(0, entry, context, emit);
     }
 
     fn run_from(
@@ -74,80 +76,80 @@ impl Pipeline {
         first: usize,
         entry: &mut Entry<'_>,
         context: &mut Context<'_>,
-        done: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
-        let mut at = first;
-        while let Some(stage) = self.0.get_mut(at) {
+        let mut index = first;
+        while let Some(stage) = self.0.get_mut(index) {
             let flow = stage.run(entry, context);
-            if !context.released.is_empty() {
-                // Only stages that keep the entry release others.
-                let released = std::mem::take(&mut context.released);
-                self.resume(at + 1, &released, entry, context, done);
+            if !context.flushed.is_empty() {
+                // A stage flushes buffered entries only when it also buffers the current one.
+                let flushed = std::mem::take(&mut context.flushed);
+                self.resume(index + 1, &flushed, entry, context, emit);
                 return;
             }
             match flow {
-                Flow::Next => at += 1,
-                Flow::Skip(stages) => at += 1 + stages,
-                Flow::End => return,
+                Flow::Next => index += 1,
+                Flow::Skip(stages) => index += 1 + stages,
+                Flow::Stop => return,
             }
         }
-        done(entry, context);
+        emit(entry, context);
     }
 
     fn resume(
         &mut self,
-        at: usize,
-        released: &[HeldEntry],
+        index: usize,
+        flushed: &[BufferedEntry],
         entry: &mut Entry<'_>,
         context: &mut Context<'_>,
-        done: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
-        for held in released {
-            entry.restore(held);
-            self.run_from(at, entry, context, done);
+        for buffered in flushed {
+            entry.restore(buffered);
+            self.run_from(index, entry, context, emit);
         }
     }
 
-    /// Lets entries go that have waited long enough; all that wait, if `now` is `None`.
-    pub(crate) fn release(
+    /// Flushes the buffered entries whose deadline has passed. `None` forces a final flush.
+    pub(crate) fn flush(
         &mut self,
         now: Option<Timestamp>,
         entry: &mut Entry<'_>,
         context: &mut Context<'_>,
-        done: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
     ) {
-        for at in 0..self.0.len() {
-            let released = self.0[at].release(now);
-            self.resume(at + 1, &released, entry, context, done);
+        for index in 0..self.0.len() {
+            let flushed = self.0[index].flush(now);
+            self.resume(index + 1, &flushed, entry, context, emit);
         }
     }
 
-    /// Returns the time at which the next entry has waited long enough.
-    pub(crate) fn next_release(&self) -> Option<Timestamp> {
-        self.0.iter().filter_map(|stage| stage.next_release()).min()
+    /// Returns the earliest deadline of any buffered entry.
+    pub(crate) fn next_flush_deadline(&self) -> Option<Timestamp> {
+        self.0.iter().filter_map(|stage| stage.next_flush_deadline()).min()
     }
 
-    /// Calls `held` with the origin of each entry that waits.
-    pub(crate) fn each_held(&self, held: &mut dyn FnMut(Origin)) {
-        self.0.iter().for_each(|stage| stage.each_held(&mut |entry| held(entry.origin)));
+    /// Calls `visit` with the origin of each buffered entry.
+    pub(crate) fn for_each_buffered(&self, visit: &mut dyn FnMut(Origin)) {
+        self.0.iter().for_each(|stage| stage.for_each_buffered(&mut |entry| visit(entry.origin)));
     }
 }
 
 struct Compiler<'c> {
     stages: Vec<Box<dyn Stage>>,
-    names: &'c Names,
+    names: &'c NameInterner,
     metrics: &'c Metrics,
-    inspects: bool,
+    inspect: bool,
 }
 
 impl Compiler<'_> {
     fn add_all(&mut self, stages: &[Yaml], depth: usize) -> Result<(), String> {
-        if depth > DEPTH_MAX {
-            return Err(format!("match stages nest deeper than {DEPTH_MAX} levels"));
+        if depth > MAX_DEPTH {
+            return Err(format!("match stages are nested deeper than {MAX_DEPTH} levels"));
         }
         for stage in stages {
             let Yaml::Mapping(stage) = stage else {
-                return Err("pipeline stage must be a map with one key, its name".into());
+                return Err("pipeline stage must be a map with the stage name as its only key".into());
             };
             let mut keys = stage.iter();
             let (Some((name, value)), None) = (keys.next(), keys.next()) else {
@@ -162,14 +164,14 @@ impl Compiler<'_> {
     fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<(), String> {
         let names = self.names;
         let stage: Box<dyn Stage> = match name {
-            "docker" => return self.add_all(&docker(), depth + 1),
+            "docker" => return self.add_all(&docker_stages(), depth + 1),
             "pipeline" => {
-                let stages: Vec<Yaml> = stage::settings(value)?;
+                let stages: Vec<Yaml> = stage::parse_config(value)?;
                 return self.add_all(&stages, depth + 1);
             }
             "match" => {
-                let settings: filter::MatchSettings = stage::settings(value)?;
-                return self.add_match(&settings, depth);
+                let config: filter::MatchConfig = stage::parse_config(value)?;
+                return self.add_match(&config, depth);
             }
             "cri" => Box::new(cri::CriStage::new(value, names)?),
             "regex" => Box::new(capture::RegexStage::new(value, names)?),
@@ -177,20 +179,20 @@ impl Compiler<'_> {
             "logfmt" => Box::new(capture::LogfmtStage::new(value, names)?),
             "json" => Box::new(json::JsonStage::new(value, names)?),
             "template" => Box::new(template::TemplateStage::new(value, names)?),
-            "timestamp" => Box::new(timestamp(value, names)?),
+            "timestamp" => Box::new(timestamp_stage(value, names)?),
             "output" => Box::new(labels::OutputStage::new(value, names)?),
             "labels" => Box::new(labels::LabelsStage::new(value, names)?),
             "static_labels" => Box::new(labels::StaticLabelsStage::new(value, names)?),
             "labeldrop" => Box::new(labels::LabelFilterStage::new(value, names, false)?),
             "labelallow" => Box::new(labels::LabelFilterStage::new(value, names, true)?),
             "structured_metadata" | "non_indexed_labels" => {
-                Box::new(labels::MetadataStage::new(value, names)?)
+                Box::new(labels::StructuredMetadataStage::new(value, names)?)
             }
             "tenant" => Box::new(labels::TenantStage::new(value, names)?),
             "pack" => Box::new(labels::PackStage::new(value, names)?),
             "decolorize" => Box::new(labels::DecolorizeStage),
-            "eventlogmessage" => Box::new(labels::EventMessageStage::new(value, names)?),
-            "metrics" => Box::new(measure::MetricsStage::new(value, names, &self.metrics.custom)?),
+            "eventlogmessage" => Box::new(labels::EventLogMessageStage::new(value, names)?),
+            "metrics" => Box::new(metrics::MetricsStage::new(value, names, &self.metrics.custom)?),
             "multiline" => Box::new(multiline::MultilineStage::new(value)?),
             "drop" => Box::new(filter::DropStage::new(value, names)?),
             "limit" => Box::new(filter::LimitStage::new(value, names)?),
@@ -205,39 +207,40 @@ impl Compiler<'_> {
     }
 
     fn push(&mut self, name: &str, stage: Box<dyn Stage>) {
-        self.stages.push(match self.inspects {
-            true => Box::new(InspectedStage { name: name.to_owned(), names: self.names.clone(), stage }),
-            false => stage,
+        self.stages.push(if self.inspect {
+            Box::new(InspectedStage { name: name.to_owned(), names: self.names.clone(), stage })
+        } else {
+            stage
         });
     }
 
-    /// Adds a `match` stage with the stages inside of it, which it skips for entries that it does not pass.
-    fn add_match(&mut self, settings: &filter::MatchSettings, depth: usize) -> Result<(), String> {
-        let mut stage = filter::MatchStage::new(settings, self.names)?;
+    /// Adds a `match` stage followed by its nested stages, which non-matching entries skip.
+    fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), String> {
+        let mut stage = filter::MatchStage::new(config, self.names)?;
         let outer = std::mem::take(&mut self.stages);
-        let inner = self.add_all(settings.stages.as_deref().unwrap_or_default(), depth + 1);
+        let inner = self.add_all(config.stages.as_deref().unwrap_or_default(), depth + 1);
         let inner_stages = std::mem::replace(&mut self.stages, outer);
         inner?;
-        stage.inner = inner_stages.len();
+        stage.nested_stages = inner_stages.len();
         self.push("match", Box::new(stage));
         self.stages.extend(inner_stages);
         Ok(())
     }
 }
 
-/// Returns the stages that the `docker` stage stands for.
-fn docker() -> Vec<Yaml> {
+/// Returns the stages that the `docker` stage expands to.
+fn docker_stages() -> Vec<Yaml> {
     const STAGES: &str = "
         - json: {expressions: {output: log, stream: stream, timestamp: time}}
         - labels: {stream: }
         - timestamp: {source: timestamp, format: RFC3339Nano}
         - output: {source: output}";
-    serde_yaml_ng::from_str(STAGES).expect("the text above is YAML")
+    serde_yaml_ng::from_str(STAGES).expect("STAGES is valid YAML")
 }
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct TimestampSettings {
+struct TimestampConfig {
     source: String,
     format: String,
     fallback_formats: Vec<String>,
@@ -245,28 +248,28 @@ struct TimestampSettings {
     action_on_failure: Option<String>,
 }
 
-fn timestamp(value: Yaml, names: &Names) -> Result<time::TimestampStage, String> {
-    let s: TimestampSettings = stage::settings(value)?;
-    if s.source.is_empty() {
+fn timestamp_stage(value: Yaml, names: &NameInterner) -> Result<timestamp::TimestampStage, String> {
+    let config: TimestampConfig = stage::parse_config(value)?;
+    if config.source.is_empty() {
         return Err("timestamp source value is required if timestamp is specified".into());
     }
-    if s.format.is_empty() {
+    if config.format.is_empty() {
         return Err("timestamp format is required".into());
     }
-    let location = s.location.unwrap_or_default();
-    let zone = skald_gotext::layout::zone(&location)
+    let location = config.location.unwrap_or_default();
+    let zone = skald_gotext::layout::load_zone(&location)
         .ok_or_else(|| format!("invalid location specified: {location}"))?;
-    let guesses = match s.action_on_failure.as_deref() {
+    let fudge = match config.action_on_failure.as_deref() {
         None | Some("fudge") => true,
         Some("skip") => false,
         Some(other) => return Err(format!("invalid action on failure: {other}; use skip or fudge")),
     };
-    let formats = std::iter::once(&s.format).chain(&s.fallback_formats);
-    Ok(time::TimestampStage {
-        source: names.number(&s.source),
-        formats: formats.map(|name| time::TimeFormat::new(name, zone)).collect(),
-        guesses,
-        last: time::LastTimes::default(),
+    let formats = std::iter::once(&config.format).chain(&config.fallback_formats);
+    Ok(timestamp::TimestampStage {
+        source: names.intern(&config.source),
+        formats: formats.map(|name| timestamp::TimeFormat::new(name, zone)).collect(),
+        fudge,
+        last_timestamps: timestamp::LastTimestamps::default(),
     })
 }
 

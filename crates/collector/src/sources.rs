@@ -1,4 +1,8 @@
-//! Lines that come from elsewhere than files: over HTTP, as syslog messages, on standard input, or from Kubernetes.
+//! Sources other than files: the push API, syslog, GELF, the systemd journal, Docker, Kubernetes events and
+//! standard input.
+//!
+//! A source sends [`LineBatch`]es to an [`Outbox`]. The job reads them from an in-memory [`Inbox`] or from
+//! the disk [`Spool`].
 
 pub(crate) mod docker;
 pub(crate) mod gelf;
@@ -20,150 +24,153 @@ use tokio::sync::{Notify, mpsc};
 
 pub(crate) use push_message::PushRequest;
 
-use crate::feed::{Feed, Mark};
-use crate::job::{Source, Turn};
+use crate::feed::{Checkpoint, Feed};
+use crate::job::{PollResult, Source};
 use crate::pipeline::{LabelSet, Origin};
 use spool::Spool;
 
-/// Most letters that wait for a job. Then senders wait, too.
-const LETTERS_MAX: usize = 64;
+/// Number of batches queued in memory before senders get backpressure.
+const CHANNEL_CAPACITY: usize = 64;
 
-/// Most names of labels that senders may add; the names of a job are never forgotten.
-const NAMES_MAX: usize = 100_000;
+/// Limit on distinct label names per job, because interned names are never freed.
+const MAX_LABEL_NAMES: usize = 100_000;
 
-/// Most label sets that are kept for further lines.
-const LABEL_SETS_MAX: usize = 10_000;
+/// The label set cache is cleared when it reaches this size.
+const MAX_CACHED_LABEL_SETS: usize = 10_000;
 
-/// Most letters of one turn.
-const LETTERS_OF_TURN: usize = 16;
+const MAX_BATCHES_PER_POLL: usize = 16;
 
-/// Lines with the same labels.
+/// Lines that share the same labels.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Letter {
+pub(crate) struct LineBatch {
     /// Sorted by name.
     pub(crate) labels: Vec<(String, String)>,
     pub(crate) lines: Vec<IncomingLine>,
-    /// The place of the letter, if its source wants to know when it was acknowledged.
-    pub(crate) place: Option<Place>,
+    /// Set if the source tracks acknowledgments.
+    pub(crate) ack: Option<AckPosition>,
 }
 
-/// The place of a letter among all of its source. Places of one source never go back.
+/// The position of a batch within its source. The positions of a source never decrease.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
-    /// Moves behind the place once everything up to there is acknowledged.
-    pub(crate) mark: Arc<Mark>,
-    /// The number of the source in its job, not 0.
-    pub(crate) source: u32,
+pub(crate) struct AckPosition {
+    /// Advances past `position` once this batch and all earlier ones are acknowledged.
+    pub(crate) checkpoint: Arc<Checkpoint>,
+    /// Identifies the source within its job. Must not be 0.
+    pub(crate) source_id: u32,
     pub(crate) position: u64,
 }
 
-/// A line that somebody sent.
+/// A line received from a source.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct IncomingLine {
-    /// The present, if the sender tells no time.
+    /// `None` means the current time.
     pub(crate) timestamp: Option<Timestamp>,
     pub(crate) text: Vec<u8>,
     pub(crate) metadata: Vec<(String, String)>,
 }
 
-/// Gives letters to a job.
+/// The sending half of the queue between a source and its job.
 #[derive(Clone)]
 pub(crate) enum Outbox {
-    /// The letters wait in memory, and then at their sender.
-    Memory(mpsc::Sender<Letter>, Arc<Notify>),
-    /// The letters wait on disk.
+    /// A bounded channel, and a handle that wakes the job.
+    Memory(mpsc::Sender<LineBatch>, Arc<Notify>),
+    /// A disk spool, whose contents survive a restart.
     Disk(Arc<Spool>),
 }
 
 impl Outbox {
-    /// Sends a letter. Waits while too many are on their way. Returns false if that is not possible.
-    pub(crate) async fn send(&self, letter: Letter) -> bool {
+    /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped
+    /// or the spool write failed.
+    pub(crate) async fn send(&self, batch: LineBatch) -> bool {
         match self {
-            Self::Memory(letters, wake) => {
-                let sent = letters.send(letter).await.is_ok();
+            Self::Memory(sender, wake) => {
+                let sent = sender.send(batch).await.is_ok();
                 wake.notify_one();
                 sent
             }
-            Self::Disk(spool) => spool.put(letter, SystemClock.now()).await,
+            Self::Disk(spool) => spool.push(batch, SystemClock.now()).await,
         }
     }
 
-    /// Tells the job that nothing more will come from here.
+    /// Drops this sender and wakes the job, so that it can detect a closed channel.
     pub(crate) fn close(self) {
-        if let Self::Memory(letters, wake) = self {
-            drop(letters);
+        if let Self::Memory(sender, wake) = self {
+            drop(sender);
             wake.notify_one();
         }
     }
 }
 
-/// Takes the letters for a job out of memory.
+/// The receiving half of an in-memory queue.
 pub(crate) struct Inbox {
-    letters: mpsc::Receiver<Letter>,
-    label_sets: LabelSets,
+    receiver: mpsc::Receiver<LineBatch>,
+    label_sets: LabelSetCache,
 }
 
-/// Creates the two ends of a way for letters through memory. The job ends when all outboxes are gone.
-pub(crate) fn letters(wake: &Arc<Notify>) -> (Outbox, Inbox) {
-    let (sender, receiver) = mpsc::channel(LETTERS_MAX);
-    (Outbox::Memory(sender, wake.clone()), Inbox { letters: receiver, label_sets: LabelSets::default() })
+/// Creates a bounded in-memory queue. The job ends when all outboxes have been dropped.
+pub(crate) fn memory_channel(wake: &Arc<Notify>) -> (Outbox, Inbox) {
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+    (Outbox::Memory(sender, wake.clone()), Inbox { receiver, label_sets: LabelSetCache::default() })
 }
 
-/// The labels of letters, as the feed knows them.
+/// Caches the feed's interned [`LabelSet`] for each list of label pairs.
 #[derive(Default)]
-struct LabelSets(HashMap<Vec<(String, String)>, Arc<LabelSet>>);
+struct LabelSetCache(HashMap<Vec<(String, String)>, Arc<LabelSet>>);
 
-impl LabelSets {
-    /// Returns the set of these labels; `None` if senders have used too many names.
-    fn find(&mut self, labels: Vec<(String, String)>, feed: &mut Feed) -> Option<Arc<LabelSet>> {
-        if let Some(known) = self.0.get(&labels) {
-            return Some(known.clone());
+impl LabelSetCache {
+    /// Returns the label set for `labels`, or `None` if it is not cached and the job exceeds
+    /// [`MAX_LABEL_NAMES`].
+    fn get_or_insert(&mut self, labels: Vec<(String, String)>, feed: &mut Feed) -> Option<Arc<LabelSet>> {
+        if let Some(cached) = self.0.get(&labels) {
+            return Some(cached.clone());
         }
-        if feed.names.len() > NAMES_MAX {
-            tracing::error!(
-                names = NAMES_MAX,
-                "senders have used too many names of labels; their lines are dropped"
-            );
+        if feed.names.len() > MAX_LABEL_NAMES {
+            tracing::error!(names = MAX_LABEL_NAMES, "too many distinct label names, dropping lines");
             return None;
         }
-        if self.0.len() >= LABEL_SETS_MAX {
+        if self.0.len() >= MAX_CACHED_LABEL_SETS {
             self.0.clear();
         }
         let pairs = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let new = feed.label_set(pairs);
-        self.0.insert(labels, new.clone());
-        Some(new)
+        let label_set = feed.new_label_set(pairs);
+        self.0.insert(labels, label_set.clone());
+        Some(label_set)
     }
 }
 
 impl Inbox {
-    fn take(&mut self, letter: Letter, feed: &mut Feed, now: Timestamp) {
-        let Some(labels) = self.label_sets.find(letter.labels, feed) else { return };
+    fn push_to_feed(&mut self, batch: LineBatch, feed: &mut Feed, now: Timestamp) {
+        let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return };
         let mut origin = Origin::default();
-        if let Some(Place { mark, source, position }) = letter.place {
-            feed.know_file(source, &mark);
-            origin = Origin { file: source, start: position };
+        if let Some(AckPosition { checkpoint, source_id, position }) = batch.ack {
+            feed.ensure_registered(source_id, &checkpoint);
+            origin = Origin { file: source_id, start: position };
         }
-        for (at, line) in letter.lines.iter().enumerate() {
-            // The letter counts as taken with its last line.
-            let next = origin.start + u64::from(at + 1 == letter.lines.len());
-            feed.lines(&line.text, &labels, now).take_with(line.timestamp, &line.metadata, origin, next);
+        for (index, line) in batch.lines.iter().enumerate() {
+            // Only the last line advances the position past the batch.
+            let next_position = origin.start + u64::from(index + 1 == batch.lines.len());
+            feed.line_writer(&line.text, &labels, now).push_with_metadata(
+                line.timestamp,
+                &line.metadata,
+                origin,
+                next_position,
+            );
         }
     }
 }
 
 impl Source for Inbox {
-    fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn {
-        for _ in 0..LETTERS_OF_TURN {
-            if feed.is_full() || feed.wait_until() > now {
-                return Turn::More;
+    fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
+        for _ in 0..MAX_BATCHES_PER_POLL {
+            if feed.is_full() || feed.throttled_until() > now {
+                return PollResult::More;
             }
-            match self.letters.try_recv() {
-                Ok(letter) => self.take(letter, feed, now),
-                Err(mpsc::error::TryRecvError::Empty) => return Turn::Idle(now + 3_600_000_000_000),
-                Err(mpsc::error::TryRecvError::Disconnected) => return Turn::End,
+            match self.receiver.try_recv() {
+                Ok(batch) => self.push_to_feed(batch, feed, now),
+                Err(mpsc::error::TryRecvError::Empty) => return PollResult::Idle(now + 3_600_000_000_000),
+                Err(mpsc::error::TryRecvError::Disconnected) => return PollResult::End,
             }
         }
-        Turn::More
+        PollResult::More
     }
 }

@@ -1,4 +1,4 @@
-//! The state of a running collector, as its server tells it and as `status` shows it.
+//! The `status` subcommand, and the response type of the `/status` endpoint that it queries.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use url::Url;
 
 use crate::config::HttpConfig;
 
-/// The address of a collector on this machine with the default port.
-const ADDRESS: &str = "http://127.0.0.1:9080";
+/// A local collector on the default port.
+const DEFAULT_ADDRESS: &str = "http://127.0.0.1:9080";
 
-/// How far a collector is.
+/// The delivery lag and client errors of a running collector.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) files: Vec<FileStatus>,
     pub(crate) errors: Vec<ClientError>,
 }
 
-/// How far a file was sent and acknowledged.
+/// The delivery lag of one file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FileStatus {
     pub(crate) job: String,
     pub(crate) path: Arc<str>,
     pub(crate) behind_bytes: u64,
-    /// The age of the oldest line that is not acknowledged.
+    /// The age of the oldest unacknowledged line.
     pub(crate) behind_seconds: u64,
 }
 
@@ -40,36 +40,37 @@ pub(crate) struct ClientError {
     pub(crate) error: String,
 }
 
-/// Asks a collector for its state and prints it.
-#[expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a command for people")]
+/// Fetches and prints a collector's status. The optional first argument is its base URL.
+#[expect(clippy::print_stdout, clippy::print_stderr, reason = "command output")]
 pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
-    let address = arguments.next().unwrap_or_else(|| ADDRESS.into());
-    match ask(&address) {
+    let address = arguments.next().unwrap_or_else(|| DEFAULT_ADDRESS.into());
+    match fetch_status(&address) {
         Ok(status) => {
-            print!("{}", show(&status));
+            print!("{}", format_status(&status));
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("failed to ask the collector at {address}: {error}");
+            eprintln!("failed to get collector status from {address}: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn ask(address: &str) -> Result<Status, String> {
+fn fetch_status(address: &str) -> Result<Status, String> {
     let url: Url = format!("{}/status", address.trim_end_matches('/')).parse().map_err(|e| format!("{e}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| e.to_string())?.block_on(async {
         let client = HttpConfig::default().client(HeaderMap::new(), Duration::from_secs(10))?;
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };
-        let answer =
-            client.fetch(&request, &RetryPolicy::ONCE, |_, _| {}).await.map_err(|e| e.to_string())?;
-        serde_json::from_slice(&answer).map_err(|e| format!("this is no collector: {e}"))
+        let body =
+            client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map_err(|e| e.to_string())?;
+        serde_json::from_slice(&body)
+            .map_err(|e| format!("unexpected response, expected a collector status: {e}"))
     })
 }
 
-/// Returns the state as a table, the files that are furthest behind first.
-fn show(status: &Status) -> String {
+/// Formats the status as a table, sorted by descending lag.
+fn format_status(status: &Status) -> String {
     let mut files: Vec<_> = status.files.iter().collect();
     files.sort_by_key(|file| std::cmp::Reverse((file.behind_seconds, file.behind_bytes)));
     let mut out = format!("{:>14} {:>10}  {:<20} FILE\n", "BYTES BEHIND", "SECONDS", "JOB");
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_are_behind_come_first() {
+    fn sorts_files_by_descending_lag() {
         let file = |path: &str, behind_seconds| FileStatus {
             job: "j".into(),
             path: path.into(),
@@ -96,9 +97,10 @@ mod tests {
             behind_seconds,
         };
         let error = ClientError { client: "store:3100".into(), seconds_ago: 7, error: "no".into() };
-        let shown = show(&Status { files: vec![file("/a", 0), file("/b", 60)], errors: vec![error] });
-        let lines: Vec<&str> = shown.lines().collect();
-        assert!(lines[1].ends_with("/b") && lines[2].ends_with("/a"), "{shown}");
+        let output =
+            format_status(&Status { files: vec![file("/a", 0), file("/b", 60)], errors: vec![error] });
+        let lines: Vec<&str> = output.lines().collect();
+        assert!(lines[1].ends_with("/b") && lines[2].ends_with("/a"), "{output}");
         assert_eq!(lines[3], "last error of store:3100, 7 s ago: no");
     }
 }

@@ -1,4 +1,4 @@
-//! From discovered groups to targets: relabeling, and what of them is shown.
+//! File targets: relabels discovered target groups, and tracks each job's targets and read progress.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{Hash as _, Hasher as _};
@@ -11,143 +11,155 @@ use rustc_hash::FxHasher;
 use skald_model::Timestamp;
 
 use crate::config::TargetGroup;
-use crate::files::{Exclusion, Folders, Pattern};
+use crate::files::{DirCache, ExcludePattern, GlobPattern};
 use crate::relabel::{Relabeling, TargetLabels};
 
-/// Files that are read with the same labels.
+/// A set of files, selected by a glob pattern, that share the same labels.
 #[derive(Clone, Debug)]
 pub(crate) struct FileTarget {
-    /// Tells targets apart, also from one run to the next.
+    /// Identifies the target. Stable across restarts.
     pub(crate) hash: u64,
-    /// The labels without those that begin with `__`.
+    /// The labels, excluding internal ones that start with `__`.
     pub(crate) labels: TargetLabels,
     pub(crate) path: String,
-    pattern: Pattern,
-    exclusion: Option<Exclusion>,
+    pattern: GlobPattern,
+    exclude: Option<ExcludePattern>,
 }
 
 impl FileTarget {
     fn new(labels: &TargetLabels) -> Result<Self, String> {
         let path = labels.get("__path__").cloned().ok_or("no path for target")?;
-        let exclusion = labels.get("__path_exclude__").map(|text| Exclusion::new(text)).transpose()?;
-        let public: TargetLabels = labels
+        let exclude =
+            labels.get("__path_exclude__").map(|pattern| ExcludePattern::new(pattern)).transpose()?;
+        let public_labels: TargetLabels = labels
             .iter()
             .filter(|(name, _)| !name.starts_with("__"))
             .map(|(n, v)| (n.clone(), v.clone()))
             .collect();
-        // This hasher gives the same number in every run.
-        let mut hash = FxHasher::default();
-        (&public, &path).hash(&mut hash);
-        Ok(Self { hash: hash.finish(), labels: public, pattern: Pattern::new(&path)?, path, exclusion })
+        // `FxHasher` has no random seed, so the hash is stable across restarts.
+        let mut hasher = FxHasher::default();
+        (&public_labels, &path).hash(&mut hasher);
+        Ok(Self {
+            hash: hasher.finish(),
+            labels: public_labels,
+            pattern: GlobPattern::new(&path)?,
+            path,
+            exclude,
+        })
     }
 
-    /// Returns the files that match.
-    pub(crate) fn files(&self, folders: &mut Folders) -> Vec<PathBuf> {
-        self.without_excluded(self.pattern.files(Path::new(&self.path).is_absolute(), folders))
+    /// Returns all files that match the target.
+    pub(crate) fn find_files(&self, dir_cache: &mut DirCache) -> Vec<PathBuf> {
+        self.without_excluded(self.pattern.find_files(Path::new(&self.path).is_absolute(), dir_cache))
     }
 
-    /// Returns the files that match and lie at a place or below it.
-    pub(crate) fn files_at(&self, place: &Path, folders: &mut Folders) -> Vec<PathBuf> {
-        if place.is_absolute() != Path::new(&self.path).is_absolute() {
+    /// Returns the matching files at or below `root`.
+    pub(crate) fn find_files_under(&self, root: &Path, dir_cache: &mut DirCache) -> Vec<PathBuf> {
+        if root.is_absolute() != Path::new(&self.path).is_absolute() {
             return vec![];
         }
-        self.without_excluded(self.pattern.files_at(place, folders))
+        self.without_excluded(self.pattern.find_files_under(root, dir_cache))
     }
 
     fn without_excluded(&self, mut files: Vec<PathBuf>) -> Vec<PathBuf> {
-        files.retain(|file| self.exclusion.as_ref().is_none_or(|exclusion| !exclusion.matches(file)));
+        files.retain(|file| self.exclude.as_ref().is_none_or(|exclude| !exclude.matches(file)));
         files
     }
 }
 
-/// A target that is not read, and why.
+/// A discovered target that is not tailed, and the reason.
 #[derive(Clone, Debug)]
 pub(crate) struct DroppedTarget {
     pub(crate) reason: String,
     pub(crate) discovered: TargetLabels,
 }
 
-/// How far a file was read.
+/// The position and size of a file, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FileProgress {
     pub(crate) position: u64,
     pub(crate) size: u64,
-    /// The time since when the oldest line waits that is not acknowledged.
-    pub(crate) waits_since: Option<Timestamp>,
+    /// The time since which the oldest unacknowledged line has been pending.
+    pub(crate) unacknowledged_since: Option<Timestamp>,
 }
 
-/// The targets of a job as discovery finds them, for those who read and those who look.
+/// The current targets of a job. Service discovery updates them, the file source tails them and reports its
+/// progress, and the HTTP server displays both.
 #[derive(Default)]
-pub(crate) struct TargetBoard(Mutex<Board>);
+pub(crate) struct TargetRegistry(Mutex<RegistryState>);
 
 #[derive(Default)]
-struct Board {
+struct RegistryState {
     version: u64,
     targets: Arc<Vec<Arc<FileTarget>>>,
-    /// The groups of the last discovery by their address in memory, so that only new ones are relabeled.
-    relabeled: HashMap<usize, RelabeledGroup>,
+    /// The groups from the last sync, keyed by pointer address, so that only new groups are relabeled.
+    relabel_cache: HashMap<usize, RelabeledGroup>,
     discovered: Vec<(u64, TargetLabels)>,
     dropped: Vec<DroppedTarget>,
-    /// The files that are read, each with the hash of its target.
+    /// The files being tailed, keyed by target hash and path.
     files: BTreeMap<(u64, Arc<str>), FileProgress>,
-    waits_since: Option<Timestamp>,
+    unacknowledged_since: Option<Timestamp>,
 }
 
 #[derive(Clone)]
 struct RelabeledGroup {
-    /// Keeps the address from being used again.
+    /// Keeps the allocation alive, so that its address is not reused while it serves as a cache key.
     _group: Arc<TargetGroup>,
     targets: Arc<Vec<RelabeledTarget>>,
 }
 
-/// A target, or the reason why it is none, with the labels that were discovered.
+/// A target or the reason it was dropped, and its labels before relabeling.
 type RelabeledTarget = (Result<Arc<FileTarget>, String>, TargetLabels);
 
-/// The targets of a job, as pages show them.
+/// A point-in-time copy of a [`TargetRegistry`], for the status pages.
 #[derive(Clone, Default)]
-pub(crate) struct BoardView {
+pub(crate) struct RegistrySnapshot {
     pub(crate) targets: Arc<Vec<Arc<FileTarget>>>,
-    /// The labels with which each target was discovered, by its hash.
+    /// The hash of each target and its labels before relabeling.
     pub(crate) discovered: Vec<(u64, TargetLabels)>,
     pub(crate) dropped: Vec<DroppedTarget>,
-    /// The files with the hashes of their targets, in the order of these.
+    /// The target hash, path and progress of each file, sorted by target hash.
     pub(crate) files: Vec<(u64, Arc<str>, FileProgress)>,
 }
 
-impl BoardView {
-    /// Returns the files of a target.
-    pub(crate) fn files_of(&self, target: u64) -> &[(u64, Arc<str>, FileProgress)] {
+impl RegistrySnapshot {
+    /// Returns the files of the target with the given hash.
+    pub(crate) fn files_for_target(&self, target: u64) -> &[(u64, Arc<str>, FileProgress)] {
         let first = self.files.partition_point(|(other, ..)| *other < target);
         let len = self.files[first..].partition_point(|(other, ..)| *other == target);
         &self.files[first..first + len]
     }
 }
 
-impl TargetBoard {
-    /// Returns the targets, and a number that changes with them.
+impl TargetRegistry {
+    /// Returns a version number, which increases with every sync, and the targets.
     pub(crate) fn targets(&self) -> (u64, Arc<Vec<Arc<FileTarget>>>) {
-        let board = self.0.lock();
-        (board.version, board.targets.clone())
+        let state = self.0.lock();
+        (state.version, state.targets.clone())
     }
 
-    /// Takes the groups that discovery has found. Targets that are equal are one.
-    pub(crate) fn discover(
+    /// Relabels `groups` and replaces the current targets with the result. Deduplicates targets with equal
+    /// labels and path.
+    pub(crate) fn sync(
         &self,
         groups: &[Arc<TargetGroup>],
         relabeling: &Relabeling,
         host: &str,
         active: &IntGauge,
     ) {
-        let known = std::mem::take(&mut self.0.lock().relabeled);
-        let (mut targets, mut discovered, mut dropped) = (vec![], vec![], vec![]);
-        let (mut relabeled, mut hashes) = (HashMap::new(), HashSet::new());
+        let previous_cache = std::mem::take(&mut self.0.lock().relabel_cache);
+        let mut targets = vec![];
+        let mut discovered = vec![];
+        let mut dropped = vec![];
+        let mut relabel_cache = HashMap::new();
+        let mut seen_hashes = HashSet::new();
         for group in groups {
             let address = Arc::as_ptr(group).addr();
-            let done = known.get(&address).cloned();
-            let done = done.unwrap_or_else(|| RelabeledGroup::new(group.clone(), relabeling, host));
-            for (target, labels) in done.targets.iter() {
+            let relabeled = previous_cache.get(&address).cloned();
+            let relabeled = relabeled.unwrap_or_else(|| RelabeledGroup::new(group.clone(), relabeling, host));
+            for (target, labels) in relabeled.targets.iter() {
                 match target {
-                    Ok(target) if hashes.insert(target.hash) => {
+                    Ok(target) if seen_hashes.insert(target.hash) => {
                         discovered.push((target.hash, labels.clone()));
                         targets.push(target.clone());
                     }
@@ -157,60 +169,68 @@ impl TargetBoard {
                     }
                 }
             }
-            relabeled.insert(address, done);
+            relabel_cache.insert(address, relabeled);
         }
-        let mut board = self.0.lock();
-        active.add(targets.len() as i64 - board.targets.len() as i64);
-        board.version += 1;
-        (board.targets, board.relabeled) = (Arc::new(targets), relabeled);
-        (board.discovered, board.dropped) = (discovered, dropped);
+        let mut state = self.0.lock();
+        active.add(targets.len() as i64 - state.targets.len() as i64);
+        state.version += 1;
+        state.targets = Arc::new(targets);
+        state.relabel_cache = relabel_cache;
+        state.discovered = discovered;
+        state.dropped = dropped;
     }
 
-    /// Shows how far a file was read.
-    pub(crate) fn show_file(&self, target: u64, path: &Arc<str>, progress: FileProgress, active: &IntGauge) {
+    /// Records a file's progress. Increments `active` if the file is new.
+    pub(crate) fn update_file(
+        &self,
+        target: u64,
+        path: &Arc<str>,
+        progress: FileProgress,
+        active: &IntGauge,
+    ) {
         if self.0.lock().files.insert((target, path.clone()), progress).is_none() {
             active.inc();
         }
     }
 
-    /// Forgets a file that is no longer read.
-    pub(crate) fn hide_file(&self, target: u64, path: &Arc<str>, active: &IntGauge) {
+    /// Removes a file that is no longer tailed, and decrements `active`.
+    pub(crate) fn remove_file(&self, target: u64, path: &Arc<str>, active: &IntGauge) {
         if self.0.lock().files.remove(&(target, path.clone())).is_some() {
             active.dec();
         }
     }
 
-    /// Notes since when the oldest line of all files waits that is not acknowledged.
-    pub(crate) fn set_waits_since(&self, time: Option<Timestamp>) {
-        self.0.lock().waits_since = time;
+    /// Records the time since which the job's oldest unacknowledged line has been pending.
+    pub(crate) fn set_unacknowledged_since(&self, time: Option<Timestamp>) {
+        self.0.lock().unacknowledged_since = time;
     }
 
-    /// Returns what was noted last.
-    pub(crate) fn waits_since(&self) -> Option<Timestamp> {
-        self.0.lock().waits_since
+    /// Returns the value last passed to [`Self::set_unacknowledged_since`].
+    pub(crate) fn unacknowledged_since(&self) -> Option<Timestamp> {
+        self.0.lock().unacknowledged_since
     }
 
-    /// Returns true if a file is read.
+    /// Returns `true` if at least one file is being tailed.
     pub(crate) fn is_ready(&self) -> bool {
         !self.0.lock().files.is_empty()
     }
 
-    pub(crate) fn view(&self) -> BoardView {
-        let board = self.0.lock();
-        BoardView {
-            targets: board.targets.clone(),
-            discovered: board.discovered.clone(),
-            dropped: board.dropped.clone(),
-            files: board.files.iter().map(|((target, path), file)| (*target, path.clone(), *file)).collect(),
+    pub(crate) fn snapshot(&self) -> RegistrySnapshot {
+        let state = self.0.lock();
+        RegistrySnapshot {
+            targets: state.targets.clone(),
+            discovered: state.discovered.clone(),
+            dropped: state.dropped.clone(),
+            files: state.files.iter().map(|((target, path), file)| (*target, path.clone(), *file)).collect(),
         }
     }
 
-    /// Takes the targets out of the metrics.
+    /// Clears the registry and subtracts its targets and files from the gauges.
     pub(crate) fn close(&self, targets_active: &IntGauge, files_active: &IntGauge) {
-        let mut board = self.0.lock();
-        targets_active.sub(board.targets.len() as i64);
-        files_active.sub(board.files.len() as i64);
-        *board = Board::default();
+        let mut state = self.0.lock();
+        targets_active.sub(state.targets.len() as i64);
+        files_active.sub(state.files.len() as i64);
+        *state = RegistryState::default();
     }
 }
 
@@ -218,22 +238,22 @@ impl RelabeledGroup {
     fn new(group: Arc<TargetGroup>, relabeling: &Relabeling, host: &str) -> Self {
         let target = |labels: TargetLabels| {
             let mut relabeled = labels.clone();
-            let kept = relabeling.apply(&mut relabeled);
-            let other_host = relabeled.get("__host__").is_some_and(|wanted| wanted != host);
-            let target = match (kept, other_host) {
+            let is_kept = relabeling.apply(&mut relabeled);
+            let is_other_host = relabeled.get("__host__").is_some_and(|target_host| target_host != host);
+            let target = match (is_kept, is_other_host) {
                 (false, _) => Err("dropped by relabeling".to_owned()),
                 (_, true) => Err(format!("ignoring target, wrong host (want {host:?})")),
                 _ => FileTarget::new(&relabeled).map(Arc::new),
             };
             (target, labels)
         };
-        let targets = Arc::new(labels_of(&group).into_iter().map(target).collect());
+        let targets = Arc::new(expand_group(&group).into_iter().map(target).collect());
         Self { _group: group, targets }
     }
 }
 
-/// Returns the labels of each target of a group. A group without targets is one on this machine.
-fn labels_of(group: &TargetGroup) -> Vec<TargetLabels> {
+/// Returns the labels of each target in a group. A group without addresses has one target, `localhost`.
+fn expand_group(group: &TargetGroup) -> Vec<TargetLabels> {
     let localhost = ["localhost".to_owned()];
     let addresses = if group.targets.is_empty() { &localhost[..] } else { &group.targets };
     let labels = |address: &String| {
@@ -250,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_of_other_hosts_and_without_a_path_are_dropped_and_equal_ones_are_one() {
+    fn drops_invalid_targets_and_deduplicates() {
         let group = |pairs: &[(&str, &str)]| {
             let labels = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
             Arc::new(TargetGroup { targets: vec!["a".into(), "b".into()], labels })
@@ -260,10 +280,10 @@ mod tests {
             group(&[("job", "theirs"), ("__path__", "/x"), ("__host__", "there")]),
             group(&[("job", "none")]),
         ];
-        let (board, active) = (TargetBoard::default(), IntGauge::new("a", "a").unwrap());
-        board.discover(&groups, &Relabeling::default(), "here", &active);
-        let view = board.view();
-        assert_eq!((view.targets.len(), view.dropped.len(), active.get()), (1, 4, 1));
-        assert_eq!(view.targets[0].labels, [("job".to_owned(), "mine".to_owned())].into());
+        let (registry, active) = (TargetRegistry::default(), IntGauge::new("a", "a").unwrap());
+        registry.sync(&groups, &Relabeling::default(), "here", &active);
+        let snapshot = registry.snapshot();
+        assert_eq!((snapshot.targets.len(), snapshot.dropped.len(), active.get()), (1, 4, 1));
+        assert_eq!(snapshot.targets[0].labels, [("job".to_owned(), "mine".to_owned())].into());
     }
 }

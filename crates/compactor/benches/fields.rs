@@ -1,7 +1,7 @@
-//! The CPU time that a block of JSON lines takes to write, by the number of different keys that the lines have. Columns for fields may
-//! not cost a tenant with very many keys more than one with few.
+//! Measures the CPU time to write a block of JSON lines, by the number of distinct keys. The cost of field
+//! columns must not grow with key cardinality.
 
-#![allow(clippy::print_stdout, reason = "it tells what it has measured")]
+#![allow(clippy::print_stdout, reason = "benchmarks print their results")]
 
 use std::fmt::Write as _;
 
@@ -10,29 +10,29 @@ use skald_model::time::SECOND;
 use skald_model::{Labels, LabelsRef, StreamId, TenantId};
 use skald_storage::block::{BlockOptions, BlockWriter};
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+type BenchResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-/// The server has this allocator too.
+/// The same allocator as in the server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const LINES: usize = 200_000;
-const KEYS_OF_LINE: usize = 12;
-/// The best of so many rounds counts.
+const KEYS_PER_LINE: usize = 12;
+/// The fastest round is reported.
 const ROUNDS: usize = 7;
 /// 2026-01-15
 const START: i64 = 1_768_471_200 * SECOND;
 
-fn main() -> Outcome<()> {
+fn main() -> BenchResult<()> {
     println!("{:>8} {:>10} {:>16} {:>14}", "keys", "MB", "CPU ms, columns", "CPU ms, none");
-    for keys in [KEYS_OF_LINE, 100, 1000, 10_000, 100_000] {
-        let lines = lines(keys);
+    for keys in [KEYS_PER_LINE, 100, 1000, 10_000, 100_000] {
+        let lines = generate_lines(keys);
         let mut best = [f64::INFINITY; 2];
         for _ in 0..ROUNDS {
             for (has_columns, best) in [true, false].into_iter().zip(&mut best) {
-                let before = cpu_ms()?;
+                let before = thread_cpu_ms()?;
                 write_block(&lines, has_columns)?;
-                *best = best.min(cpu_ms()? - before);
+                *best = best.min(thread_cpu_ms()? - before);
             }
         }
         let bytes: usize = lines.iter().map(String::len).sum();
@@ -41,15 +41,15 @@ fn main() -> Outcome<()> {
     Ok(())
 }
 
-/// Returns lines that each have some of so many keys, with small numbers and words. They are in any order, but if there are no more
-/// than a line has, all lines have them in the same.
-fn lines(keys: usize) -> Vec<String> {
-    let mut random = fastrand::Rng::with_seed(keys as u64);
+/// Generates JSON lines with small numbers and words as values. Each line draws its keys at random from
+/// `keys` distinct ones. If `keys` equals `KEYS_PER_LINE`, all lines have the same keys in the same order.
+fn generate_lines(keys: usize) -> Vec<String> {
+    let mut rng = fastrand::Rng::with_seed(keys as u64);
     let mut line = || {
         let mut line = String::from("{");
-        for position in 0..KEYS_OF_LINE {
-            let (key, value) = (random.usize(..keys), random.usize(..1000));
-            let key = if keys == KEYS_OF_LINE { position } else { key };
+        for position in 0..KEYS_PER_LINE {
+            let (key, value) = (rng.usize(..keys), rng.usize(..1000));
+            let key = if keys == KEYS_PER_LINE { position } else { key };
             let comma = if position > 0 { "," } else { "" };
             let _ = match key % 2 {
                 0 => write!(line, r#"{comma}"service_{key}_ms":{value}"#),
@@ -61,22 +61,23 @@ fn lines(keys: usize) -> Vec<String> {
     (0..LINES).map(|_| line()).collect()
 }
 
-fn write_block(lines: &[String], has_columns: bool) -> Outcome<()> {
+fn write_block(lines: &[String], has_columns: bool) -> BenchResult<()> {
     let labels = Labels::from_pairs([("app", "a")]);
     let mut writer = BlockWriter::new(&BlockOptions::default())?;
     if has_columns {
-        writer.find_fields(Config::default().field_options().ok_or("no columns by default")?);
+        writer.enable_field_columns(
+            Config::default().field_options().ok_or("field columns are disabled by default")?,
+        );
     }
-    writer.begin_stream(&labels, StreamId::of(&TenantId::new("bench")?, labels.as_ref()))?;
-    for (number, line) in lines.iter().enumerate() {
-        writer.row(START + number as i64, line.as_bytes(), LabelsRef::EMPTY)?;
+    writer.begin_stream(&labels, StreamId::new(&TenantId::new("bench")?, labels.as_ref()))?;
+    for (index, line) in lines.iter().enumerate() {
+        writer.add_row(START + index as i64, line.as_bytes(), LabelsRef::EMPTY)?;
     }
     writer.finish()?;
     Ok(())
 }
 
-/// Returns the CPU time of this thread.
-fn cpu_ms() -> Outcome<f64> {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat")?;
-    Ok(text.split(' ').next().ok_or("the system does not tell")?.parse::<f64>()? / 1e6)
+fn thread_cpu_ms() -> BenchResult<f64> {
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat")?;
+    Ok(schedstat.split(' ').next().ok_or("failed to parse schedstat")?.parse::<f64>()? / 1e6)
 }

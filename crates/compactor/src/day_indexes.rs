@@ -1,4 +1,4 @@
-//! Keeps the day indexes of a table, which save opening all blocks of a day.
+//! Maintenance of day indexes, which let series queries avoid opening every block of a day.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,66 +12,67 @@ use tokio::time::Instant;
 
 use crate::Compactor;
 
-/// The indexes that tenants have, as far as this compactor has listed or written them.
+/// The day indexes of each tenant that this compactor has listed or written.
 #[derive(Default)]
-pub(crate) struct KnownDayIndexes(Mutex<HashMap<TenantId, BTreeSet<DayIndexName>>>);
+pub(crate) struct DayIndexRegistry(Mutex<HashMap<TenantId, BTreeSet<DayIndexName>>>);
 
-impl KnownDayIndexes {
-    pub(crate) fn retain(&self, is_known: impl Fn(&TenantId) -> bool) {
-        self.0.lock().retain(|tenant, _| is_known(tenant));
+impl DayIndexRegistry {
+    pub(crate) fn retain(&self, keep: impl Fn(&TenantId) -> bool) {
+        self.0.lock().retain(|tenant, _| keep(tenant));
     }
 }
 
 impl Compactor {
-    /// Writes the indexes that days lack, the newest first, and removes those that fit no day any more. Without them only questions
-    /// about series are slower, so a failure is no reason to end a pass.
-    pub(crate) async fn keep_day_indexes(&self, tenant: &TenantId, snapshot: &Snapshot, deadline: Instant) {
-        let known = self.day_indexes.0.lock().remove(tenant);
-        match self.try_keep_day_indexes(tenant, snapshot, known, deadline).await {
-            Ok(known) => drop(self.day_indexes.0.lock().insert(tenant.clone(), known)),
-            Err(error) => tracing::warn!(%tenant, %error, "failed to keep the indexes of days"),
+    /// Writes missing day indexes, newest first, and deletes stale ones. Errors are only logged, because a
+    /// missing index only slows down series queries.
+    pub(crate) async fn update_day_indexes(&self, tenant: &TenantId, snapshot: &Snapshot, deadline: Instant) {
+        let existing = self.day_indexes.0.lock().remove(tenant);
+        match self.try_update_day_indexes(tenant, snapshot, existing, deadline).await {
+            Ok(existing) => drop(self.day_indexes.0.lock().insert(tenant.clone(), existing)),
+            Err(error) => tracing::warn!(%tenant, %error, "failed to update day indexes"),
         }
     }
 
-    async fn try_keep_day_indexes(
+    async fn try_update_day_indexes(
         &self,
         tenant: &TenantId,
         snapshot: &Snapshot,
-        known: Option<BTreeSet<DayIndexName>>,
+        existing: Option<BTreeSet<DayIndexName>>,
         deadline: Instant,
     ) -> table::Result<BTreeSet<DayIndexName>> {
-        let indexes = DayIndexes::new(&self.parts.catalog, tenant);
-        let mut known = match known {
-            Some(known) => known,
-            None => indexes.names().await?.into_iter().collect(),
+        let indexes = DayIndexes::new(&self.deps.catalog, tenant);
+        let mut existing = match existing {
+            Some(existing) => existing,
+            None => indexes.list().await?.into_iter().collect(),
         };
-        let now = self.parts.clock.now();
-        let quiet = i64::try_from(self.config.close_after.as_secs()).unwrap_or(i64::MAX / 4);
-        let is_over = |date| {
+        let now = self.deps.clock.now();
+        let close_after_secs = i64::try_from(self.config.close_after.as_secs()).unwrap_or(i64::MAX / 4);
+        let is_closed = |date| {
             let day = slices(date, DAY).last();
-            day.is_some_and(|day| now.saturating_sub(day.end).div_euclid(SECOND) >= quiet)
+            day.is_some_and(|day| now.saturating_sub(day.end).div_euclid(SECOND) >= close_after_secs)
         };
-        let mut wanted = BTreeSet::new();
-        for day in snapshot.blocks.chunk_by(|a, b| a.date == b.date).rev().filter(|day| is_over(day[0].date))
+        let mut required = BTreeSet::new();
+        for day in
+            snapshot.blocks.chunk_by(|a, b| a.date == b.date).rev().filter(|day| is_closed(day[0].date))
         {
-            let Some(name) = DayIndexName::of(day) else { continue };
-            if !known.contains(&name) && Instant::now() < deadline {
+            let Some(name) = DayIndexName::for_blocks(day) else { continue };
+            if !existing.contains(&name) && Instant::now() < deadline {
                 match indexes.write(&name, day).await {
                     Err(error @ table::Error::Unreadable { .. }) => {
-                        tracing::warn!(%tenant, %error, "skipping the index of a day")
+                        tracing::warn!(%tenant, %error, "skipping day index because a block is unreadable")
                     }
-                    written => {
-                        written?;
-                        known.insert(name.clone());
+                    result => {
+                        result?;
+                        existing.insert(name.clone());
                     }
                 }
             }
-            wanted.insert(name);
+            required.insert(name);
         }
-        for name in known.difference(&wanted) {
+        for name in existing.difference(&required) {
             indexes.remove(name).await?;
         }
-        known.retain(|name| wanted.contains(name));
-        Ok(known)
+        existing.retain(|name| required.contains(name));
+        Ok(existing)
     }
 }

@@ -1,28 +1,47 @@
-//! The compactor keeps tables small, sorted and clean.
+//! Compaction, retention and vacuum for the tenants' Delta tables.
 //!
-//! It merges the small blocks that ingesters flush into large ones ([`plan`] decides which), removes entries that a
-//! [`RemovalPolicy`] names, checkpoints tables and cleans their logs, and deletes files that are provably obsolete
-//! ([`vacuum`]). Any number of compactors may run: each tenant belongs to one of the living compactors
-//! ([`skald_cluster::ownership`]). If two compactors believe that they own a tenant, the table lets one of their rewrites
-//! win.
+//! The [`Compactor`] merges the small blocks that ingesters flush into large ones ([`plan`]), removes the
+//! deleted and expired entries that a [`RemovalPolicy`] selects, checkpoints and cleans the Delta logs, and
+//! deletes files that are provably obsolete ([`vacuum`]). [`restore()`] undoes rewrites.
 //!
-//! The compactor never holds a block in memory, never deletes a file that a table names or that a commit under way may name,
-//! and never changes the answer to a query, unless the policy says which entries go.
+//! Any number of compactors may run. Each tenant is assigned to one live compactor
+//! ([`skald_cluster::ownership`]). If two compactors briefly both own a tenant, their commits conflict and
+//! only one succeeds.
+//!
+//! # Guarantees
+//!
+//! - Merges are streaming: memory use does not depend on the block size.
+//! - A file is never deleted while a table references it, or while an in-flight commit may reference it.
+//! - Query results do not change, except for the entries that the policy removes.
+//!
+//! # Example
+//!
+//! ```
+//! use prometheus::Registry;
+//! use skald_compactor::{Compactor, Config, Dependencies};
+//! use skald_runtime::Tasks;
+//!
+//! fn start_compactor(deps: Dependencies, tasks: &Tasks) -> prometheus::Result<()> {
+//!     let compactor = Compactor::new(&Config::default(), deps, &Registry::new())?;
+//!     compactor.start(tasks);
+//!     Ok(())
+//! }
+//! ```
 
 pub mod archive;
 mod config;
 mod day_indexes;
 mod metrics;
 mod outbox;
+mod pass;
 pub mod plan;
 mod policy;
+mod queried_fields;
 pub mod removal;
 mod restore;
-mod run;
+mod scheduler;
 mod status;
-mod used_fields;
 pub mod vacuum;
-mod work;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,74 +60,74 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub use config::Config;
-use day_indexes::KnownDayIndexes;
+use day_indexes::DayIndexRegistry;
 use metrics::Metrics;
 pub use policy::RetentionAndDeletes;
+use queried_fields::QueriedFieldsCache;
 pub use removal::{KeepEverything, RemovalPlan, RemovalPolicy};
 pub use restore::{RestoreOutcome, restore};
-use status::Status;
-use used_fields::UsedFields;
+use status::StatusRegistry;
 
-/// The things that a compactor works with.
+/// The dependencies of a [`Compactor`].
 pub struct Dependencies {
-    /// The name, unique among compactors, with the characters `0-9A-Za-z._-`.
+    /// The name of this compactor. It must be unique among compactors and consist of `0-9A-Za-z._-`.
     pub name: String,
-    /// The clock.
+    /// The wall clock.
     pub clock: Arc<dyn Clock>,
     /// The tables of all tenants.
     pub catalog: Arc<Catalog>,
-    /// Knows which tenants belong to this compactor.
+    /// Assigns tenants to compactors.
     pub ownership: Ownership,
-    /// Decides which entries have to go.
-    pub removals: Arc<dyn RemovalPolicy>,
-    /// The tables that get entries before they expire; `None` if there is no archive.
+    /// Selects the deleted and expired entries.
+    pub removal_policy: Arc<dyn RemovalPolicy>,
+    /// The tables that receive expired entries; `None` if archiving is disabled.
     pub archive: Option<Arc<Catalog>>,
-    /// The time after the last entry of a block was received for which replicas need its list of pushes; see
-    /// [`settle_after`].
-    pub settle_after: Duration,
+    /// How long replicas need a block's push list after its last entry was received; see
+    /// [`push_list_retention`].
+    pub push_list_retention: Duration,
 }
 
-/// The compactor. See the documentation of the crate.
+/// Compacts and vacuums the tables of the tenants that this process owns.
 pub struct Compactor {
     pub(crate) config: Config,
-    pub(crate) parts: Dependencies,
+    pub(crate) deps: Dependencies,
     pub(crate) metrics: Metrics,
-    pub(crate) status: Status,
-    /// For each tenant the number of the last list that the archive certainly has.
-    pub(crate) delivered: Mutex<HashMap<TenantId, i64>>,
+    pub(crate) status: StatusRegistry,
+    /// Per tenant, the ID of the last manifest known to be committed to the archive.
+    pub(crate) published_manifests: Mutex<HashMap<TenantId, i64>>,
     /// The time of the last vacuum of each table.
-    pub(crate) vacuumed: Mutex<HashMap<TenantId, Instant>>,
-    /// True while the disk of the tables is nearly full.
+    pub(crate) last_vacuum: Mutex<HashMap<TenantId, Instant>>,
+    /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
     /// Starts the next round early.
-    pub(crate) wake: Notify,
-    pub(crate) used_fields: UsedFields,
-    pub(crate) day_indexes: KnownDayIndexes,
+    pub(crate) wakeup: Notify,
+    pub(crate) queried_fields: QueriedFieldsCache,
+    pub(crate) day_indexes: DayIndexRegistry,
 }
 
 impl Compactor {
-    /// Creates a compactor, which does not work yet.
+    /// Creates a compactor. It is idle until [`start`](Self::start) is called.
     ///
     /// # Errors
-    /// Fails if its metrics are registered already.
-    pub fn new(config: &Config, parts: Dependencies, registry: &Registry) -> prometheus::Result<Arc<Self>> {
+    /// Fails if its metrics are already registered.
+    pub fn new(config: &Config, deps: Dependencies, registry: &Registry) -> prometheus::Result<Arc<Self>> {
         let metrics = Metrics::new(registry)?;
         Ok(Arc::new(Self {
             config: config.clone(),
-            parts,
+            deps,
             metrics,
-            status: Status::default(),
-            delivered: Mutex::default(),
-            vacuumed: Mutex::default(),
+            status: StatusRegistry::default(),
+            published_manifests: Mutex::default(),
+            last_vacuum: Mutex::default(),
             disk_pressure: AtomicBool::new(false),
-            wake: Notify::new(),
-            used_fields: UsedFields::default(),
-            day_indexes: KnownDayIndexes::default(),
+            wakeup: Notify::new(),
+            queried_fields: QueriedFieldsCache::default(),
+            day_indexes: DayIndexRegistry::default(),
         }))
     }
 
-    /// Reports whether the disk of the tables is nearly full. If it is, a round starts at once, and vacuum deletes removed blocks
-    /// without waiting for `retention_delete_delay`.
+    /// Reports whether the disk that stores the tables is nearly full. If it is, a round starts immediately,
+    /// and vacuum deletes removed blocks without waiting for `retention_delete_delay`.
     pub fn report_disk_pressure(&self, is_nearly_full: bool) {
         let was_nearly_full = self.disk_pressure.swap(is_nearly_full, Ordering::Relaxed);
         if is_nearly_full {
@@ -117,7 +136,7 @@ impl Compactor {
                     "the disk is nearly full, deleting expired and compacted blocks without delay"
                 );
             }
-            self.wake.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
@@ -125,7 +144,7 @@ impl Compactor {
         self.disk_pressure.load(Ordering::Relaxed)
     }
 
-    /// Starts the work, as a task that ends with the others.
+    /// Spawns the compaction loop. It runs until `tasks` are cancelled.
     pub fn start(self: &Arc<Self>, tasks: &Tasks) {
         let compactor = self.clone();
         tasks.spawn("compactor", move |token| async move { compactor.run(token).await });
@@ -138,15 +157,18 @@ impl Compaction for Compactor {
     }
 }
 
-/// Returns the time for which a block's list of pushes has to stay: until every replica that holds the same pushes has
-/// sealed them, waited for its turn, and looked. A replica that comes later writes its copies again, and the next merge
-/// removes them.
-pub fn settle_after(
+/// Returns how long a flushed block must keep its push list, and so cannot be merged (the settle time).
+///
+/// Within this time, every running replica of the same pushes has sealed them, waited for the replicas ahead
+/// of it, and checked the table. A replica that flushes later writes duplicates, which the next merge
+/// removes.
+pub fn push_list_retention(
     flush_interval: Duration,
     max_flush_delay: Duration,
     flush_grace: Duration,
     takeover_after: Duration,
 ) -> Duration {
-    // A stamp may lie an epoch off, and the epochs of a tenant begin at an offset of its own. The last replica waits twice.
+    // A stamp may be off by one epoch, and each tenant's epochs have their own offset. The last replica waits
+    // twice.
     max_flush_delay + flush_interval * 2 + flush_grace + takeover_after * 4
 }

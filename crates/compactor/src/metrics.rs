@@ -1,159 +1,145 @@
-//! The instruments of the compactor, under Loki's names where Loki has the same.
+//! Compactor metrics. Those that also exist in Loki have Loki's names.
 
 mod removal;
 
 use std::time::Duration;
 
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
 pub(crate) use removal::{Action, RemovalMetrics};
 
-fn outcome(is_success: bool) -> &'static str {
+fn status_label(is_success: bool) -> &'static str {
     if is_success { "success" } else { "failure" }
 }
 
-/// The instruments of the compactor.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
-    /// The instruments of retention and deletes.
     pub(crate) removal: RemovalMetrics,
-    /// Rounds over all tables, by outcome.
+    /// Rounds over all tables, by status.
     pub(crate) rounds: IntCounterVec,
-    /// Seconds that the last round took.
+    /// Duration of the last round.
     pub(crate) round_seconds: Gauge,
-    /// The end of the last round without an error.
+    /// Unix time at which the last successful round ended.
     pub(crate) last_success: Gauge,
-    /// 1 while it works.
+    /// 1 while a round is running.
     pub(crate) running: IntGauge,
-    /// Rewrites that were committed, by reason.
+    /// Committed rewrites, by reason.
     pub(crate) rewrites: IntCounterVec,
-    /// Rewrites that another one was faster than.
+    /// Rewrites whose commit conflicted with another one.
     pub(crate) conflicts: IntCounter,
-    /// Rewrites that failed.
     pub(crate) failures: IntCounter,
-    /// Blocks that went into rewrites, and came out.
     pub(crate) blocks_read: IntCounter,
     pub(crate) blocks_written: IntCounter,
-    /// Their bytes.
     pub(crate) bytes_read: IntCounter,
     pub(crate) bytes_written: IntCounter,
-    /// Rows.
     pub(crate) rows_written: IntCounter,
-    /// Rows that were copied without encoding them anew.
+    /// Rows that were copied without re-encoding.
     pub(crate) rows_copied: IntCounter,
-    pub(crate) duplicates: IntCounter,
+    pub(crate) rows_deduplicated: IntCounter,
     pub(crate) rows_removed: IntCounter,
-    /// Rows that were copied to the archive.
     pub(crate) rows_archived: IntCounter,
-    /// Blocks that were looked at, and of which nothing had to go.
+    /// Blocks that were checked against delete requests and had no matching entry.
     pub(crate) blocks_unchanged: IntCounter,
-    /// Blocks that were removed whole.
+    /// Blocks that were removed entirely, without a rewrite.
     pub(crate) blocks_dropped: IntCounter,
-    /// Files that were removed.
+    /// Files deleted by vacuum.
     pub(crate) files_removed: IntCounter,
     pub(crate) file_bytes_removed: IntCounter,
-    /// Files that wait to be removed.
-    pub(crate) files_waiting: IntGauge,
+    /// Unreferenced files whose deletion delay has not passed yet.
+    pub(crate) files_pending: IntGauge,
     pub(crate) files_quarantined: IntGauge,
-    /// Tenants that are this compactor's own.
+    /// Tenants owned by this compactor.
     pub(crate) tenants: IntGauge,
-    /// Merges that are due, over all of them.
-    pub(crate) pending: IntGauge,
+    pub(crate) pending_merges: IntGauge,
 }
 
 impl Metrics {
-    /// A round over all tables is over, at `now` (seconds since the Unix epoch).
-    pub(crate) fn round(&self, took: Duration, is_success: bool, now: f64) {
-        self.rounds.with_label_values(&[outcome(is_success)]).inc();
+    /// Records a round over all tables that ended at `now` (Unix seconds).
+    pub(crate) fn record_round(&self, duration: Duration, is_success: bool, now: f64) {
+        self.rounds.with_label_values(&[status_label(is_success)]).inc();
         if is_success {
             self.last_success.set(now);
         }
-        self.removal.round(took, is_success, now);
+        self.removal.record_round(duration, is_success, now);
     }
 
     pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let factory = MetricFactory(registry);
         Ok(Self {
-            removal: RemovalMetrics::new(&r)?,
-            rounds: r.counters(
+            removal: RemovalMetrics::new(&factory)?,
+            rounds: factory.counter_vec(
                 "loki_boltdb_shipper_compact_tables_operation_total",
                 "Total number of tables compaction done by status.",
                 &["status"],
             )?,
-            round_seconds: r.seconds(
+            round_seconds: factory.float_gauge(
                 "loki_boltdb_shipper_compact_tables_operation_duration_seconds",
                 "Time (in seconds) spent in compacting all the tables.",
             )?,
-            last_success: r.seconds(
+            last_success: factory.float_gauge(
                 "loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds",
                 "Unix timestamp of the last successful compaction run.",
             )?,
-            running: r.gauge(
+            running: factory.gauge(
                 "loki_boltdb_shipper_compactor_running",
                 "Value will be 1 if compactor is currently running on this instance.",
             )?,
-            rewrites: r.counters(
+            rewrites: factory.counter_vec(
                 "skald_compactor_rewrites_total",
-                "Rewrites of blocks that were committed, by reason.",
+                "Committed block rewrites, by reason.",
                 &["reason"],
             )?,
-            conflicts: r.counter(
+            conflicts: factory.counter(
                 "skald_compactor_conflicts_total",
-                "Rewrites that lost against another one and were begun anew.",
+                "Rewrites that were retried after a commit conflict.",
             )?,
-            failures: r.counter("skald_compactor_failures_total", "Rewrites that failed.")?,
-            blocks_read: r.counter("skald_compactor_blocks_read_total", "Blocks that were rewritten.")?,
-            blocks_written: r
-                .counter("skald_compactor_blocks_written_total", "Blocks that were written by rewrites.")?,
-            bytes_read: r.counter(
+            failures: factory.counter("skald_compactor_failures_total", "Failed rewrites.")?,
+            blocks_read: factory.counter("skald_compactor_blocks_read_total", "Blocks read by rewrites.")?,
+            blocks_written: factory
+                .counter("skald_compactor_blocks_written_total", "Blocks written by rewrites.")?,
+            bytes_read: factory.counter(
                 "skald_compactor_read_bytes_total",
-                "Bytes that rewrites read from the object store.",
+                "Bytes read from the object store by rewrites.",
             )?,
-            bytes_written: r.counter(
-                "skald_compactor_written_bytes_total",
-                "Bytes of the blocks that were written by rewrites.",
-            )?,
-            rows_written: r.counter("skald_compactor_rows_written_total", "Rows that rewrites wrote.")?,
-            rows_copied: r.counter(
+            bytes_written: factory
+                .counter("skald_compactor_written_bytes_total", "Bytes of blocks written by rewrites.")?,
+            rows_written: factory
+                .counter("skald_compactor_rows_written_total", "Rows written by rewrites.")?,
+            rows_copied: factory.counter(
                 "skald_compactor_rows_copied_total",
-                "Those of the rows written whose row groups were copied without decoding them.",
+                "Written rows whose row groups were copied without decoding.",
             )?,
-            duplicates: r.counter(
-                "skald_compactor_duplicates_erased_total",
-                "Rows that were left out because another one was the same.",
-            )?,
-            rows_removed: r.counter(
+            rows_deduplicated: factory
+                .counter("skald_compactor_rows_deduplicated_total", "Duplicate rows dropped by merges.")?,
+            rows_removed: factory.counter(
                 "skald_compactor_rows_removed_total",
-                "Rows that were left out because retention or a delete request says so.",
+                "Rows removed by retention or delete requests.",
             )?,
-            rows_archived: r.counter(
-                "skald_compactor_rows_archived_total",
-                "Rows that were copied to the archive because they have expired.",
-            )?,
-            blocks_unchanged: r.counter(
+            rows_archived: factory
+                .counter("skald_compactor_rows_archived_total", "Expired rows copied to the archive.")?,
+            blocks_unchanged: factory.counter(
                 "skald_compactor_blocks_unchanged_total",
-                "Blocks that a delete request might have been about, and of which nothing had to go.",
+                "Blocks that were checked against delete requests and had no entry to remove.",
             )?,
-            blocks_dropped: r.counter(
+            blocks_dropped: factory.counter(
                 "skald_compactor_blocks_dropped_total",
-                "Blocks that were removed whole, because nothing in them stays.",
+                "Blocks dropped entirely because all their entries were deleted or expired.",
             )?,
-            files_removed: r.counter(
-                "skald_compactor_vacuumed_files_total",
-                "Files that no table named any more and that were removed.",
+            files_removed: factory
+                .counter("skald_compactor_vacuumed_files_total", "Unreferenced files deleted by vacuum.")?,
+            file_bytes_removed: factory
+                .counter("skald_compactor_vacuumed_bytes_total", "Bytes of files deleted by vacuum.")?,
+            files_pending: factory.gauge(
+                "skald_compactor_vacuum_pending_files",
+                "Unreferenced files whose deletion delay has not passed yet.",
             )?,
-            file_bytes_removed: r.counter("skald_compactor_vacuumed_bytes_total", "Bytes of these files.")?,
-            files_waiting: r.gauge(
-                "skald_compactor_vacuum_waiting_files",
-                "Files that no table names and that are kept until their delay is over.",
-            )?,
-            files_quarantined: r.gauge(
+            files_quarantined: factory.gauge(
                 "skald_compactor_quarantined_files",
-                "Unreferenced blocks that may hold entries which their table lacks.",
+                "Unreferenced blocks that may contain entries missing from their table.",
             )?,
-            tenants: r.gauge("skald_compactor_tenants", "Tenants that this compactor works on.")?,
-            pending: r.gauge("skald_compactor_pending_merges", "Merges that are due.")?,
+            tenants: factory.gauge("skald_compactor_tenants", "Tenants owned by this compactor.")?,
+            pending_merges: factory.gauge("skald_compactor_pending_merges", "Merges that are due.")?,
         })
     }
 }

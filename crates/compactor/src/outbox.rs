@@ -1,11 +1,14 @@
-//! The entries that the table still has to hand over to the archive.
+//! Transactional outbox that moves expired entries to the archive exactly once.
 //!
-//! Two tables cannot be committed together. So the compactor works in steps. It uploads entries that are about to leave the
-//! table to the archive, and lists their files there. The commit that takes the entries from the table notes the number of
-//! that list. Then the list is committed to the archive, and removed. A compactor that finds a list whose number the table
-//! notes takes the last step, and until then no commit notes another number. So every entry reaches the archive exactly
-//! once, whenever a compactor dies, and whichever others work on the same table. If the commit loses, its list and the files
-//! in it are garbage.
+//! Two tables cannot be committed atomically, so archiving takes three steps:
+//!
+//! 1. Upload the expired entries to the archive store, and write a *manifest* that lists the files.
+//! 2. Commit their removal from the source table, with the manifest ID in a `txn` action.
+//! 3. Commit the listed files to the archive table, and delete the manifest.
+//!
+//! Any compactor that finds the manifest recorded in the source table completes step 3, and no commit records
+//! another ID before that. So crashes and concurrent compactors neither lose nor duplicate entries. If step 2
+//! conflicts, the manifest and its files are orphans, which vacuum deletes.
 
 use std::sync::Arc;
 
@@ -13,17 +16,17 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
-use skald_storage::store::{delete_if_there, read_if_there};
-use skald_storage::table::{ARCHIVE_APP as APP, Catalog, CopiesCommit, Error, NewBlock, Result, Snapshot};
+use skald_storage::store::{delete_if_exists, read_if_exists};
+use skald_storage::table::{ARCHIVE_APP_ID as APP, AppendCommit, Catalog, Error, NewBlock, Result, Snapshot};
 
 use crate::Compactor;
 
-/// The folder of the lists. No tenant can have this name.
-const FOLDER: &str = "_skald/archive";
-/// Numbers grow by up to this much, so that two numbers that are chosen at the same time differ.
-const STEP: u64 = 1 << 32;
+/// The directory of the manifests. No tenant can have this name.
+const DIRECTORY: &str = "_skald/archive";
+/// IDs advance by a random step of at most this size, so that concurrent compactors choose different IDs.
+const MAX_ID_STEP: u64 = 1 << 32;
 
-/// The lists of a tenant.
+/// The archive manifests of one tenant.
 pub(crate) struct Outbox<'a> {
     archive: &'a Catalog,
     tenant: &'a TenantId,
@@ -34,97 +37,100 @@ impl<'a> Outbox<'a> {
         Self { archive, tenant }
     }
 
-    /// Writes a list of `blocks`, whose files lie in the archive. Returns the note for the commit on top of `base`.
+    /// Writes a manifest for `blocks`, which are already uploaded to the archive. Returns the `txn` action
+    /// for the commit on top of `base`.
     pub(crate) async fn put(&self, base: &Snapshot, blocks: &[NewBlock]) -> Result<(String, i64)> {
-        let step = 1 + skald_runtime::random() % STEP;
-        let number = base.txn(APP).unwrap_or(0).saturating_add_unsigned(step);
-        let text = serde_json::to_vec(blocks).map_err(|e| self.damaged(number, &e.to_string()))?;
-        let written = self.store().put(&self.place(number), text.into()).await;
-        written.map_err(|e| self.failed("list what is to be archived", e))?;
-        Ok((APP.to_owned(), number))
+        let step = 1 + skald_runtime::random() % MAX_ID_STEP;
+        let id = base.txn(APP).unwrap_or(0).saturating_add_unsigned(step);
+        let json = serde_json::to_vec(blocks).map_err(|e| self.corruption_error(id, &e.to_string()))?;
+        let written = self.store().put(&self.path(id), json.into()).await;
+        written.map_err(|e| self.store_error("write the archive manifest", e))?;
+        Ok((APP.to_owned(), id))
     }
 
-    async fn get(&self, number: i64) -> Result<Option<Vec<NewBlock>>> {
-        let text = read_if_there(self.store(), &self.place(number)).await;
-        let text = text.map_err(|e| self.failed("read what is to be archived", e))?;
-        match text.as_deref().map(serde_json::from_slice).transpose() {
+    async fn get(&self, id: i64) -> Result<Option<Vec<NewBlock>>> {
+        let json = read_if_exists(self.store(), &self.path(id)).await;
+        let json = json.map_err(|e| self.store_error("read the archive manifest", e))?;
+        match json.as_deref().map(serde_json::from_slice).transpose() {
             Ok(blocks) => Ok(blocks),
             // Vacuum quarantines the listed files, and a repair of the archive adds them.
             Err(error) => {
-                tracing::error!(path = %self.place(number), %error, "corrupt list of archived blocks; run `skald table repair` on the archive");
+                tracing::error!(path = %self.path(id), %error, "corrupt archive manifest; run `skald table repair` on the archive");
                 Ok(None)
             }
         }
     }
 
-    async fn remove(&self, place: &Path) -> Result<()> {
-        let removed = delete_if_there(self.store(), place).await;
-        removed.map_err(|e| self.failed("remove the list of what was archived", e))
+    async fn remove(&self, path: &Path) -> Result<()> {
+        let removed = delete_if_exists(self.store(), path).await;
+        removed.map_err(|e| self.store_error("delete the archive manifest", e))
     }
 
-    /// Deletes the lists of lost commits: those that `snapshot` has passed, and those with no file left to add to the archive.
+    /// Deletes orphaned manifests: those older than the one that `snapshot` records, and those with no file
+    /// left to commit.
     pub(crate) async fn sweep(&self, snapshot: &Snapshot) -> Result<()> {
-        let lists = self.store().list(Some(&self.folder())).try_collect::<Vec<_>>().await;
-        let lists = lists.map_err(|e| self.failed("look for lists of what is to be archived", e))?;
-        if lists.is_empty() {
+        let manifests = self.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
+        let manifests = manifests.map_err(|e| self.store_error("list the archive manifests", e))?;
+        if manifests.is_empty() {
             return Ok(());
         }
-        // A list is written after its files, so this listing has the files of every list above.
+        // A manifest is written after its files, so this later listing includes the files of every listed
+        // manifest.
         let mut unreferenced = self.archive.data_files(self.tenant).await?;
         let archived = self.archive.snapshot(self.tenant).await?;
         unreferenced.retain(|file| archived.block(&file.path).is_none());
-        for list in lists {
-            let stem = list.location.filename().and_then(|name| name.strip_suffix(".json"));
-            let Some(number) = stem.and_then(|stem| i64::from_str_radix(stem, 16).ok()) else { continue };
-            let blocks = self.get(number).await?.unwrap_or_default();
+        for manifest in manifests {
+            let stem = manifest.location.filename().and_then(|name| name.strip_suffix(".json"));
+            let Some(id) = stem.and_then(|stem| i64::from_str_radix(stem, 16).ok()) else { continue };
+            let blocks = self.get(id).await?.unwrap_or_default();
             let has_files =
                 blocks.iter().any(|block| unreferenced.iter().any(|file| file.path == block.path));
-            if Some(number) < snapshot.txn(APP) || !has_files {
-                self.remove(&self.place(number)).await?;
+            if Some(id) < snapshot.txn(APP) || !has_files {
+                self.remove(&self.path(id)).await?;
             }
         }
         Ok(())
     }
 
-    fn folder(&self) -> Path {
-        Path::from(format!("{FOLDER}/{}", self.tenant))
+    fn directory(&self) -> Path {
+        Path::from(format!("{DIRECTORY}/{}", self.tenant))
     }
 
-    fn place(&self, number: i64) -> Path {
-        self.folder().join(format!("{number:016x}.json"))
+    fn path(&self, id: i64) -> Path {
+        self.directory().join(format!("{id:016x}.json"))
     }
 
     fn store(&self) -> &Arc<dyn ObjectStore> {
         self.archive.store()
     }
 
-    fn failed(&self, what: &'static str, source: object_store::Error) -> Error {
-        Error::Store { what, tenant: self.tenant.clone(), source: Arc::new(source) }
+    fn store_error(&self, operation: &'static str, source: object_store::Error) -> Error {
+        Error::Store { operation, tenant: self.tenant.clone(), source: Arc::new(source) }
     }
 
-    fn damaged(&self, number: i64, reason: &str) -> Error {
-        Error::Damaged { table: self.place(number).to_string(), reason: reason.to_owned() }
+    fn corruption_error(&self, id: i64, reason: &str) -> Error {
+        Error::Corrupt { table: self.path(id).to_string(), reason: reason.to_owned() }
     }
 }
 
 impl Compactor {
-    /// Commits the list to the archive that `snapshot` notes, unless that is done.
-    pub(crate) async fn deliver(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<()> {
-        let (Some(archive), Some(number)) = (&self.parts.archive, snapshot.txn(APP)) else { return Ok(()) };
-        if self.delivered.lock().get(tenant) == Some(&number) {
+    /// Commits the files of the manifest that `snapshot` records to the archive table. Idempotent.
+    pub(crate) async fn publish_to_archive(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<()> {
+        let (Some(archive), Some(id)) = (&self.deps.archive, snapshot.txn(APP)) else { return Ok(()) };
+        if self.published_manifests.lock().get(tenant) == Some(&id) {
             return Ok(());
         }
         let outbox = Outbox::new(archive, tenant);
-        if let Some(blocks) = outbox.get(number).await? {
+        if let Some(blocks) = outbox.get(id).await? {
             let rows = blocks.iter().map(|b| b.summary.rows).sum::<u64>();
-            let commit = CopiesCommit { blocks, app_id: APP.into(), covered: None };
-            if !archive.commit_copies(tenant, &commit).await?.already {
+            let commit = AppendCommit { blocks, app_id: APP.into(), app_version: None };
+            if !archive.commit_append(tenant, &commit).await?.already_committed {
                 self.metrics.rows_archived.inc_by(rows);
-                tracing::info!(%tenant, blocks = commit.blocks.len(), rows, "archived what has expired");
+                tracing::info!(%tenant, blocks = commit.blocks.len(), rows, "archived expired entries");
             }
-            outbox.remove(&outbox.place(number)).await?;
+            outbox.remove(&outbox.path(id)).await?;
         }
-        self.delivered.lock().insert(tenant.clone(), number);
+        self.published_manifests.lock().insert(tenant.clone(), id);
         Ok(())
     }
 }

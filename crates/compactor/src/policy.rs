@@ -1,4 +1,4 @@
-//! Retention and delete requests as a policy for the compactor.
+//! The [`RemovalPolicy`] that applies retention and delete requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,40 +11,42 @@ use skald_storage::block::BlockSummary;
 use skald_storage::rewrite::Removal;
 use skald_storage::table::{BlockEntry, Catalog, Snapshot};
 
-use crate::archive::Expired;
-use crate::removal::{Archived, RemovalPlan, RemovalPolicy};
+use crate::archive::ExpiredRows;
+use crate::removal::{ArchiveSelector, RemovalPlan, RemovalPolicy};
 
-/// The most blocks of which the policy remembers that no stream has expired.
-const LOOKED_AT_MAX: u64 = 100_000;
+/// The maximum number of blocks cached as having no expired stream.
+const EXPIRY_CACHE_CAPACITY: u64 = 100_000;
 
-/// Removes what has expired by the limits of tenants, and what delete requests name.
+/// Removes entries that have expired under a tenant's retention limits or that match a delete request.
 pub struct RetentionAndDeletes {
     catalog: Arc<Catalog>,
     resolver: Resolver,
     clock: Arc<dyn Clock>,
     cancel_period: Duration,
-    settle: Duration,
-    /// For each block, by its path, the time until which its streams need not be looked at again.
-    looked_at: moka::sync::Cache<(TenantId, String), Timestamp>,
+    flush_drain_time: Duration,
+    /// Per block path, the time at which its streams are next checked for expiry.
+    next_expiry_check: moka::sync::Cache<(TenantId, String), Timestamp>,
 }
 
 impl RetentionAndDeletes {
-    /// The policy of the retention rules in `limits` and the delete requests beside the tables of `catalog`. A request counts as
-    /// carried out once flushes that did not know it have had the time `settle` to end.
+    /// Creates a policy from the retention rules in `limits` and the delete requests stored in `catalog`.
+    ///
+    /// `flush_drain_time` bounds how long a flush that has not seen a request may take to commit. A request
+    /// is marked as processed no earlier than this long after its cancel period has ended.
     pub fn new(
         catalog: Arc<Catalog>,
         limits: Arc<dyn TenantLimits>,
         clock: Arc<dyn Clock>,
         config: &skald_removal::Config,
-        settle: Duration,
+        flush_drain_time: Duration,
     ) -> Self {
         Self {
             resolver: Resolver::new(catalog.clone(), limits, config.retention_enabled),
             catalog,
             clock,
             cancel_period: config.delete_request_cancel_period,
-            settle,
-            looked_at: moka::sync::Cache::new(LOOKED_AT_MAX),
+            flush_drain_time,
+            next_expiry_check: moka::sync::Cache::new(EXPIRY_CACHE_CAPACITY),
         }
     }
 
@@ -54,23 +56,29 @@ impl RetentionAndDeletes {
         Self { resolver: self.resolver.with_clock_guard(guard), ..self }
     }
 
-    /// Returns true if all entries of any stream in the block have expired.
-    async fn has_expired(&self, tenant: &TenantId, block: &BlockEntry, rules: &RewriteRules) -> Result<bool> {
+    /// Returns whether at least one stream in the block has expired entirely.
+    async fn has_expired_stream(
+        &self,
+        tenant: &TenantId,
+        block: &BlockEntry,
+        rules: &RewriteRules,
+    ) -> Result<bool> {
         let key = (tenant.clone(), block.path.clone());
         let now = self.clock.now();
-        if self.looked_at.get(&key).is_some_and(|until| now < until) {
+        if self.next_expiry_check.get(&key).is_some_and(|until| now < until) {
             return Ok(false);
         }
-        let expired = skald_removal::plan::has_expired(&self.catalog, tenant, block, &rules.applied).await?;
+        let expired =
+            skald_removal::plan::has_expired_stream(&self.catalog, tenant, block, &rules.applied).await?;
         if !expired {
-            self.looked_at.insert(key, now.saturating_add(LOOK_AGAIN_AFTER));
+            self.next_expiry_check.insert(key, now.saturating_add(EXPIRY_CHECK_INTERVAL));
         }
         Ok(expired)
     }
 }
 
-/// After a look at the streams of a block found none that has expired, the block is not read again for this long.
-const LOOK_AGAIN_AFTER: i64 = 3600 * skald_model::time::SECOND;
+/// How long a block without an expired stream is not checked again, in nanoseconds.
+const EXPIRY_CHECK_INTERVAL: i64 = 3600 * skald_model::time::SECOND;
 
 #[async_trait]
 impl RemovalPolicy for RetentionAndDeletes {
@@ -80,33 +88,37 @@ impl RemovalPolicy for RetentionAndDeletes {
 
     async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan> {
         let now = self.clock.now();
-        let rules = self.resolver.at_rewrite(tenant, snapshot, now, self.cancel_period, self.settle).await?;
-        if !rules.finished.is_empty() {
-            self.resolver.lists().mark_processed(tenant, &rules.finished, now).await?;
-            tracing::info!(%tenant, requests = rules.finished.join(","), "delete requests carried out");
+        let rules = self
+            .resolver
+            .rewrite_rules(tenant, snapshot, now, self.cancel_period, self.flush_drain_time)
+            .await?;
+        if !rules.completed.is_empty() {
+            self.resolver.lists().mark_processed(tenant, &rules.completed, now).await?;
+            tracing::info!(%tenant, requests = rules.completed.join(","), "delete requests processed");
         }
-        let (lists, trusted_now) = (self.resolver.lists(), self.trusted_time(now));
+        let lists = self.resolver.lists();
+        let trusted_now = self.trusted_time(now);
         // A quarantined block may return to the table, and old requests must apply to it then.
         if lists
-            .at(tenant, snapshot)
+            .for_snapshot(tenant, snapshot)
             .await?
             .is_some_and(|loaded| loaded.list.without_expired(trusted_now).is_some())
-            && !crate::vacuum::marks(&self.catalog, tenant).await?.has_quarantined()
+            && !crate::vacuum::load_state(&self.catalog, tenant).await?.has_quarantined()
         {
             lists.expire(tenant, trusted_now).await?;
         }
         let (mut drop, mut rewrite) = (Vec::new(), Vec::new());
         for block in snapshot.blocks.iter() {
-            let is_due = match rules.block(block) {
+            let is_due = match rules.block_verdict(block) {
                 Verdict::Keep => false,
                 Verdict::Drop => {
                     drop.push(block.path.clone());
                     false
                 }
                 Verdict::Check(RewriteReason::Deletes) => true,
-                // If the block cannot be read, its rewrite reports that without stopping the others.
+                // If the block is unreadable, its rewrite reports the error without blocking other rewrites.
                 Verdict::Check(RewriteReason::Expiry) => {
-                    self.has_expired(tenant, block, &rules).await.unwrap_or(true)
+                    self.has_expired_stream(tenant, block, &rules).await.unwrap_or(true)
                 }
             };
             if is_due {
@@ -115,25 +127,35 @@ impl RemovalPolicy for RetentionAndDeletes {
         }
         let removal: Arc<dyn Removal> = Arc::new(rules.applied.clone());
         let rules = Arc::new(rules);
-        let archived = archived(rules.clone(), removal.clone());
-        let (open_requests, finished_requests) = (rules.open.clone(), rules.finished.len());
-        let group = Arc::new(move |b: &BlockEntry| rules.group(b));
-        Ok(RemovalPlan { removal, drop, rewrite, group, archived, open_requests, finished_requests })
+        let archive_selector = archive_selector(rules.clone(), removal.clone());
+        let pending_requests = rules.unprocessed_times.clone();
+        let completed_requests = rules.completed.len();
+        let merge_key = Arc::new(move |b: &BlockEntry| rules.merge_key(b));
+        Ok(RemovalPlan {
+            removal,
+            drop,
+            rewrite,
+            merge_key,
+            archive_selector,
+            pending_requests,
+            completed_requests,
+        })
     }
 }
 
-/// Decides which entries of blocks the archive gets when rewrites apply `removal`. It never gets entries that a delete request
-/// names, even if the request can still be cancelled, because nothing is deleted from an archive.
-fn archived(rules: Arc<RewriteRules>, removal: Arc<dyn Removal>) -> Arc<Archived> {
+/// Selects the entries to archive when rewrites apply `removal`. Entries that match a delete request are
+/// never archived, even if the request can still be cancelled, because nothing is deleted from an archive.
+fn archive_selector(rules: Arc<RewriteRules>, removal: Arc<dyn Removal>) -> Arc<ArchiveSelector> {
     let all_deletes = rules.all_deletes();
     let deletes: Arc<dyn Removal> = Arc::new(all_deletes.clone());
-    let expired: Arc<dyn Removal> = Arc::new(Expired { deletes: deletes.clone(), removal });
+    let expired: Arc<dyn Removal> = Arc::new(ExpiredRows { deletes: deletes.clone(), removal });
     Arc::new(move |block| {
         let BlockSummary { min_ts, max_ts, .. } = block.summary;
-        if rules.block(block) == Verdict::Drop {
-            match all_deletes.may_concern(&EntrySource::from(&block.origin), min_ts, max_ts) {
-                false => Verdict::Keep,
-                true => Verdict::Check(deletes.clone()),
+        if rules.block_verdict(block) == Verdict::Drop {
+            if all_deletes.may_affect(&EntrySource::from(&block.origin), min_ts, max_ts) {
+                Verdict::Check(deletes.clone())
+            } else {
+                Verdict::Keep
             }
         } else if rules.may_expire(block) {
             Verdict::Check(expired.clone())

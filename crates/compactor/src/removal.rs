@@ -1,4 +1,4 @@
-//! The interface between the compactor and whoever decides which entries have to go.
+//! The interface through which the compactor learns which entries are deleted or expired.
 
 use std::sync::Arc;
 
@@ -7,42 +7,43 @@ use skald_model::{Result, TenantId, Timestamp, Verdict};
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::table::{BlockEntry, Snapshot};
 
-/// The entries that have to go from a tenant's table, for one pass over it.
+/// The removals to apply during one pass over a tenant's table.
 #[derive(Clone)]
 pub struct RemovalPlan {
-    /// Decides about every row that is rewritten, for whatever reason.
+    /// The filter that every rewrite applies, including merges.
     pub removal: Arc<dyn Removal>,
-    /// The paths of blocks that go as a whole; a commit alone removes them.
+    /// The paths of blocks to drop entirely. This needs only a commit.
     pub drop: Vec<String>,
-    /// The paths of blocks that lose some of their entries; they are rewritten although no merge is due.
+    /// The paths of blocks to rewrite even if no merge is due, because they may contain entries to remove.
     pub rewrite: Vec<String>,
-    /// Returns a key for a block; only blocks with equal keys may be merged.
-    pub group: Arc<Group>,
-    /// Decides which entries of a block the archive gets before the block is dropped or rewritten.
-    pub archived: Arc<Archived>,
-    /// The times at which the delete requests were accepted that are not carried out yet, in nanoseconds.
-    pub open_requests: Vec<Timestamp>,
-    /// The number of delete requests that are completely carried out since the last pass.
-    pub finished_requests: usize,
+    /// Partitions blocks for merging: only blocks with equal keys may be merged.
+    pub merge_key: Arc<MergeKeyFn>,
+    /// Selects the entries to archive before a block is dropped or rewritten.
+    pub archive_selector: Arc<ArchiveSelector>,
+    /// The creation times of the delete requests that are not processed yet, in nanoseconds.
+    pub pending_requests: Vec<Timestamp>,
+    /// The number of delete requests that were marked as processed since the last pass.
+    pub completed_requests: usize,
 }
 
-/// Returns the key for merges of a block.
-pub type Group = dyn Fn(&BlockEntry) -> Vec<u64> + Send + Sync;
+/// Computes the merge key of a block.
+pub type MergeKeyFn = dyn Fn(&BlockEntry) -> Vec<u64> + Send + Sync;
 
-/// Returns the verdict on a block for the archive: it gets all of the block, nothing, or the rows that the [`Removal`] keeps.
-pub type Archived = dyn Fn(&BlockEntry) -> Verdict<Arc<dyn Removal>> + Send + Sync;
+/// Selects the rows of a block to archive: all (`Keep`), none (`Drop`), or those that the [`Removal`] keeps
+/// (`Check`).
+pub type ArchiveSelector = dyn Fn(&BlockEntry) -> Verdict<Arc<dyn Removal>> + Send + Sync;
 
 impl Default for RemovalPlan {
-    /// Nothing goes.
+    /// Returns a plan that removes nothing.
     fn default() -> Self {
         Self {
             removal: Arc::new(KeepAll::default()),
             drop: Vec::new(),
             rewrite: Vec::new(),
-            group: Arc::new(|_| Vec::new()),
-            archived: Arc::new(|_| Verdict::Drop),
-            open_requests: Vec::new(),
-            finished_requests: 0,
+            merge_key: Arc::new(|_| Vec::new()),
+            archive_selector: Arc::new(|_| Verdict::Drop),
+            pending_requests: Vec::new(),
+            completed_requests: 0,
         }
     }
 }
@@ -55,14 +56,17 @@ impl std::fmt::Debug for RemovalPlan {
     }
 }
 
-/// Decides which entries have to go from tables.
+/// Selects the entries to remove from tables.
 #[async_trait]
 pub trait RemovalPolicy: Send + Sync + 'static {
-    /// Returns the entries that have to go from the tenant's table as it is in `snapshot`. The compactor asks before every pass; after an
-    /// error it rewrites nothing, because it does not know what may stay.
+    /// Plans the removals for the tenant's table at `snapshot`. Called before every pass.
+    ///
+    /// # Errors
+    /// After an error the compactor rewrites nothing in this pass, because it cannot tell which entries to
+    /// keep.
     async fn plan(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<RemovalPlan>;
 
-    /// Returns the time by which data may expire when the clock shows `now`.
+    /// Returns the time at which to evaluate expiry when the wall clock reads `now`.
     fn trusted_time(&self, now: Timestamp) -> Timestamp {
         now
     }

@@ -1,29 +1,30 @@
-//! Undoes rewrites.
+//! Restores a table to an earlier version by undoing rewrites.
 
 use skald_model::{Error, Result, TenantId};
 use skald_storage::table::{Catalog, NewBlock, RewriteCommit};
 
-use crate::vacuum::marks;
+use crate::vacuum::load_state;
 
 /// The outcome of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoreOutcome {
     /// The new version of the table.
     pub version: i64,
-    /// The number of blocks that came back.
+    /// The number of blocks added back to the table.
     pub added: usize,
-    /// The number of blocks that went.
+    /// The number of blocks removed from the table.
     pub removed: usize,
 }
 
-/// Undoes every rewrite (compaction, retention, deletion, an earlier restore) that was committed after `version`. Entries
-/// that were flushed since stay. The restore is a rewrite itself, so it can be undone like any other.
+/// Undoes every rewrite (compaction, retention, deletion or restore) committed after `version`. Entries
+/// flushed since then are kept. The restore is itself a rewrite, so it can be undone too.
 ///
-/// Files that the table no longer names are removed after `delay` seconds, so a rewrite can be undone for that long, less
-/// some time for the restore itself.
+/// `now` is in Unix seconds, and `delay` is `retention_delete_delay` in seconds. Vacuum deletes unreferenced
+/// files after that delay. The last eighth of it is a safety margin, in which a restore is rejected.
 ///
 /// # Errors
-/// Fails if the log or the files do not reach back so far, or if another rewrite comes in between. Nothing has changed then.
+/// Fails if the Delta log or the files of `version` are no longer available, or if another rewrite commits
+/// first. The table is unchanged in that case.
 pub async fn restore(
     catalog: &Catalog,
     tenant: &TenantId,
@@ -34,13 +35,13 @@ pub async fn restore(
     let base = catalog.snapshot(tenant).await?;
     if version < 0 || version > base.version {
         return Err(Error::invalid(format!(
-            "the table of tenant {tenant} has versions up to {}, not {version}",
+            "invalid version for the table of tenant {tenant}: expected 0 to {}, got {version}",
             base.version
         )));
     }
     let target = catalog.without_rewrites_since(tenant, version).await?.ok_or_else(|| {
         Error::invalid(format!(
-            "the log of the table of tenant {tenant} does not reach back to version {version} (table.log_retention)"
+            "the Delta log of tenant {tenant} no longer contains version {version} (table.log_retention)"
         ))
     })?;
     let adds: Vec<NewBlock> = target
@@ -55,7 +56,7 @@ pub async fn restore(
         return Ok(RestoreOutcome { version: base.version, added: 0, removed: 0 });
     }
     let files = catalog.data_files(tenant).await?;
-    let marks = marks(catalog, tenant).await?;
+    let vacuum_state = load_state(catalog, tenant).await?;
     for block in &adds {
         let path = &block.path;
         if files.binary_search_by(|f| f.path.as_str().cmp(path)).is_err() {
@@ -64,7 +65,7 @@ pub async fn restore(
                  (compactor.retention_delete_delay)"
             )));
         }
-        if marks.since(path).is_some_and(|since| since + delay - delay / 8 <= now) {
+        if vacuum_state.marked_at(path).is_some_and(|marked_at| marked_at + delay - delay / 8 <= now) {
             return Err(Error::invalid(format!(
                 "version {version} of the table of tenant {tenant} needs {path}, which vacuum is about to remove \
                  (compactor.retention_delete_delay)"
@@ -72,7 +73,7 @@ pub async fn restore(
         }
     }
     let (added, removed) = (adds.len(), removes.len());
-    let commit = RewriteCommit { base, removes, adds, data_change: true, note: None };
+    let commit = RewriteCommit { base, removes, adds, data_change: true, extra_txn: None };
     let committed = catalog.commit_rewrite(tenant, &commit).await?;
     Ok(RestoreOutcome { version: committed.snapshot.version, added, removed })
 }

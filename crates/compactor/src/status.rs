@@ -1,4 +1,4 @@
-//! The status of the tables that belong to this compactor, for people.
+//! The per-table status that the compactor reports to operators.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use skald_model::TenantId;
 use skald_rpc::compaction::TableStatus;
 use skald_storage::table::Snapshot;
 
-/// Updates a status with the content of a snapshot.
-pub(crate) fn look_at(status: &mut TableStatus, snapshot: &Snapshot) {
+/// Updates the version and the size statistics of `status`.
+pub(crate) fn update_from_snapshot(status: &mut TableStatus, snapshot: &Snapshot) {
     let blocks = || snapshot.blocks.iter();
     status.version = snapshot.version;
     status.blocks = blocks().count() as u64;
@@ -19,30 +19,29 @@ pub(crate) fn look_at(status: &mut TableStatus, snapshot: &Snapshot) {
     status.oldest_entry = blocks().map(|b| b.summary.min_ts).min();
 }
 
-/// The status of all tables.
+/// The status of each owned table.
 #[derive(Debug, Default)]
-pub(crate) struct Status(Mutex<BTreeMap<TenantId, TableStatus>>);
+pub(crate) struct StatusRegistry(Mutex<BTreeMap<TenantId, TableStatus>>);
 
-impl Status {
+impl StatusRegistry {
     pub(crate) fn all(&self) -> Vec<TableStatus> {
         self.0.lock().values().cloned().collect()
     }
 
-    /// Returns the status of a tenant's table.
-    pub(crate) fn of(&self, tenant: &TenantId) -> TableStatus {
+    pub(crate) fn get(&self, tenant: &TenantId) -> TableStatus {
         self.0.lock().get(tenant).cloned().unwrap_or_default()
     }
 
-    /// Changes the status of a tenant's table.
-    pub(crate) fn change(&self, tenant: &TenantId, change: impl FnOnce(&mut TableStatus)) {
-        let mut all = self.0.lock();
-        let status = all
+    /// Updates the status of a tenant's table, creating it if necessary.
+    pub(crate) fn update(&self, tenant: &TenantId, update: impl FnOnce(&mut TableStatus)) {
+        let mut tables = self.0.lock();
+        let status = tables
             .entry(tenant.clone())
             .or_insert_with(|| TableStatus { tenant: tenant.to_string(), ..TableStatus::default() });
-        change(status);
+        update(status);
     }
 
-    /// Forgets the tenants that belong to other compactors now.
+    /// Evicts the tenants for which `keep` returns `false`.
     pub(crate) fn retain(&self, keep: impl Fn(&TenantId) -> bool) {
         self.0.lock().retain(|tenant, _| keep(tenant));
     }

@@ -1,13 +1,15 @@
-//! Deletes the files that provably belong to a table and are obsolete.
+//! Vacuum: mark-and-sweep garbage collection of a table's obsolete files.
 //!
-//! There are two proofs. A *tombstone* shows that one of Skald's commits removed the file. An *orphan*, a block that the log does
-//! not mention, is obsolete if the table has all its entries. Any other orphan is *quarantined*: it stays in place until
-//! `skald table repair` adds it to the table. Files that Skald did not name are ignored.
+//! A file is deleted only with proof that it is obsolete. Either a *tombstone* shows that one of Skald's
+//! commits removed it, or it is an *orphan* (a block that the Delta log does not mention) and the table
+//! contains all its entries. Any other orphan is *quarantined*: it stays in place until `skald table repair`
+//! adds it to the table. Files whose names Skald did not generate are ignored.
 //!
-//! Vacuum first *marks* an unreferenced file, and deletes it only after the delay. So queries can finish, `skald table restore`
-//! can bring a version back, and an upload can be committed: writers give up after a quarter of the delay.
+//! Vacuum first *marks* an unreferenced file, and deletes it only after `retention_delete_delay`. The delay
+//! lets running queries finish, `skald table restore` undo a rewrite, and uploads be committed: writers abort
+//! after a quarter of it.
 //!
-//! Files are listed before the table is read, so the snapshot references the files that are committed in between.
+//! Files are listed before the snapshot is read, so a file that is committed in between counts as referenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,29 +20,30 @@ use skald_model::time::SECOND;
 use skald_model::{Result, TenantId};
 use skald_storage::checksum;
 use skald_storage::rewrite::{KeepAll, Removal};
-use skald_storage::store::read_if_there;
-use skald_storage::table::{self, BlockOrigin, Catalog, DataFile, ObjectKind, Snapshot, date_of_path};
+use skald_storage::store::read_if_exists;
+use skald_storage::table::{self, BlockOrigin, Catalog, DataFile, ObjectKind, Snapshot, partition_date};
 use tokio::time::Instant;
 
 use crate::Compactor;
 use crate::outbox::Outbox;
-use crate::work::failed;
+use crate::pass::store_error;
 
-/// The folder of the marks. No tenant can have this name.
-const FOLDER: &str = "_skald/vacuum";
+/// The directory of the vacuum state files. No tenant can have this name.
+const DIRECTORY: &str = "_skald/vacuum";
 
-/// Files that no table names, each with the second in which vacuum first saw that.
+/// The persistent vacuum state of a table: its unreferenced files, each with the Unix second at which it was
+/// marked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marks {
+pub struct VacuumState {
     files: BTreeMap<String, i64>,
-    /// The marked orphans that could not be proven obsolete. They are examined again after each delay.
+    /// The marked orphans that could not be proven obsolete. They are checked again after each delay.
     #[serde(default)]
     quarantined: BTreeSet<String>,
 }
 
-impl Marks {
-    /// Returns the second since which a file is marked.
-    pub fn since(&self, path: &str) -> Option<i64> {
+impl VacuumState {
+    /// Returns the Unix second at which a file was marked, or `None` if it is not marked.
+    pub fn marked_at(&self, path: &str) -> Option<i64> {
         self.files.get(path).copied()
     }
 
@@ -48,130 +51,138 @@ impl Marks {
         !self.quarantined.is_empty()
     }
 
-    /// Marks and unmarks `files` at second `now`. Returns those whose `delay` (in seconds) is over.
-    pub fn judge<'a>(
+    /// Marks the unreferenced `files` and unmarks all others. Returns the files that have been marked and
+    /// unmodified for `delay`. `now` and `delay` are in seconds.
+    pub fn mark<'a>(
         &mut self,
         files: &'a [DataFile],
-        is_named: impl Fn(&str) -> bool,
+        is_referenced: impl Fn(&str) -> bool,
         now: i64,
         delay: i64,
     ) -> Vec<&'a DataFile> {
-        let before = std::mem::take(&mut self.files);
-        let mut over = Vec::new();
-        for file in files.iter().filter(|f| !is_named(&f.path)) {
-            let since = before.get(&file.path).copied().unwrap_or(now);
-            self.files.insert(file.path.clone(), since);
-            if since.max(file.modified).saturating_add(delay) <= now {
-                over.push(file);
+        let previous = std::mem::take(&mut self.files);
+        let mut due = Vec::new();
+        for file in files.iter().filter(|f| !is_referenced(&f.path)) {
+            let marked_at = previous.get(&file.path).copied().unwrap_or(now);
+            self.files.insert(file.path.clone(), marked_at);
+            if marked_at.max(file.modified).saturating_add(delay) <= now {
+                due.push(file);
             }
         }
         self.quarantined.retain(|path| self.files.contains_key(path));
-        over
+        due
     }
 }
 
-/// Reads the marks of a tenant's table. Corrupt marks count as none, which only delays deletion.
+/// Loads the vacuum state of a tenant's table. A corrupt state is reset, which only delays deletion.
 ///
 /// # Errors
-/// Fails if the store fails.
-pub async fn marks(catalog: &Catalog, tenant: &TenantId) -> Result<Marks> {
-    let path = marks_path(tenant);
-    let file = read_if_there(catalog.store(), &path)
+/// Fails if the object store request fails.
+pub async fn load_state(catalog: &Catalog, tenant: &TenantId) -> Result<VacuumState> {
+    let path = state_path(tenant);
+    let file = read_if_exists(catalog.store(), &path)
         .await
-        .map_err(|e| failed("read the vacuum state", tenant, &e))?;
-    let Some(file) = file else { return Ok(Marks::default()) };
+        .map_err(|e| store_error("read the vacuum state", tenant, &e))?;
+    let Some(file) = file else { return Ok(VacuumState::default()) };
     Ok(checksum::from_json(&file, 0).unwrap_or_else(|error| {
         tracing::warn!(%tenant, %path, error, "corrupt vacuum state, resetting it");
-        Marks::default()
+        VacuumState::default()
     }))
 }
 
-fn marks_path(tenant: &TenantId) -> Path {
-    Path::from(format!("{FOLDER}/{tenant}.json"))
+fn state_path(tenant: &TenantId) -> Path {
+    Path::from(format!("{DIRECTORY}/{tenant}.json"))
 }
 
 impl Compactor {
-    /// Vacuums the tables of a tenant, also the one in the archive, unless that was done lately. `removal` selects the entries
-    /// that are deleted or expired.
+    /// Vacuums a tenant's table and its archive table if the interval has passed or the disk is nearly full.
+    /// `removal` selects the deleted and expired entries.
     pub(crate) async fn vacuum_if_due(&self, tenant: &TenantId, removal: &dyn Removal) -> Result<()> {
-        let period = self.config.vacuum_interval.min(self.config.commit_patience());
-        let is_due = self.vacuumed.lock().get(tenant).is_none_or(|at| at.elapsed() >= period);
+        let period = self.config.vacuum_interval.min(self.config.commit_timeout());
+        let is_due = self.last_vacuum.lock().get(tenant).is_none_or(|at| at.elapsed() >= period);
         if !is_due && !self.has_disk_pressure() {
             return Ok(());
         }
-        let catalog = &self.parts.catalog;
-        let marks = Box::pin(self.vacuum(catalog, tenant, removal)).await?;
-        self.vacuumed.lock().insert(tenant.clone(), Instant::now());
-        self.status.change(tenant, |status| {
-            let waiting = marks.files.iter().filter(|(path, _)| !marks.quarantined.contains(*path));
-            status.files_quarantined = marks.quarantined.len() as u64;
-            status.files_waiting = waiting.clone().count() as u64;
-            status.waiting_since = waiting.map(|(_, second)| second.saturating_mul(SECOND)).min();
+        let catalog = &self.deps.catalog;
+        let state = Box::pin(self.vacuum(catalog, tenant, removal)).await?;
+        self.last_vacuum.lock().insert(tenant.clone(), Instant::now());
+        self.status.update(tenant, |status| {
+            let pending = state.files.iter().filter(|(path, _)| !state.quarantined.contains(*path));
+            status.files_quarantined = state.quarantined.len() as u64;
+            status.files_pending_vacuum = pending.clone().count() as u64;
+            status.vacuum_pending_since = pending.map(|(_, second)| second.saturating_mul(SECOND)).min();
         });
         let snapshot = catalog.snapshot(tenant).await?;
-        let before = self.now_seconds() - self.delay_seconds();
+        let cutoff = self.now_seconds() - self.delay_seconds();
         catalog
-            .vacuum_quarantine(tenant, self.parts.removals.trusted_time(self.parts.clock.now()) / SECOND)
+            .vacuum_quarantine(tenant, self.deps.removal_policy.trusted_time(self.deps.clock.now()) / SECOND)
             .await?;
-        catalog.vacuum_delete_lists(tenant, snapshot.deletes(), before).await?;
-        if let Some(archive) = &self.parts.archive {
-            // The archive does not name files yet that the table still has to hand over to it.
-            self.deliver(tenant, &snapshot).await?;
+        catalog.vacuum_delete_lists(tenant, snapshot.delete_generation(), cutoff).await?;
+        if let Some(archive) = &self.deps.archive {
+            // Publish staged files first. Until then they are unreferenced in the archive.
+            self.publish_to_archive(tenant, &snapshot).await?;
 
             archive.maintain(tenant).await?;
-            let marks = Box::pin(self.vacuum(archive, tenant, &KeepAll::default())).await?;
-            self.status.change(tenant, |status| status.files_quarantined += marks.quarantined.len() as u64);
+            let state = Box::pin(self.vacuum(archive, tenant, &KeepAll::default())).await?;
+            self.status.update(tenant, |status| status.files_quarantined += state.quarantined.len() as u64);
             Outbox::new(archive, tenant).sweep(&snapshot).await?;
         }
         Ok(())
     }
 
-    /// Vacuums one table and returns the marks of the files that remain. The future may be dropped at any point.
-    async fn vacuum(&self, catalog: &Catalog, tenant: &TenantId, removal: &dyn Removal) -> Result<Marks> {
-        let (now, before) = (self.now_seconds(), marks(catalog, tenant).await?);
-        let earlier = catalog.snapshot(tenant).await?;
+    /// Vacuums one table and returns its new state. Cancellation safe.
+    async fn vacuum(
+        &self,
+        catalog: &Catalog,
+        tenant: &TenantId,
+        removal: &dyn Removal,
+    ) -> Result<VacuumState> {
+        let now = self.now_seconds();
+        let previous = load_state(catalog, tenant).await?;
+        let snapshot_before_listing = catalog.snapshot(tenant).await?;
         let mut files = catalog.data_files(tenant).await?;
-        let incomplete_days = self.days_with_lost_blocks(tenant, &earlier, &files);
+        let incomplete_days = self.days_with_lost_blocks(tenant, &snapshot_before_listing, &files);
         let tombstones = catalog.vacuum_log(tenant).await?;
         let snapshot = catalog.snapshot(tenant).await?;
         files.retain(|file| {
             tombstones.contains_key(&file.path) || BlockOrigin::from_path(&file.path).is_some()
         });
 
-        let mut after = before.clone();
-        let mut due = after.judge(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
+        let mut state = previous.clone();
+        let mut due = state.mark(&files, |path| snapshot.block(path).is_some(), now, self.delay_seconds());
         if self.has_disk_pressure() {
-            // A file that is newer than its tombstone was uploaded again, for a commit that is under way.
+            // A file that is newer than its tombstone was uploaded again for an in-flight commit.
             due.extend(
                 files.iter().filter(|f| tombstones.get(&f.path).is_some_and(|ms| f.modified <= ms / 1000)),
             );
         }
         let mut obsolete = BTreeMap::new();
         for file in due {
-            let is_removed = tombstones.contains_key(&file.path);
-            // A removed block may be the last copy of a lost one's entries.
+            let has_tombstone = tombstones.contains_key(&file.path);
+            // If the day has a lost block, a removed block may hold the last copy of its entries.
             let is_trusted =
-                is_removed && date_of_path(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
+                has_tombstone && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
             if is_trusted || Box::pin(is_redundant(catalog, tenant, file, &snapshot, removal)).await? {
                 obsolete.insert(&file.path, file.size);
                 continue;
             }
-            after.files.insert(file.path.clone(), now);
-            if after.quarantined.insert(file.path.clone()) {
-                tracing::error!(%tenant, path = file.path, "quarantined an unreferenced block that may hold entries which the table lacks; see `skald table check`");
+            state.files.insert(file.path.clone(), now);
+            if state.quarantined.insert(file.path.clone()) {
+                tracing::error!(%tenant, path = file.path, "quarantined an unreferenced block that may contain entries missing from the table; see `skald table check`");
             }
         }
-        let deleted = self.delete_files(catalog, tenant, obsolete, &mut after).await;
-        if after != before {
+        let deleted = self.delete_files(catalog, tenant, obsolete, &mut state).await;
+        if state != previous {
             let file =
-                checksum::to_json(&after, 0).map_err(|e| skald_model::Error::internal(e.to_string()))?;
-            let written = catalog.store().put(&marks_path(tenant), file.into()).await;
-            written.map_err(|e| failed("write the vacuum state", tenant, &e))?;
+                checksum::to_json(&state, 0).map_err(|e| skald_model::Error::internal(e.to_string()))?;
+            let written = catalog.store().put(&state_path(tenant), file.into()).await;
+            written.map_err(|e| store_error("write the vacuum state", tenant, &e))?;
         }
-        deleted.map(|()| after)
+        deleted.map(|()| state)
     }
 
-    /// Returns the days with a block that is missing or has the wrong size. `snapshot` was taken before `files` were listed.
+    /// Returns the days with a block that is missing or has the wrong size. `snapshot` must predate the
+    /// listing of `files`.
     fn days_with_lost_blocks(
         &self,
         tenant: &TenantId,
@@ -181,55 +192,58 @@ impl Compactor {
         let sizes: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file.size)).collect();
         let lost: Vec<_> = snapshot.blocks.iter().filter(|b| sizes.get(&b.path) != Some(&b.size())).collect();
         if let Some(first) = lost.first() {
-            self.parts.catalog.count_corruption(ObjectKind::Block);
+            self.deps.catalog.count_corruption(ObjectKind::Block);
             tracing::error!(%tenant, blocks = lost.len(), first = first.path, "blocks are missing or truncated; see `skald table check`");
         }
         lost.iter().map(|block| block.date).collect()
     }
 
-    /// Deletes `files`, given by path and size, and unmarks them. A failure does not stop the others.
+    /// Deletes and unmarks `files` (path to size). Continues after a failure and returns the first error.
     async fn delete_files(
         &self,
         catalog: &Catalog,
         tenant: &TenantId,
         files: BTreeMap<&String, u64>,
-        marks: &mut Marks,
+        state: &mut VacuumState,
     ) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         // A restore or a repair may have added some of them again.
         let snapshot = catalog.snapshot(tenant).await?;
-        let (mut count, mut bytes, mut outcome) = (0, 0, Ok(()));
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut result = Ok(());
         for (path, size) in files.into_iter().filter(|(path, _)| snapshot.block(path).is_none()) {
-            let begun = Instant::now();
+            let started = Instant::now();
             let removed = catalog.remove_file(tenant, path).await;
-            self.metrics.removal.swept(begun.elapsed(), removed.is_ok());
+            self.metrics.removal.record_file_deletion(started.elapsed(), removed.is_ok());
             if removed.is_ok() {
-                (count, bytes) = (count + 1, bytes + size);
-                marks.files.remove(path);
-                marks.quarantined.remove(path);
+                count += 1;
+                bytes += size;
+                state.files.remove(path);
+                state.quarantined.remove(path);
             }
-            outcome = outcome.and(removed);
+            result = result.and(removed);
         }
         self.metrics.files_removed.inc_by(count);
         self.metrics.file_bytes_removed.inc_by(bytes);
-        self.status.change(tenant, |status| status.files_removed += count);
-        tracing::info!(%tenant, files = count, bytes, waiting = marks.files.len(), "vacuumed");
-        Ok(outcome?)
+        self.status.update(tenant, |status| status.files_removed += count);
+        tracing::info!(%tenant, files = count, bytes, pending = state.files.len(), "vacuumed");
+        Ok(result?)
     }
 
     fn now_seconds(&self) -> i64 {
-        self.parts.clock.now().div_euclid(SECOND)
+        self.deps.clock.now().div_euclid(SECOND)
     }
 
     fn delay_seconds(&self) -> i64 {
-        // Clocks tell whole seconds, so the last one may not be over.
+        // Times are truncated to seconds, so add one to guarantee the full delay.
         i64::try_from(self.config.retention_delete_delay.as_secs()).unwrap_or(i64::MAX / 4) + 1
     }
 }
 
-/// Returns true if `file` is a block whose entries are all in `snapshot` or dropped by `removal`.
+/// Returns whether `file` is a block whose entries are all in `snapshot` or dropped by `removal`.
 async fn is_redundant(
     catalog: &Catalog,
     tenant: &TenantId,
@@ -239,7 +253,7 @@ async fn is_redundant(
 ) -> Result<bool> {
     let proof = async {
         let orphan = catalog.describe_file(tenant, file).await?;
-        catalog.is_redundant(tenant, &orphan, snapshot.of_day(orphan.date), removal).await
+        catalog.is_redundant(tenant, &orphan, snapshot.blocks_for_date(orphan.date), removal).await
     };
     match proof.await {
         Err(table::Error::Unreadable { .. }) => Ok(false),
@@ -256,34 +270,34 @@ mod tests {
     }
 
     #[track_caller]
-    fn judged(marks: &mut Marks, files: &[DataFile], named: &[&str], now: i64) -> Vec<String> {
-        let over = marks.judge(files, |p| named.contains(&p), now, 100);
-        over.into_iter().map(|f| f.path.clone()).collect()
+    fn due_paths(state: &mut VacuumState, files: &[DataFile], referenced: &[&str], now: i64) -> Vec<String> {
+        let due = state.mark(files, |p| referenced.contains(&p), now, 100);
+        due.into_iter().map(|f| f.path.clone()).collect()
     }
 
     #[test]
-    fn only_what_was_unnamed_for_the_whole_delay_goes() {
-        let mut marks = Marks::default();
+    fn file_is_due_after_full_delay() {
+        let mut state = VacuumState::default();
         let files = [file("a", 0), file("b", 0)];
-        assert!(judged(&mut marks, &files, &["a"], 1000).is_empty(), "seen for the first time");
-        assert!(judged(&mut marks, &files, &[], 1050).is_empty());
-        assert_eq!(judged(&mut marks, &files, &[], 1100), ["b"]);
-        assert_eq!(judged(&mut marks, &files, &[], 1149), ["b"]);
-        assert_eq!(judged(&mut marks, &files, &[], 1150), ["a", "b"]);
+        assert!(due_paths(&mut state, &files, &["a"], 1000).is_empty(), "newly marked");
+        assert!(due_paths(&mut state, &files, &[], 1050).is_empty());
+        assert_eq!(due_paths(&mut state, &files, &[], 1100), ["b"]);
+        assert_eq!(due_paths(&mut state, &files, &[], 1149), ["b"]);
+        assert_eq!(due_paths(&mut state, &files, &[], 1150), ["a", "b"]);
     }
 
     #[test]
-    fn what_is_named_again_or_written_again_begins_anew() {
-        let mut marks = Marks::default();
+    fn new_reference_or_upload_restarts_delay() {
+        let mut state = VacuumState::default();
         let files = [file("a", 0)];
-        judged(&mut marks, &files, &[], 1000);
-        assert!(judged(&mut marks, &files, &["a"], 1090).is_empty(), "restored");
-        assert!(judged(&mut marks, &files, &[], 1120).is_empty());
-        assert_eq!(judged(&mut marks, &files, &[], 1220), ["a"]);
+        due_paths(&mut state, &files, &[], 1000);
+        assert!(due_paths(&mut state, &files, &["a"], 1090).is_empty(), "restored");
+        assert!(due_paths(&mut state, &files, &[], 1120).is_empty());
+        assert_eq!(due_paths(&mut state, &files, &[], 1220), ["a"]);
         let rewritten = [file("a", 1200)];
-        assert!(judged(&mut marks, &rewritten, &[], 1250).is_empty(), "its commit may still come");
-        assert_eq!(judged(&mut marks, &rewritten, &[], 1300), ["a"]);
-        assert!(judged(&mut marks, &[], &[], 1300).is_empty());
-        assert_eq!(marks, Marks::default());
+        assert!(due_paths(&mut state, &rewritten, &[], 1250).is_empty(), "the upload may still be committed");
+        assert_eq!(due_paths(&mut state, &rewritten, &[], 1300), ["a"]);
+        assert!(due_paths(&mut state, &[], &[], 1300).is_empty());
+        assert_eq!(state, VacuumState::default());
     }
 }

@@ -1,9 +1,11 @@
-//! Goal: no entry is lost or invented, whatever happens to compactors. Method: compactors that are killed at any request and
-//! race each other, over a store that fails, while blocks are flushed, and read at the newest version and at older ones.
-//! Time is simulated, and all randomness comes from the seed.
+//! Crash and fault injection tests: compaction never loses or invents an entry.
+//!
+//! Compactors race each other on a faulty object store and are killed at arbitrary requests. Meanwhile blocks
+//! are flushed, and both the latest and older snapshots are read. Time is simulated, and all randomness
+//! derives from the seed.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
+#![expect(clippy::disallowed_methods, reason = "tests may read the system clock and the environment")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use skald_compactor::{
     Compactor, Config, Dependencies, KeepEverything, RemovalPolicy, RetentionAndDeletes, restore,
 };
 use skald_model::limits::StreamRetention;
-use skald_model::time::{DAY, SECOND, day_of};
+use skald_model::time::{DAY, SECOND, epoch_day};
 use skald_model::{
     Labels, LabelsRef, Limits, StreamId, TenantId, TenantLimits, TimeRange, Timestamp, Verdict,
 };
@@ -33,16 +35,17 @@ use skald_storage::store::fault::{FaultConfig, FaultStore};
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, Depth, FlushCommit, NewBlock, RepairOptions, Snapshot,
-    block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, Snapshot,
+    VerifyDepth, block_path,
 };
 
 const HOUR: i64 = 3600;
 const DELAY: i64 = 24 * HOUR;
-/// The number of runs of a test, unless `SKALD_SEEDS` names another one.
+/// The number of seeds per test. `SKALD_SEEDS` overrides it.
 const SEEDS: u64 = 8;
 
-/// The system's clock with an offset. The files in memory carry the system's time.
+/// The system clock plus an offset in seconds. It must follow the system clock, because [`InMemory`] uses
+/// that for modification times.
 #[derive(Clone, Debug)]
 struct ShiftedClock(Arc<AtomicI64>);
 
@@ -53,47 +56,47 @@ impl Clock for ShiftedClock {
     }
 }
 
-/// A row: its stream, time and line.
+/// Stream, timestamp and line.
 type Row = (String, Timestamp, String);
 
-struct World {
-    memory: Arc<InMemory>,
+struct Simulation {
+    store: Arc<InMemory>,
     clock: ShiftedClock,
     tenant: TenantId,
-    /// The begin of the day in which everything happens.
-    day: i64,
+    /// The start of the day that contains all entries, in nanoseconds.
+    day_start: i64,
     flushed: BTreeSet<Row>,
     /// The rows that were flushed more than once.
-    repeated: BTreeSet<Row>,
-    flushes: i64,
-    /// The versions that queries still read, with the second in which they began.
-    reading: Vec<(i64, Arc<Snapshot>)>,
+    duplicated: BTreeSet<Row>,
+    flush_count: i64,
+    /// The snapshots that running queries still read, each with the second at which the query started.
+    open_snapshots: Vec<(i64, Arc<Snapshot>)>,
     faults: FaultConfig,
 }
 
-fn chance(part: u64, of: u64) -> bool {
-    random() % of < part
+fn chance(numerator: u64, denominator: u64) -> bool {
+    random() % denominator < numerator
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         let clock = ShiftedClock(Arc::default());
         let day = (clock.now() / DAY - 2) * DAY;
         Self {
-            memory: Arc::new(InMemory::new()),
+            store: Arc::new(InMemory::new()),
             clock,
             tenant: TenantId::new("t").unwrap(),
-            day,
+            day_start: day,
             flushed: BTreeSet::new(),
-            repeated: BTreeSet::new(),
-            flushes: 0,
-            reading: Vec::new(),
+            duplicated: BTreeSet::new(),
+            flush_count: 0,
+            open_snapshots: Vec::new(),
             faults: FaultConfig {
                 error: 0.04,
                 lost: 0.04,
                 torn: 0.02,
                 slow: 1.0,
-                slow_max: Duration::from_millis(40),
+                max_delay: Duration::from_millis(40),
                 ..FaultConfig::default()
             },
         }
@@ -103,18 +106,18 @@ impl World {
         self.clock.now() / SECOND
     }
 
-    fn calm(&self) -> Catalog {
-        calm_to(&self.memory)
+    fn catalog(&self) -> Catalog {
+        open_catalog(&self.store)
     }
 
-    /// Returns the tables as a process reaches them, with faults.
-    fn stormy(&self) -> Catalog {
-        self.stormy_to(&self.memory)
+    /// Returns a catalog whose store injects faults and retries requests.
+    fn faulty_catalog(&self) -> Catalog {
+        self.faulty_catalog_for(&self.store)
     }
 
-    fn stormy_to(&self, memory: &Arc<InMemory>) -> Catalog {
-        let core: Arc<dyn ObjectStore> = memory.clone();
-        let faulty = FaultStore::new(core, FaultConfig { seed: random(), ..self.faults.clone() });
+    fn faulty_catalog_for(&self, store: &Arc<InMemory>) -> Catalog {
+        let inner: Arc<dyn ObjectStore> = store.clone();
+        let faulty = FaultStore::new(inner, FaultConfig { seed: random(), ..self.faults.clone() });
         let store = Arc::new(RetryStore::new(faulty, RetryPolicy::default()));
         let config = CatalogConfig { checkpoint_interval: 1 << 40, ..CatalogConfig::default() };
         Catalog::new(&config, store, "", &Registry::new()).unwrap()
@@ -127,7 +130,7 @@ impl World {
     fn compactor_with(
         &self,
         catalog: Catalog,
-        removals: Arc<dyn RemovalPolicy>,
+        removal_policy: Arc<dyn RemovalPolicy>,
         archive: Option<Catalog>,
     ) -> Arc<Compactor> {
         let config = Config {
@@ -135,63 +138,67 @@ impl World {
             memory_budget: 32 << 20,
             target_block_bytes: 4 << 10,
             retention_delete_delay: Duration::from_secs(DELAY as u64),
-            // Each round vacuums.
+            // Vacuum in every round.
             vacuum_interval: Duration::from_nanos(1),
             compaction_interval: Duration::from_secs(3600),
-            // The blocks are small, and each line has a field.
+            // The blocks are tiny, so field columns need a large budget.
             field_columns_percent: 100,
             ..Config::default()
         };
-        let parts = Dependencies {
+        let deps = Dependencies {
             name: format!("c{}", random() % 100),
             clock: Arc::new(self.clock.clone()),
             catalog: Arc::new(catalog),
-            ownership: Ownership::of_all(Role::Compactor),
-            removals,
+            ownership: Ownership::sole_owner(Role::Compactor),
+            removal_policy,
             archive: archive.map(Arc::new),
-            settle_after: Duration::ZERO,
+            push_list_retention: Duration::ZERO,
         };
-        Compactor::new(&config, parts, &Registry::new()).unwrap()
+        Compactor::new(&config, deps, &Registry::new()).unwrap()
     }
 
-    /// Flushes some rows of the day, some of them again.
+    /// Flushes a block of random rows, sometimes including a duplicate of an earlier row.
     async fn flush(&mut self) {
-        self.flushes += 1;
+        self.flush_count += 1;
         let mut rows: BTreeMap<(String, Timestamp), Vec<String>> = BTreeMap::new();
-        let around = (random() % 86_000) as i64;
+        let base_second = (random() % 86_000) as i64;
         for _ in 0..1 + random() % 12 {
             let stream = format!("s{}", random() % 5);
-            let at =
-                if chance(1, 5) { random() % 86_400 } else { (around as u64 + random() % 400).min(86_399) };
-            let ts = self.day + at as i64 * SECOND;
+            let second = if chance(1, 5) {
+                random() % 86_400
+            } else {
+                (base_second as u64 + random() % 400).min(86_399)
+            };
+            let ts = self.day_start + second as i64 * SECOND;
             rows.entry((stream, ts)).or_default().push(format!("line={}", random() % 3));
         }
         if chance(1, 3) {
-            let again = self.flushed.iter().nth((random() as usize) % self.flushed.len().max(1)).cloned();
-            rows.extend(again.map(|(stream, ts, line)| ((stream, ts), vec![line])));
+            let duplicate = self.flushed.iter().nth((random() as usize) % self.flushed.len().max(1)).cloned();
+            rows.extend(duplicate.map(|(stream, ts, line)| ((stream, ts), vec![line])));
         }
         let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
-        let mut last = String::new();
+        let mut last_stream = String::new();
         for ((stream, ts), mut lines) in rows {
             lines.sort();
             lines.dedup();
-            if stream != last {
+            if stream != last_stream {
                 let labels = Labels::from_pairs([("app", stream.as_str())]);
-                writer.begin_stream(&labels, StreamId::of(&self.tenant, labels.as_ref())).unwrap();
-                last.clone_from(&stream);
+                writer.begin_stream(&labels, StreamId::new(&self.tenant, labels.as_ref())).unwrap();
+                last_stream.clone_from(&stream);
             }
             for line in lines {
-                writer.row(ts, line.as_bytes(), LabelsRef::EMPTY).unwrap();
+                writer.add_row(ts, line.as_bytes(), LabelsRef::EMPTY).unwrap();
                 let row = (stream.clone(), ts, line);
                 if !self.flushed.insert(row.clone()) {
-                    self.repeated.insert(row);
+                    self.duplicated.insert(row);
                 }
             }
         }
         let finished = writer.finish().unwrap();
-        let date = day_of(self.day);
-        let path = block_path(date, &format!("{}-i-0-{:016x}", self.now(), self.flushes));
-        let (catalog, received) = (self.calm(), self.now());
+        let date = epoch_day(self.day_start);
+        let path = block_path(date, &format!("{}-i-0-{:016x}", self.now(), self.flush_count));
+        let catalog = self.catalog();
+        let received = self.now();
         catalog.put_block(&self.tenant, &path, finished.output.into()).await.unwrap();
         let origin = BlockOrigin {
             received_min: received,
@@ -200,36 +207,35 @@ impl World {
             ..BlockOrigin::default()
         };
         let block = NewBlock { path, date, summary: finished.summary, origin, stream_ids: None };
-        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: self.flushes };
+        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: self.flush_count };
         catalog.commit_flush(&self.tenant, &commit).await.unwrap();
     }
 
-    async fn file(&self, path: &str) -> Bytes {
-        self.file_in(&self.memory, path).await
+    async fn read_file(&self, path: &str) -> Bytes {
+        self.read_file_from(&self.store, path).await
     }
 
-    async fn file_in(&self, memory: &InMemory, path: &str) -> Bytes {
-        let file = memory.get(&self.calm().location(&self.tenant, path)).await;
-        file.unwrap_or_else(|e| panic!("a block that is needed: {e}")).bytes().await.unwrap()
+    async fn read_file_from(&self, store: &InMemory, path: &str) -> Bytes {
+        let file = store.get(&self.catalog().location(&self.tenant, path)).await;
+        file.unwrap_or_else(|e| panic!("failed to read a referenced block: {e}")).bytes().await.unwrap()
     }
 
-    /// Returns all rows at a version, with their numbers.
+    /// Returns each row of `snapshot` with its number of occurrences.
     async fn rows(&self, snapshot: &Snapshot) -> BTreeMap<Row, usize> {
-        self.rows_of(&self.memory, snapshot).await
+        self.rows_from(&self.store, snapshot).await
     }
 
-    async fn rows_of(&self, memory: &InMemory, snapshot: &Snapshot) -> BTreeMap<Row, usize> {
+    async fn rows_from(&self, store: &InMemory, snapshot: &Snapshot) -> BTreeMap<Row, usize> {
         let mut rows = BTreeMap::new();
         for entry in snapshot.blocks.iter() {
-            for (row, times) in Self::rows_in(&self.file_in(memory, &entry.path).await) {
-                *rows.entry(row).or_default() += times;
+            for (row, count) in Self::decode_rows(&self.read_file_from(store, &entry.path).await) {
+                *rows.entry(row).or_default() += count;
             }
         }
         rows
     }
 
-    /// Returns all rows of a block's file.
-    fn rows_in(file: &Bytes) -> BTreeMap<Row, usize> {
+    fn decode_rows(file: &Bytes) -> BTreeMap<Row, usize> {
         let mut rows = BTreeMap::new();
         let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
         let visit = |r: block::Row<'_>| {
@@ -242,48 +248,49 @@ impl World {
         rows
     }
 
-    /// Checks that nothing is lost and nothing invented, now and at every version that is still read.
-    async fn look(&mut self) {
-        let newest = self.calm().snapshot(&self.tenant).await.unwrap();
+    /// Checks that the latest snapshot has exactly the flushed rows, and that open snapshots are still
+    /// readable.
+    async fn check_invariants(&mut self) {
+        let newest = self.catalog().snapshot(&self.tenant).await.unwrap();
         let rows = self.rows(&newest).await;
         assert!(rows.keys().eq(self.flushed.iter()), "version {}", newest.version);
         let now = self.now();
-        self.reading.retain(|(since, _)| now - since < DELAY);
-        // The oldest versions are in danger.
-        for (_, snapshot) in self.reading.iter().take(2) {
+        self.open_snapshots.retain(|(since, _)| now - since < DELAY);
+        // Vacuum would break the oldest snapshots first.
+        for (_, snapshot) in self.open_snapshots.iter().take(2) {
             assert!(self.rows(snapshot).await.keys().all(|row| self.flushed.contains(row)));
         }
-        self.reading.push((now, newest));
+        self.open_snapshots.push((now, newest));
     }
 
-    /// Compacts and vacuums until all delays are over. Returns the number of quarantined files.
-    async fn settle(&self) -> u64 {
+    /// Compacts and vacuums until all delays have passed. Returns the number of quarantined files.
+    async fn run_past_delays(&self) -> u64 {
         let mut quarantined = 0;
         for _ in 0..4 {
-            self.pass_time(2 * DELAY);
-            let compactor = self.compactor(self.calm());
-            compactor.round().await;
+            self.advance_clock(2 * DELAY);
+            let compactor = self.compactor(self.catalog());
+            compactor.run_round().await;
             quarantined = compactor.tables()[0].files_quarantined;
         }
         quarantined
     }
 
-    fn pass_time(&self, seconds: i64) {
+    fn advance_clock(&self, seconds: i64) {
         self.clock.0.fetch_add(seconds, Ordering::Relaxed);
     }
 
     async fn files(&self) -> BTreeSet<String> {
-        files_of(&self.calm(), &self.tenant).await
+        list_files(&self.catalog(), &self.tenant).await
     }
 }
 
-async fn files_of(catalog: &Catalog, tenant: &TenantId) -> BTreeSet<String> {
+async fn list_files(catalog: &Catalog, tenant: &TenantId) -> BTreeSet<String> {
     catalog.data_files(tenant).await.unwrap().into_iter().map(|f| f.path).collect()
 }
 
-/// Returns the tables in `memory`, without faults.
-fn calm_to(memory: &Arc<InMemory>) -> Catalog {
-    Catalog::new(&CatalogConfig::default(), memory.clone(), "", &Registry::new()).unwrap()
+/// Opens a catalog on `store` without fault injection.
+fn open_catalog(store: &Arc<InMemory>) -> Catalog {
+    Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new()).unwrap()
 }
 
 fn simulate<T, F: Future<Output = T>>(seed: u64, work: impl FnOnce() -> F) -> T {
@@ -293,79 +300,79 @@ fn simulate<T, F: Future<Output = T>>(seed: u64, work: impl FnOnce() -> F) -> T 
 }
 
 #[test]
-fn nothing_is_lost_doubled_or_left_behind_whenever_compactors_die() {
+fn crashes_leave_no_loss_duplicates_or_orphans() {
     let seeds = std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
     for seed in 0..seeds {
         simulate(seed, || async move {
-            let mut world = World::new();
-            world.flush().await;
+            let mut sim = Simulation::new();
+            sim.flush().await;
             for _ in 0..20 {
                 for _ in 0..random() % 4 {
-                    world.flush().await;
+                    sim.flush().await;
                 }
-                let (a, b) = (world.compactor(world.stormy()), world.compactor(world.stormy()));
-                let die = |most: u64| Duration::from_millis(random() % most);
-                let (first, second) = (die(3000), die(3000));
+                let (a, b) = (sim.compactor(sim.faulty_catalog()), sim.compactor(sim.faulty_catalog()));
+                let kill_after = |max_ms: u64| Duration::from_millis(random() % max_ms);
+                let (first, second) = (kill_after(3000), kill_after(3000));
                 let race = async {
                     if chance(1, 3) {
-                        let _ = tokio::time::timeout(second, b.round()).await;
+                        let _ = tokio::time::timeout(second, b.run_round()).await;
                     }
                 };
-                let (_, ()) = tokio::join!(tokio::time::timeout(first, a.round()), race);
-                world.look().await;
-                world.pass_time((random() % (6 * HOUR) as u64) as i64);
+                let (_, ()) = tokio::join!(tokio::time::timeout(first, a.run_round()), race);
+                sim.check_invariants().await;
+                sim.advance_clock((random() % (6 * HOUR) as u64) as i64);
             }
-            come_to_rest(&mut world, seed).await;
+            assert_converges(&mut sim, seed).await;
         });
     }
 }
 
-/// Without faults everything ends in good order.
-async fn come_to_rest(world: &mut World, seed: u64) {
+/// Checks that, without faults, compaction converges and leaves no duplicates, orphans or corruption.
+async fn assert_converges(sim: &mut Simulation, seed: u64) {
     for _ in 0..4 {
-        world.pass_time(2 * DELAY);
-        let compactor = world.compactor(world.calm());
-        assert!(compactor.round().await, "seed {seed}: it does not end");
+        sim.advance_clock(2 * DELAY);
+        let compactor = sim.compactor(sim.catalog());
+        assert!(compactor.run_round().await, "seed {seed}: compaction does not converge");
         let status = compactor.tables().remove(0);
         assert_eq!(status.last_error, None, "seed {seed}");
-        assert_eq!(status.waiting_since.is_some(), status.files_waiting > 0, "seed {seed}");
-        world.look().await;
+        assert_eq!(status.vacuum_pending_since.is_some(), status.files_pending_vacuum > 0, "seed {seed}");
+        sim.check_invariants().await;
     }
-    let snapshot = world.calm().snapshot(&world.tenant).await.unwrap();
-    let rows = world.rows(&snapshot).await;
-    let twice: Vec<_> = rows.iter().filter(|(_, n)| **n > 1).collect();
+    let snapshot = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+    let rows = sim.rows(&snapshot).await;
+    let duplicates: Vec<_> = rows.iter().filter(|(_, n)| **n > 1).collect();
     let blocks = || snapshot.blocks.iter().map(|b| (&b.path, &b.origin, b.summary.min_ts, b.summary.max_ts));
     assert!(
-        twice.is_empty(),
-        "seed {seed}: duplicates are left: {twice:?} in {:#?}",
+        duplicates.is_empty(),
+        "seed {seed}: duplicates remain: {duplicates:?} in {:#?}",
         blocks().collect::<Vec<_>>()
     );
-    let named: BTreeSet<String> = snapshot.blocks.iter().map(|b| b.path.clone()).collect();
-    assert_eq!(world.files().await, named, "seed {seed}: orphans are left");
-    assert_eq!(check(&world.calm(), &world.tenant).await.problems(), 0, "seed {seed}");
+    let referenced: BTreeSet<String> = snapshot.blocks.iter().map(|b| b.path.clone()).collect();
+    assert_eq!(sim.files().await, referenced, "seed {seed}: orphans remain");
+    assert_eq!(check(&sim.catalog(), &sim.tenant).await.problem_count(), 0, "seed {seed}");
     assert_eq!(
         snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum::<usize>(),
-        world.flushed.len(),
+        sim.flushed.len(),
         "seed {seed}"
     );
 }
 
 async fn check(catalog: &Catalog, tenant: &TenantId) -> CheckReport {
-    let depth = Depth::Rows(skald_logql::field_readers());
+    let depth = VerifyDepth::Rows(skald_logql::field_readers());
     Box::pin(catalog.check(tenant, depth, skald_removal::DELETE_LIST_CODEC)).await.unwrap().unwrap()
 }
 
 async fn repair(catalog: &Catalog, tenant: &TenantId) {
     let options = RepairOptions { fields: None, memory_bytes: 32 << 20, now: 0 };
     catalog.repair(tenant, &check(catalog, tenant).await, &options).await.unwrap();
-    assert_eq!(check(catalog, tenant).await.problems(), 0);
+    assert_eq!(check(catalog, tenant).await.problem_count(), 0);
 }
 
-/// A tenant whose streams live for different times, all of them shorter than the test.
-struct ShortLives;
+/// Per-stream retention periods that all end during the test.
+struct ShortRetention;
 
-impl TenantLimits for ShortLives {
-    fn of(&self, _: &TenantId) -> Arc<Limits> {
+impl TenantLimits for ShortRetention {
+    fn for_tenant(&self, _: &TenantId) -> Arc<Limits> {
         let stream = |selector: &str, hours: i64| StreamRetention {
             selector: selector.into(),
             priority: 1,
@@ -380,20 +387,20 @@ impl TenantLimits for ShortLives {
 }
 
 #[test]
-fn what_expires_is_in_the_archive_before_it_leaves_the_table() {
+fn archives_expired_entries_exactly_once() {
     let seeds = std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
     for seed in 0..seeds {
         simulate(seed, || async move {
-            let mut world = World::new();
-            let elsewhere = Arc::new(InMemory::new());
-            let archive = calm_to(&elsewhere);
+            let mut sim = Simulation::new();
+            let archive_store = Arc::new(InMemory::new());
+            let archive = open_catalog(&archive_store);
             let removal =
                 skald_removal::Config { retention_enabled: true, ..skald_removal::Config::default() };
-            let removals = |world: &World| -> Arc<dyn RemovalPolicy> {
-                let (catalog, clock) = (Arc::new(world.calm()), Arc::new(world.clock.clone()));
+            let removal_policy = |sim: &Simulation| -> Arc<dyn RemovalPolicy> {
+                let (catalog, clock) = (Arc::new(sim.catalog()), Arc::new(sim.clock.clone()));
                 Arc::new(RetentionAndDeletes::new(
                     catalog,
-                    Arc::new(ShortLives),
+                    Arc::new(ShortRetention),
                     clock,
                     &removal,
                     Duration::ZERO,
@@ -401,153 +408,169 @@ fn what_expires_is_in_the_archive_before_it_leaves_the_table() {
             };
             for _ in 0..12 {
                 for _ in 0..1 + random() % 3 {
-                    world.flush().await;
+                    sim.flush().await;
                 }
                 let compactor = || {
-                    world.compactor_with(world.stormy(), removals(&world), Some(world.stormy_to(&elsewhere)))
+                    sim.compactor_with(
+                        sim.faulty_catalog(),
+                        removal_policy(&sim),
+                        Some(sim.faulty_catalog_for(&archive_store)),
+                    )
                 };
                 let (a, b) = (compactor(), compactor());
-                let die = || Duration::from_millis(random() % 6000);
-                let (first, second) = (die(), die());
-                // Another compactor believes that it owns the tenant, somewhat later, when more has expired.
+                let kill_after = || Duration::from_millis(random() % 6000);
+                let (first, second) = (kill_after(), kill_after());
+                // A second compactor also considers itself the owner. It starts later, when more entries have
+                // expired.
                 let race = async {
                     if chance(1, 3) {
                         tokio::time::sleep(Duration::from_millis(random() % 2000)).await;
-                        world.pass_time((random() % HOUR as u64) as i64);
-                        let _ = tokio::time::timeout(second, b.round()).await;
+                        sim.advance_clock((random() % HOUR as u64) as i64);
+                        let _ = tokio::time::timeout(second, b.run_round()).await;
                     }
                 };
-                let (_, ()) = tokio::join!(tokio::time::timeout(first, a.round()), race);
-                world.pass_time((random() % (6 * HOUR) as u64) as i64);
-                let mut rows = world.rows(&world.calm().snapshot(&world.tenant).await.unwrap()).await;
-                // Files that the archive's table does not name yet are still to be handed over.
-                for path in files_of(&archive, &world.tenant).await {
-                    rows.extend(World::rows_in(&world.file_in(&elsewhere, &path).await));
+                let (_, ()) = tokio::join!(tokio::time::timeout(first, a.run_round()), race);
+                sim.advance_clock((random() % (6 * HOUR) as u64) as i64);
+                let mut rows = sim.rows(&sim.catalog().snapshot(&sim.tenant).await.unwrap()).await;
+                // Include staged files that the archive table does not reference yet.
+                for path in list_files(&archive, &sim.tenant).await {
+                    rows.extend(Simulation::decode_rows(&sim.read_file_from(&archive_store, &path).await));
                 }
-                assert!(rows.keys().eq(world.flushed.iter()), "seed {seed}: an entry is nowhere");
+                assert!(
+                    rows.keys().eq(sim.flushed.iter()),
+                    "seed {seed}: an entry is in neither the table nor the archive"
+                );
             }
             for _ in 0..3 {
-                world.pass_time(2 * DELAY);
-                let to = calm_to(&elsewhere);
+                sim.advance_clock(2 * DELAY);
+                let archive_catalog = open_catalog(&archive_store);
                 assert!(
-                    world.compactor_with(world.calm(), removals(&world), Some(to)).round().await,
+                    sim.compactor_with(sim.catalog(), removal_policy(&sim), Some(archive_catalog))
+                        .run_round()
+                        .await,
                     "seed {seed}"
                 );
             }
-            let left = world.calm().snapshot(&world.tenant).await.unwrap();
-            assert_eq!(left.blocks.len(), 0, "seed {seed}");
-            let archived = archive.snapshot(&world.tenant).await.unwrap();
-            let rows = world.rows_of(&elsewhere, &archived).await;
-            assert!(rows.keys().eq(world.flushed.iter()), "seed {seed}");
-            let twice = rows.iter().find(|(row, n)| **n > 1 && !world.repeated.contains(row));
-            assert_eq!(twice, None, "seed {seed}: an entry was archived twice");
-            let named: BTreeSet<String> = archived.blocks.iter().map(|b| b.path.clone()).collect();
-            assert_eq!(files_of(&archive, &world.tenant).await, named, "seed {seed}: orphans in the archive");
-            let lists = elsewhere.list(Some(&"_skald/archive".into())).count().await;
-            assert_eq!(lists, 0, "seed {seed}: lists of what is to be archived are left");
-            assert_eq!(check(&archive, &world.tenant).await.problems(), 0, "seed {seed}");
+            let remaining = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+            assert_eq!(remaining.blocks.len(), 0, "seed {seed}");
+            let archived = archive.snapshot(&sim.tenant).await.unwrap();
+            let rows = sim.rows_from(&archive_store, &archived).await;
+            assert!(rows.keys().eq(sim.flushed.iter()), "seed {seed}");
+            let duplicates = rows.iter().find(|(row, n)| **n > 1 && !sim.duplicated.contains(row));
+            assert_eq!(duplicates, None, "seed {seed}: an entry was archived twice");
+            let referenced: BTreeSet<String> = archived.blocks.iter().map(|b| b.path.clone()).collect();
+            assert_eq!(
+                list_files(&archive, &sim.tenant).await,
+                referenced,
+                "seed {seed}: orphans in the archive"
+            );
+            let manifests = archive_store.list(Some(&"_skald/archive".into())).count().await;
+            assert_eq!(manifests, 0, "seed {seed}: archive manifests remain");
+            assert_eq!(check(&archive, &sim.tenant).await.problem_count(), 0, "seed {seed}");
         });
     }
 }
 
 #[test]
-fn a_restore_takes_back_rewrites_and_keeps_what_was_flushed_since() {
+fn restore_undoes_rewrites_and_keeps_later_flushes() {
     simulate(1, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..9 {
-            world.flush().await;
+            sim.flush().await;
         }
-        let before = world.calm().snapshot(&world.tenant).await.unwrap();
-        world.pass_time(2 * HOUR);
-        let (compactor, begun) = (world.compactor(world.calm()), world.now());
-        assert!(compactor.round().await);
+        let before = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        sim.advance_clock(2 * HOUR);
+        let compactor = sim.compactor(sim.catalog());
+        let started = sim.now();
+        assert!(compactor.run_round().await);
         let status = compactor.tables().remove(0);
-        let since = status.waiting_since.unwrap() / SECOND;
-        assert!(status.files_waiting > 0 && (begun..=world.now()).contains(&since), "{status:?}");
-        let compacted = world.calm().snapshot(&world.tenant).await.unwrap();
+        let since = status.vacuum_pending_since.unwrap() / SECOND;
+        assert!(status.files_pending_vacuum > 0 && (started..=sim.now()).contains(&since), "{status:?}");
+        let compacted = sim.catalog().snapshot(&sim.tenant).await.unwrap();
         assert!(compacted.blocks.iter().all(|b| b.origin.level > 0 || before.block(&b.path).is_some()));
-        world.flush().await;
-        let (calm, now) = (world.calm(), world.now());
-        let restored = restore(&calm, &world.tenant, before.version, now, DELAY).await.unwrap();
-        let after = calm.snapshot(&world.tenant).await.unwrap();
+        sim.flush().await;
+        let catalog = sim.catalog();
+        let now = sim.now();
+        let restored = restore(&catalog, &sim.tenant, before.version, now, DELAY).await.unwrap();
+        let after = catalog.snapshot(&sim.tenant).await.unwrap();
         assert_eq!(after.version, restored.version);
         assert!(before.blocks.iter().all(|b| after.block(&b.path).is_some()));
         assert_eq!(after.blocks.len(), before.blocks.len() + 1);
-        world.look().await;
+        sim.check_invariants().await;
         // The restore is a rewrite too, and can be undone.
-        restore(&calm, &world.tenant, compacted.version, now, DELAY).await.unwrap();
-        let again = calm.snapshot(&world.tenant).await.unwrap();
-        assert!(compacted.blocks.iter().all(|b| again.block(&b.path).is_some()));
-        world.look().await;
-        // When the delay is over, a rewrite cannot be undone any more.
-        world.pass_time(2 * HOUR);
-        assert!(world.compactor(world.calm()).round().await);
-        world.pass_time(DELAY * 15 / 16);
-        let late = restore(&calm, &world.tenant, before.version, world.now(), DELAY).await.unwrap_err();
-        assert!(late.to_string().contains("about to remove"), "{late}");
-        world.pass_time(DELAY);
-        assert!(world.compactor(world.calm()).round().await);
-        let late = restore(&calm, &world.tenant, before.version, world.now(), DELAY).await.unwrap_err();
-        assert!(late.to_string().contains("vacuum has removed"), "{late}");
-        let unknown = restore(&calm, &world.tenant, 1000, world.now(), DELAY).await.unwrap_err();
-        assert!(unknown.to_string().contains("versions up to"), "{unknown}");
+        restore(&catalog, &sim.tenant, compacted.version, now, DELAY).await.unwrap();
+        let undone = catalog.snapshot(&sim.tenant).await.unwrap();
+        assert!(compacted.blocks.iter().all(|b| undone.block(&b.path).is_some()));
+        sim.check_invariants().await;
+        // After the deletion delay, a rewrite can no longer be undone.
+        sim.advance_clock(2 * HOUR);
+        assert!(sim.compactor(sim.catalog()).run_round().await);
+        sim.advance_clock(DELAY * 15 / 16);
+        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), DELAY).await.unwrap_err();
+        assert!(error.to_string().contains("about to remove"), "{error}");
+        sim.advance_clock(DELAY);
+        assert!(sim.compactor(sim.catalog()).run_round().await);
+        let error = restore(&catalog, &sim.tenant, before.version, sim.now(), DELAY).await.unwrap_err();
+        assert!(error.to_string().contains("vacuum has removed"), "{error}");
+        let unknown = restore(&catalog, &sim.tenant, 1000, sim.now(), DELAY).await.unwrap_err();
+        assert!(unknown.to_string().contains("invalid version"), "{unknown}");
     });
 }
 
 #[test]
-fn damage_is_found_and_named_and_stops_nothing_else() {
+fn reports_and_skips_corrupt_blocks() {
     simulate(2, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..6 {
-            world.flush().await;
+            sim.flush().await;
         }
-        let (calm, tenant) = (world.calm(), world.tenant.clone());
-        let snapshot = calm.snapshot(&tenant).await.unwrap();
-        let [missing, short, flipped, ..] = &snapshot.blocks[..] else { panic!("six blocks") };
-        let place = |b: &skald_storage::table::BlockEntry| calm.location(&tenant, &b.path);
-        let half = world.file(&short.path).await.slice(..short.size() as usize / 2);
-        let mut damaged = world.file(&flipped.path).await.to_vec();
-        damaged[20] ^= 1;
-        world.memory.delete(&place(missing)).await.unwrap();
-        world.memory.put(&place(short), half.into()).await.unwrap();
-        world.memory.put(&place(flipped), damaged.into()).await.unwrap();
-        let orphan = block_path(day_of(world.day), "orphan");
-        world.memory.put(&calm.location(&tenant, &orphan), "x".into()).await.unwrap();
-        let checked = check(&calm, &tenant).await;
+        let (catalog, tenant) = (sim.catalog(), sim.tenant.clone());
+        let snapshot = catalog.snapshot(&tenant).await.unwrap();
+        let [missing, truncated, flipped, ..] = &snapshot.blocks[..] else { panic!("expected six blocks") };
+        let location = |b: &skald_storage::table::BlockEntry| catalog.location(&tenant, &b.path);
+        let half = sim.read_file(&truncated.path).await.slice(..truncated.size() as usize / 2);
+        let mut corrupt = sim.read_file(&flipped.path).await.to_vec();
+        corrupt[20] ^= 1;
+        sim.store.delete(&location(missing)).await.unwrap();
+        sim.store.put(&location(truncated), half.into()).await.unwrap();
+        sim.store.put(&location(flipped), corrupt.into()).await.unwrap();
+        let orphan = block_path(epoch_day(sim.day_start), "orphan");
+        sim.store.put(&catalog.location(&tenant, &orphan), "x".into()).await.unwrap();
+        let report = check(&catalog, &tenant).await;
         let found: Vec<_> =
-            checked.corrupt.iter().map(|c| (c.block.path.as_str(), c.reason.as_str())).collect();
+            report.corrupt.iter().map(|c| (c.block.path.as_str(), c.reason.as_str())).collect();
         assert_eq!(found.len(), 3, "{found:?}");
         assert_eq!(found[0], (missing.path.as_str(), "the file is missing"));
-        assert!(found[1].0 == short.path && found[1].1.contains("the table says"), "{found:?}");
+        assert!(found[1].0 == truncated.path && found[1].1.contains("invalid file size"), "{found:?}");
         assert!(found[2].0 == flipped.path && found[2].1.contains("checksum"), "{found:?}");
-        assert_eq!(checked.problems(), 3, "a foreign file is no problem");
+        assert_eq!(report.problem_count(), 3, "a foreign file must not count as a problem");
 
-        world.settle().await;
-        let files = world.files().await;
+        sim.run_past_delays().await;
+        let files = sim.files().await;
         assert!(
             snapshot.blocks[3..].iter().all(|b| !files.contains(&b.path)),
-            "the neighbours are merged and vacuumed"
+            "the intact blocks must be merged and vacuumed"
         );
-        assert!(files.contains(&orphan) && files.contains(&short.path));
+        assert!(files.contains(&orphan) && files.contains(&truncated.path));
     });
 }
 
 #[test]
-fn a_table_is_made_again_from_its_files_and_copied_in_part() {
+fn exports_time_range_and_rebuilds_lost_delta_log() {
     simulate(3, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..20 {
-            world.flush().await;
+            sim.flush().await;
         }
-        world.pass_time(2 * HOUR);
-        assert!(world.compactor(world.calm()).round().await);
-        let before = world.calm().snapshot(&world.tenant).await.unwrap();
-        let rows = world.rows(&before).await;
+        sim.advance_clock(2 * HOUR);
+        assert!(sim.compactor(sim.catalog()).run_round().await);
+        let before = sim.catalog().snapshot(&sim.tenant).await.unwrap();
+        let rows = sim.rows(&before).await;
 
-        // This copies six hours.
-        let range = TimeRange::new(world.day + 6 * HOUR * SECOND, world.day + 12 * HOUR * SECOND + 5);
-        let elsewhere = Arc::new(InMemory::new());
-        let target = calm_to(&elsewhere);
+        // Export six hours.
+        let range = TimeRange::new(sim.day_start + 6 * HOUR * SECOND, sim.day_start + 12 * HOUR * SECOND + 5);
+        let target_store = Arc::new(InMemory::new());
+        let target = open_catalog(&target_store);
         let options = ExportOptions {
             range,
             removal: Arc::new(KeepAll::default()),
@@ -555,102 +578,102 @@ fn a_table_is_made_again_from_its_files_and_copied_in_part() {
             memory_bytes: 32 << 20,
         };
         let blocks = before.blocks.iter().map(|block| (block.clone(), Verdict::Keep)).collect();
-        let exported = world.calm().export(&world.tenant, blocks, &target, &options).await.unwrap();
-        let copy = target.snapshot(&world.tenant).await.unwrap();
+        let exported = sim.catalog().export(&sim.tenant, blocks, &target, &options).await.unwrap();
+        let copy = target.snapshot(&sim.tenant).await.unwrap();
         assert_eq!(copy.blocks.len(), exported.blocks);
-        assert_eq!(check(&target, &world.tenant).await.problems(), 0);
+        assert_eq!(check(&target, &sim.tenant).await.problem_count(), 0);
         let expected = rows.iter().filter(|(row, _)| range.contains(row.1));
         assert_eq!(exported.rows as usize, expected.map(|(_, n)| n).sum::<usize>());
 
-        // The log is lost.
-        let log = world.calm().location(&world.tenant, "_delta_log");
-        let files: Vec<_> = futures::executor::block_on_stream(world.memory.list(Some(&log))).collect();
+        // Delete the Delta log, then rebuild it from the blocks.
+        let log = sim.catalog().location(&sim.tenant, "_delta_log");
+        let files: Vec<_> = futures::executor::block_on_stream(sim.store.list(Some(&log))).collect();
         for file in files {
-            world.memory.delete(&file.unwrap().location).await.unwrap();
+            sim.store.delete(&file.unwrap().location).await.unwrap();
         }
-        let calm = world.calm();
-        assert!(!calm.has_log(&world.tenant).await.unwrap());
-        repair(&calm, &world.tenant).await;
-        let again = calm.snapshot(&world.tenant).await.unwrap();
-        assert_eq!(world.rows(&again).await, rows);
+        let catalog = sim.catalog();
+        assert!(!catalog.has_log(&sim.tenant).await.unwrap());
+        repair(&catalog, &sim.tenant).await;
+        let rebuilt = catalog.snapshot(&sim.tenant).await.unwrap();
+        assert_eq!(sim.rows(&rebuilt).await, rows);
         let summaries = |s: &Snapshot| {
             s.blocks.iter().map(|b| BlockSummary { crc32: None, ..b.summary.clone() }).collect::<Vec<_>>()
         };
-        assert_eq!(summaries(&again), summaries(&before));
+        assert_eq!(summaries(&rebuilt), summaries(&before));
         let levels = |s: &Snapshot| s.blocks.iter().map(|b| b.origin.level).collect::<Vec<_>>();
-        assert_eq!(levels(&again), levels(&before));
+        assert_eq!(levels(&rebuilt), levels(&before));
     });
 }
 
 #[test]
-fn the_block_of_an_unnoticed_lost_commit_is_quarantined_until_a_repair() {
+fn quarantines_block_of_lost_commit_until_repair() {
     simulate(4, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..4 {
-            world.flush().await;
+            sim.flush().await;
         }
         for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
-            world.memory.delete(&world.calm().location(&world.tenant, path)).await.unwrap();
+            sim.store.delete(&sim.catalog().location(&sim.tenant, path)).await.unwrap();
         }
-        assert_eq!(world.settle().await, 1);
-        repair(&world.calm(), &world.tenant).await;
-        come_to_rest(&mut world, 4).await;
+        assert_eq!(sim.run_past_delays().await, 1);
+        repair(&sim.catalog(), &sim.tenant).await;
+        assert_converges(&mut sim, 4).await;
     });
 }
 
 #[test]
-fn inputs_outlive_a_lost_output_and_replace_it() {
+fn recovers_lost_output_from_inputs() {
     simulate(5, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..4 {
-            world.flush().await;
+            sim.flush().await;
         }
-        world.compactor(world.calm()).round().await;
-        let output = world.calm().snapshot(&world.tenant).await.unwrap().blocks[0].clone();
+        sim.compactor(sim.catalog()).run_round().await;
+        let output = sim.catalog().snapshot(&sim.tenant).await.unwrap().blocks[0].clone();
         assert!(output.origin.level > 0);
-        world.memory.delete(&world.calm().location(&world.tenant, &output.path)).await.unwrap();
-        assert!(world.settle().await > 0);
-        repair(&world.calm(), &world.tenant).await;
-        come_to_rest(&mut world, 5).await;
+        sim.store.delete(&sim.catalog().location(&sim.tenant, &output.path)).await.unwrap();
+        assert!(sim.run_past_delays().await > 0);
+        repair(&sim.catalog(), &sim.tenant).await;
+        assert_converges(&mut sim, 5).await;
     });
 }
 
 #[test]
-fn disk_pressure_ends_the_delay_of_removed_blocks() {
+fn disk_pressure_skips_deletion_delay() {
     simulate(6, || async {
-        let mut world = World::new();
+        let mut sim = Simulation::new();
         for _ in 0..4 {
-            world.flush().await;
+            sim.flush().await;
         }
-        let (flushed, compactor) = (world.files().await, world.compactor(world.calm()));
-        compactor.round().await;
-        assert!(world.files().await.is_superset(&flushed));
+        let (flushed, compactor) = (sim.files().await, sim.compactor(sim.catalog()));
+        compactor.run_round().await;
+        assert!(sim.files().await.is_superset(&flushed));
         compactor.report_disk_pressure(true);
-        compactor.round().await;
-        let snapshot = world.calm().snapshot(&world.tenant).await.unwrap();
+        compactor.run_round().await;
+        let snapshot = sim.catalog().snapshot(&sim.tenant).await.unwrap();
         let live: BTreeSet<_> = snapshot.blocks.iter().map(|block| block.path.clone()).collect();
         assert!(!live.is_superset(&flushed));
-        assert_eq!(world.files().await, live);
-        world.look().await;
+        assert_eq!(sim.files().await, live);
+        sim.check_invariants().await;
     });
 }
 
 #[test]
-fn a_block_with_columns_out_of_schema_order_is_rewritten() {
+fn upgrades_block_without_schema_order() {
     simulate(7, || async {
-        let world = World::new();
-        let (catalog, tenant) = (world.calm(), &world.tenant);
+        let sim = Simulation::new();
+        let (catalog, tenant) = (sim.catalog(), &sim.tenant);
         let file = Bytes::from_static(include_bytes!("../../storage/tests/golden/id-filter-in-tail.parquet"));
         let meta = BlockMeta::parse(&file, file.len() as u64).unwrap();
-        let path = block_path(day_of(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
-        // The file was written for another tenant, so only an existing table adopts it.
+        let path = block_path(epoch_day(meta.streams().totals().min_ts), "1-old-c2-0000000000000001-0000");
+        // The block was written for another tenant, so repair adopts it only into an existing table.
         let create =
             skald_storage::table::FlushCommit { blocks: vec![], app_id: "test".into(), app_version: 1 };
         catalog.commit_flush(tenant, &create).await.unwrap();
         catalog.put_block(tenant, &path, file).await.unwrap();
         repair(&catalog, tenant).await;
         let old = catalog.snapshot(tenant).await.unwrap().blocks[0].summary.clone();
-        world.compactor(world.calm()).round().await;
+        sim.compactor(sim.catalog()).run_round().await;
         let new = catalog.snapshot(tenant).await.unwrap().blocks[0].clone();
         assert!(
             !old.schema_order && catalog.open_block(tenant, &new).await.unwrap().unwrap().has_schema_order()

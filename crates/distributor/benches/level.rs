@@ -1,11 +1,11 @@
-//! The cost of finding levels, in bytes of lines per second. The budget is 0.3 s per GB.
+//! Benchmarks log level detection, in line bytes per CPU second. The target is at most 0.3 s per GB.
 
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use skald_distributor::level::LevelDetector;
 use skald_model::Limits;
 
-/// The time that this process has run on any core, in nanoseconds.
+/// Measures process CPU time in nanoseconds.
 struct CpuTime;
 
 impl CpuTime {
@@ -38,8 +38,9 @@ impl Measurement for CpuTime {
     }
 }
 
-/// Generates lines of some kinds, with the level near the beginning, at the end, or nowhere.
-fn lines(kind: &str, n: usize) -> Vec<String> {
+/// Generates `n` lines in the format `kind`. The level is near the start of the line, near its end, or
+/// absent.
+fn generate_lines(kind: &str, n: usize) -> Vec<String> {
     let levels = ["info", "info", "info", "warn", "error", "debug"];
     (0..n)
         .map(|i| {
@@ -61,7 +62,7 @@ fn lines(kind: &str, n: usize) -> Vec<String> {
                     "2026-01-15 00:{:02}:{:02},123 {} [worker-{}] com.example.Checkout: order {i} was accepted by the warehouse",
                     i / 60 % 60, i % 60, level.to_uppercase(), i % 16
                 ),
-                // This kind has no level, so the whole line is searched.
+                // Access logs have no level, so the whole line is scanned.
                 _ => format!(
                     r#"10.{}.{}.7 - - [15/Jan/2026:00:{:02}:{:02} +0000] "GET /api/v1/transfer/{i}/carts HTTP/1.1" 200 {} "-" "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0""#,
                     i % 256, i / 256 % 256, i / 60 % 60, i % 60, i % 99991
@@ -71,14 +72,14 @@ fn lines(kind: &str, n: usize) -> Vec<String> {
         .collect()
 }
 
-fn level(c: &mut Criterion<CpuTime>) {
+fn bench_level_detection(c: &mut Criterion<CpuTime>) {
     let detector = LevelDetector::new(&Limits::default());
     let mut group = c.benchmark_group("level");
     for kind in ["json", "json late", "logfmt", "plain", "access log"] {
-        let lines = lines(kind, 2000);
+        let lines = generate_lines(kind, 2000);
         group.throughput(Throughput::Bytes(lines.iter().map(|l| l.len() as u64).sum()));
         group.bench_function(kind, |b| {
-            b.iter(|| lines.iter().map(|l| detector.of_line(l.as_bytes()) as usize).sum::<usize>());
+            b.iter(|| lines.iter().map(|l| detector.detect_in_line(l.as_bytes()) as usize).sum::<usize>());
         });
     }
     group.finish();
@@ -87,6 +88,6 @@ fn level(c: &mut Criterion<CpuTime>) {
 criterion_group! {
     name = benches;
     config = Criterion::default().with_measurement(CpuTime);
-    targets = level
+    targets = bench_level_detection
 }
 criterion_main!(benches);

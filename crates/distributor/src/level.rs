@@ -1,44 +1,49 @@
-//! Finds the level of an entry, `detected_level`, as Loki does.
+//! Log level detection, compatible with Loki's `detected_level`.
 //!
-//! It looks in this order: the labels of the stream, the structured metadata of the entry (fields of levels, then the
-//! severity number of OpenTelemetry), a field of a JSON or logfmt line, the first word of the line that names a level. This
-//! runs for every entry that comes in, so it allocates nothing and searches lines many bytes at a time: each search looks
-//! for beginnings of names, and only then compares the rest.
+//! The sources are checked in this order:
+//!
+//! 1. the stream labels,
+//! 2. the entry's structured metadata: level fields, then the OpenTelemetry severity number,
+//! 3. a level field in a JSON or logfmt line,
+//! 4. the first level keyword in the line.
+//!
+//! Detection runs for every ingested entry, so it does not allocate. It finds candidates with a SIMD
+//! multi-pattern search, and verifies only those.
 
+mod annotate;
 mod fields;
-mod tag;
-mod words;
+mod keywords;
 
 use skald_model::{LabelsRef, Limits};
 
+pub(crate) use self::annotate::add_detected_levels;
 use self::fields::FieldFinder;
-pub(crate) use self::tag::tag;
-use self::words::WordFinder;
+use self::keywords::KeywordFinder;
 
-/// The name under which the level is added to structured metadata.
+/// Structured metadata key for the detected level.
 pub const DETECTED_LEVEL: &str = "detected_level";
 
-/// The name under which structured metadata has OpenTelemetry's severity number.
+/// Structured metadata key for the OpenTelemetry severity number.
 const SEVERITY_NUMBER: &str = "severity_number";
 
 /// The severity of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Level {
-    /// The finest messages.
+    /// Fine-grained diagnostics.
     Trace,
-    /// Messages for developers.
+    /// Diagnostics for developers.
     Debug,
-    /// Something happened as expected.
+    /// Normal operation.
     Info,
-    /// Something odd happened, but the work goes on.
+    /// An unexpected but recoverable condition.
     Warn,
-    /// Something failed.
+    /// A failed operation.
     Error,
-    /// Something important failed.
+    /// A severe failure.
     Critical,
-    /// The process ends.
+    /// A failure that terminates the process.
     Fatal,
-    /// Nothing in the entry names a level.
+    /// No level was detected.
     Unknown,
 }
 
@@ -46,7 +51,7 @@ impl Level {
     /// The number of levels.
     pub const COUNT: usize = 8;
 
-    /// Returns the text that is stored.
+    /// Returns the value stored in [`DETECTED_LEVEL`].
     pub fn as_str(self) -> &'static str {
         match self {
             Level::Trace => "trace",
@@ -60,13 +65,13 @@ impl Level {
         }
     }
 
-    /// Returns the level that `word` names, in small letters or capitals.
+    /// Parses a level name or its abbreviation, ignoring ASCII case.
     #[inline]
-    pub fn of_word(word: &[u8]) -> Option<Self> {
+    pub fn from_word(word: &[u8]) -> Option<Self> {
         if word.len() > 8 {
             return word.eq_ignore_ascii_case(b"information").then_some(Level::Info);
         }
-        Some(match number_of(word) {
+        Some(match word_key(word) {
             TRACE | TRC => Level::Trace,
             DEBUG | DBG => Level::Debug,
             INFO | INF => Level::Info,
@@ -78,8 +83,8 @@ impl Level {
         })
     }
 
-    /// Returns the level of OpenTelemetry's severity number.
-    fn of_severity(number: &str) -> Self {
+    /// Maps an OpenTelemetry `SeverityNumber` to a level.
+    fn from_severity_number(number: &str) -> Self {
         match number.parse::<i64>() {
             Ok(1..=4) => Level::Trace,
             Ok(5..=8) => Level::Debug,
@@ -93,67 +98,68 @@ impl Level {
     }
 }
 
-/// Returns a word of at most eight bytes as a number, which is the same for small letters and capitals. Only the two forms
-/// of a letter give the same bits.
+/// Packs a word of at most 8 bytes into a case-insensitive integer key. Setting bit `0x20` lowercases ASCII
+/// letters and maps no other byte to a letter.
 #[inline]
-const fn number_of(word: &[u8]) -> u64 {
-    let (mut number, mut i) = (0, 0);
+const fn word_key(word: &[u8]) -> u64 {
+    let (mut key, mut i) = (0, 0);
     while i < word.len() {
-        number = number << 8 | (word[i] | 0x20) as u64;
+        key = key << 8 | (word[i] | 0x20) as u64;
         i += 1;
     }
-    number
+    key
 }
 
-const TRACE: u64 = number_of(b"trace");
-const TRC: u64 = number_of(b"trc");
-const DEBUG: u64 = number_of(b"debug");
-const DBG: u64 = number_of(b"dbg");
-const INFO: u64 = number_of(b"info");
-const INF: u64 = number_of(b"inf");
-const WARN: u64 = number_of(b"warn");
-const WRN: u64 = number_of(b"wrn");
-const WARNING: u64 = number_of(b"warning");
-const ERROR: u64 = number_of(b"error");
-const ERR: u64 = number_of(b"err");
-const CRITICAL: u64 = number_of(b"critical");
-const FATAL: u64 = number_of(b"fatal");
+const TRACE: u64 = word_key(b"trace");
+const TRC: u64 = word_key(b"trc");
+const DEBUG: u64 = word_key(b"debug");
+const DBG: u64 = word_key(b"dbg");
+const INFO: u64 = word_key(b"info");
+const INF: u64 = word_key(b"inf");
+const WARN: u64 = word_key(b"warn");
+const WRN: u64 = word_key(b"wrn");
+const WARNING: u64 = word_key(b"warning");
+const ERROR: u64 = word_key(b"error");
+const ERR: u64 = word_key(b"err");
+const CRITICAL: u64 = word_key(b"critical");
+const FATAL: u64 = word_key(b"fatal");
 
-/// Finds levels with the settings of a tenant.
+/// Detects log levels according to a tenant's limits.
 #[derive(Debug)]
 pub struct LevelDetector {
-    /// The names in `log_level_fields` in the form that labels and metadata have.
-    names: Vec<String>,
+    /// The `log_level_fields`, normalized to valid label names.
+    label_names: Vec<String>,
     fields: FieldFinder,
-    words: WordFinder,
+    words: KeywordFinder,
 }
 
 impl LevelDetector {
-    /// Creates a detector with `limits.log_level_fields` and `limits.log_level_from_json_max_depth`.
+    /// Creates a detector from `limits.log_level_fields` and `limits.log_level_from_json_max_depth`.
     pub fn new(limits: &Limits) -> Self {
-        let names = limits.log_level_fields.iter().map(|f| f.replace(['.', '-'], "_")).collect();
+        let label_names = limits.log_level_fields.iter().map(|f| f.replace(['.', '-'], "_")).collect();
         let fields = FieldFinder::new(&limits.log_level_fields, limits.log_level_from_json_max_depth);
-        Self { names, fields, words: WordFinder::new() }
+        Self { label_names, fields, words: KeywordFinder::new() }
     }
 
-    /// Returns the level that labels name; `None` if no label does.
-    pub fn of_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
-        let value = self.names.iter().find_map(|name| labels.get(name))?;
-        Some(Level::of_word(value.as_bytes()).unwrap_or(Level::Unknown))
+    /// Returns the level from the first level label, or `None` if there is no such label.
+    pub fn detect_in_labels(&self, labels: LabelsRef<'_>) -> Option<Level> {
+        let value = self.label_names.iter().find_map(|name| labels.get(name))?;
+        Some(Level::from_word(value.as_bytes()).unwrap_or(Level::Unknown))
     }
 
-    /// Returns the level that structured metadata names; `None` if nothing in it does.
-    pub fn of_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
+    /// Returns the level from a level field or the severity number, or `None` if `metadata` has neither.
+    pub fn detect_in_metadata(&self, metadata: LabelsRef<'_>) -> Option<Level> {
         if metadata.is_empty() {
             return None;
         }
-        self.of_labels(metadata).or_else(|| metadata.get(SEVERITY_NUMBER).map(Level::of_severity))
+        self.detect_in_labels(metadata)
+            .or_else(|| metadata.get(SEVERITY_NUMBER).map(Level::from_severity_number))
     }
 
-    /// Returns the level that a line names.
-    pub fn of_line(&self, line: &[u8]) -> Level {
-        let field = self.fields.value(line).and_then(Level::of_word);
-        field.or_else(|| self.words.first(line)).unwrap_or(Level::Unknown)
+    /// Returns the level from a JSON or logfmt field, or else from the first level keyword in the line.
+    pub fn detect_in_line(&self, line: &[u8]) -> Level {
+        let field = self.fields.find_value(line).and_then(Level::from_word);
+        field.or_else(|| self.words.find_first(line)).unwrap_or(Level::Unknown)
     }
 }
 

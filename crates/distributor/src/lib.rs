@@ -1,14 +1,52 @@
-//! The distributor validates pushes, applies the tenant's limits, gives each stream its identity, and sends each replica its
-//! part.
+//! The distributor: validates pushes, enforces tenant limits, and replicates each stream to its ingesters.
 //!
-//! It keeps no data: parsed labels, rates and the like may be forgotten at any time. It never copies a line unless a push
-//! has to be divided among ingesters.
+//! The entry point is [`Distributor`], which implements [`skald_rpc::Distributor`]. For each push it:
+//!
+//! 1. resolves labels to stream IDs, validates the entries, and detects their log [`level`],
+//! 2. applies the tenant's ingestion rate limit and shards high-volume streams,
+//! 3. sends each ingester the streams for which it is a replica.
+//!
+//! # Guarantees
+//!
+//! A push is acknowledged only when every stream is on a write quorum of ingesters or, with
+//! [`Config::write_through`], committed to the table. As in Loki, invalid entries cause an error, but the
+//! valid entries of the same push are still stored.
+//!
+//! The distributor has no durable state: its caches and rate counters can be lost at any time. It does not
+//! decode HTTP requests, and it leaves per-stream limits and deduplication to the ingesters.
+//!
+//! # Example
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use skald_cluster::Topology;
+//! use skald_distributor::{Config, Distributor};
+//! use skald_model::{Push, Result, TenantId, TenantLimits};
+//! use skald_rpc::Distributor as _;
+//! use skald_runtime::Clock;
+//!
+//! async fn push_once(
+//!     clock: Arc<dyn Clock>,
+//!     limits: Arc<dyn TenantLimits>,
+//!     topology: Arc<Topology>,
+//!     tenant: &TenantId,
+//!     push: Push,
+//! ) -> Result<()> {
+//!     let registry = prometheus::Registry::new();
+//!     let distributor = Distributor::new(&Config::default(), clock, limits, topology, &registry)
+//!         .expect("failed to register metrics");
+//!     let result = distributor.push(tenant, push).await;
+//!     distributor.shutdown().await;
+//!     result
+//! }
+//! ```
 
 pub mod level;
 mod metrics;
 mod prepared_limits;
-mod rate;
-mod refusals;
+mod rate_limit;
+mod rejections;
 mod replicate;
 mod shards;
 mod streams;
@@ -27,66 +65,73 @@ use skald_model::{
     Error, Kind, Limits, Push, PushLabels, PushStamp, Result, TenantId, TenantLimits, Timestamp,
 };
 use skald_runtime::Clock;
-use skald_runtime::pool::{INLINE_BYTES_MAX, WorkPool};
+use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 
 use crate::metrics::Metrics;
 use crate::prepared_limits::{PreparedLimits, PreparedLimitsCache};
-use crate::rate::RateLimiter;
+use crate::rate_limit::RateLimiter;
 use crate::replicate::Replicator;
 use crate::shards::Sharder;
 use crate::streams::StreamCache;
 use crate::validate::ValidatedPush;
 
-/// The settings of the distributor.
+/// Distributor configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Most bytes of distinct label texts whose parsed form is remembered. More saves parsing when there are many streams;
-    /// less saves memory.
+    /// Capacity of the cache of parsed label sets, in bytes. A larger cache avoids repeated parsing when
+    /// there are many active streams.
     pub stream_cache_bytes: usize,
-    /// The time that a replica may take before the next ingester on the ring is sent its part. A shorter time keeps pushes
-    /// short while a replica hangs; a longer time saves copies while disks are slow.
+    /// How long to wait for a replica before sending a hedged request to the next ingester on the ring. A
+    /// shorter delay lowers push latency when a replica hangs. A longer delay avoids extra copies when disks
+    /// are slow.
     #[serde(with = "skald_runtime::units::duration")]
-    pub spare_after: Duration,
-    /// If fewer ingesters than a write quorum can take a push, one of them writes it to the table at once, and then it is
-    /// acknowledged. That takes longer and makes many small blocks. If this is off, such pushes are refused with 503.
+    pub hedge_after: Duration,
+    /// Whether to fall back to write-through when no write quorum is available: one ingester flushes the push
+    /// to the table before it is acknowledged. This is slower and creates many small blocks. If disabled,
+    /// such pushes are rejected with 503.
     pub write_through: bool,
-    /// Most bytes of pushes that were answered and are still on their way to their last replica. When it is full, pushes
-    /// are answered once all replicas have them.
-    pub background_bytes_max: usize,
+    /// Memory budget, in bytes, for acknowledged pushes that are still in flight to their remaining replicas.
+    /// When it is exhausted, the distributor applies backpressure: it responds only after all replicas have
+    /// responded.
+    pub max_background_bytes: usize,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Self {
             stream_cache_bytes: 16 << 20,
-            spare_after: Duration::from_secs(1),
+            hedge_after: Duration::from_secs(1),
             write_through: true,
-            background_bytes_max: 64 << 20,
+            max_background_bytes: 64 << 20,
         }
     }
 }
 
-/// The distributor. See the documentation of the crate.
+/// Validates, rate-limits and replicates pushes. See the [crate documentation](crate).
 pub struct Distributor {
     topology: Arc<Topology>,
     limits: Arc<dyn TenantLimits>,
     clock: Arc<dyn Clock>,
-    /// A number that tells the pushes of this process from all others.
+    /// Random ID of this process, used as [`PushStamp::origin`].
     origin: u64,
-    pushes: AtomicU64,
-    prepared: PreparedLimitsCache,
-    streams: Arc<StreamCache>,
+    next_sequence: AtomicU64,
+    limits_cache: PreparedLimitsCache,
+    stream_cache: Arc<StreamCache>,
     /// Validates large pushes.
     pool: Arc<WorkPool>,
-    rate: RateLimiter,
+    rate_limiter: RateLimiter,
     sharder: Sharder,
     replicator: Replicator,
     metrics: Metrics,
 }
 
 impl Distributor {
-    /// Creates a distributor that sends to the ingesters of `topology`.
+    /// Creates a distributor that replicates to the ingesters in `topology`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metrics cannot be registered with `registry`.
     pub fn new(
         config: &Config,
         clock: Arc<dyn Clock>,
@@ -101,20 +146,20 @@ impl Distributor {
             topology,
             limits,
             clock,
-            // The number 0 has a meaning of its own.
+            // Origin 0 is reserved for pushes without a sequence number.
             origin: skald_runtime::random().max(1),
-            pushes: AtomicU64::new(1),
-            prepared: PreparedLimitsCache::default(),
-            streams: Arc::new(StreamCache::new(config.stream_cache_bytes)),
+            next_sequence: AtomicU64::new(1),
+            limits_cache: PreparedLimitsCache::default(),
+            stream_cache: Arc::new(StreamCache::new(config.stream_cache_bytes)),
             pool,
-            rate: RateLimiter::default(),
+            rate_limiter: RateLimiter::default(),
             sharder: Sharder::default(),
             replicator,
             metrics,
         })
     }
 
-    /// Validates a push: here if it is small, else on a thread for heavy work.
+    /// Validates a small push inline, and a large one on the work pool.
     async fn validate(
         &self,
         push: Push,
@@ -122,15 +167,16 @@ impl Distributor {
         prepared: &Arc<PreparedLimits>,
         now: Timestamp,
     ) -> Result<ValidatedPush> {
-        if work_bytes(&push) <= INLINE_BYTES_MAX {
-            return validate::validate(push, &self.streams, tenant, prepared, now);
+        if validation_cost(&push) <= MAX_INLINE_BYTES {
+            return validate::validate(push, &self.stream_cache, tenant, prepared, now);
         }
-        let (streams, tenant, prepared) = (self.streams.clone(), tenant.clone(), prepared.clone());
-        let work = self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now));
-        work.await.map(|(validated, _)| validated)
+        let (streams, tenant, prepared) = (self.stream_cache.clone(), tenant.clone(), prepared.clone());
+        let task = self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now));
+        task.await.map(|(validated, _)| validated)
     }
 
-    /// Takes no more pushes, and waits until all replicas have those that were answered.
+    /// Stops replicating new pushes, and waits up to 15 seconds for acknowledged pushes to reach their
+    /// remaining replicas.
     pub async fn shutdown(&self) {
         self.replicator.shutdown().await;
     }
@@ -146,37 +192,37 @@ impl skald_rpc::Distributor for Distributor {
             ));
         }
         let now = self.clock.now();
-        self.metrics.know(tenant, now);
+        self.metrics.touch_tenant(tenant, now);
         let imported = push.imported;
-        let mut prepared = self.prepared.of(&self.limits.of(tenant));
+        let mut prepared = self.limits_cache.get_or_prepare(&self.limits.for_tenant(tenant));
         if imported {
             prepared = prepared.for_imports().clone();
         }
         let limits = &prepared.limits;
         if now < limits.block_ingestion_until {
-            self.metrics.blocked(tenant, &push);
-            return blocked(tenant, limits);
+            self.metrics.record_blocked(tenant, &push);
+            return blocked_response(tenant, limits);
         }
         let validated = self.validate(push, tenant, &prepared, now).await?;
-        self.metrics.discarded(tenant, &validated.refused);
-        self.metrics.truncated(tenant, validated.truncated);
-        let refusal = validated.refused.to_error(limits);
+        self.metrics.record_rejections(tenant, &validated.rejections);
+        self.metrics.record_truncated(tenant, validated.truncated_lines, validated.truncated_bytes);
+        let rejection = validated.rejections.to_error(limits);
         let (mut batch, bytes) = (validated.batch, validated.bytes);
         if batch.entries.refs.is_empty() {
-            return refusal.map_or(Ok(()), Err);
+            return rejection.map_or(Ok(()), Err);
         }
         let view = self.topology.view();
         let lines = batch.entries.refs.len() as u64;
         if !imported {
-            let rate = rate::rate_of(limits, view.distributors());
-            if let Err(wait) = self.rate.take(tenant, limits, rate, bytes, now) {
-                self.metrics.rate_limited(tenant, lines, bytes);
-                return Err(rate::refusal(tenant, rate, lines, bytes, wait));
+            let rate = rate_limit::local_rate(limits, view.distributor_count());
+            if let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limits, rate, bytes, now) {
+                self.metrics.record_rate_limited(tenant, lines, bytes);
+                return Err(rate_limit::exceeded_error(tenant, rate, lines, bytes, retry_after));
             }
-            self.sharder.divide(tenant, &mut batch, &limits.shard_streams, now);
+            self.sharder.shard_streams(tenant, &mut batch, &limits.shard_streams, now);
         }
-        self.metrics.received(tenant, lines, bytes);
-        let sequence = self.pushes.fetch_add(1, Ordering::Relaxed);
+        self.metrics.record_received(tenant, lines, bytes);
+        let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
         let stamp = PushStamp {
             origin: self.origin,
             sequence,
@@ -188,12 +234,13 @@ impl skald_rpc::Distributor for Distributor {
         self.replicator.replicate(&view, tenant, stamp, batch, shard_size).await.inspect_err(|_| {
             self.metrics.append_failures.inc();
         })?;
-        refusal.map_or(Ok(()), Err)
+        rejection.map_or(Ok(()), Err)
     }
 }
 
-/// Returns the number of bytes that validating a push has to look at, roughly. Parsing labels takes longer than the rest.
-fn work_bytes(push: &Push) -> usize {
+/// Estimates the cost of validating a push, in bytes scanned. Labels count eightfold because parsing them is
+/// slower.
+fn validation_cost(push: &Push) -> usize {
     let labels = push.streams.iter().map(|stream| match &stream.labels {
         PushLabels::Text(text) => text.len(),
         PushLabels::Set(labels) => labels.packed().len(),
@@ -201,8 +248,8 @@ fn work_bytes(push: &Push) -> usize {
     push.entries.memory_bytes() + 8 * labels.sum::<usize>()
 }
 
-/// Returns the answer to a push while the tenant's pushes are blocked.
-fn blocked(tenant: &TenantId, limits: &Limits) -> Result<()> {
+/// Returns the response to a push while ingestion is blocked for the tenant.
+fn blocked_response(tenant: &TenantId, limits: &Limits) -> Result<()> {
     let status = limits.block_ingestion_status_code;
     if status == 200 {
         return Ok(());

@@ -1,5 +1,4 @@
-//! The limits of a tenant in the form in which pushes are checked against them, with a detector of levels and parsed
-//! selectors.
+//! Tenant limits preprocessed for validation, with parsed policy selectors and a level detector.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -11,55 +10,57 @@ use skald_model::{LabelsRef, Limits, Selector, Timestamp};
 
 use crate::level::LevelDetector;
 
-/// The name that settings give to streams without a policy.
+/// Configuration key for streams that match no policy.
 const NO_POLICY: &str = "*";
-/// The most labels of a stream that comes from another store.
-const LABELS_OF_IMPORTS_MAX: usize = 1000;
+/// Maximum number of labels on a stream imported from another store.
+const MAX_IMPORT_LABELS: usize = 1000;
 
-/// The limits of a tenant, ready to be applied.
+/// A tenant's limits and the state derived from them.
 #[derive(Debug)]
 pub(crate) struct PreparedLimits {
     pub(crate) limits: Arc<Limits>,
-    /// Finds levels; `None` if the tenant does not want them.
-    pub(crate) levels: Option<LevelDetector>,
-    /// The selectors of policies with their priority and name, the highest priority first.
+    /// `None` if level detection is disabled for the tenant.
+    pub(crate) level_detector: Option<LevelDetector>,
+    /// Priority, policy name and selector, sorted by descending priority.
     policies: Vec<(i64, Arc<str>, Selector)>,
-    /// The same limits for entries from another store, once somebody imports some.
-    for_imports: OnceLock<Arc<PreparedLimits>>,
+    /// Lazily built result of [`Self::for_imports`].
+    import_limits: OnceLock<Arc<PreparedLimits>>,
 }
 
 impl PreparedLimits {
     pub(crate) fn new(limits: Arc<Limits>) -> Self {
-        let wanted = limits.discover_log_levels && limits.allow_structured_metadata;
+        let detect_levels = limits.discover_log_levels && limits.allow_structured_metadata;
         let mut policies = Vec::new();
         for (name, selectors) in &limits.policy_stream_mapping {
             let name: Arc<str> = name.as_str().into();
             for s in selectors {
                 match parse_selector(&s.selector) {
                     Ok(selector) => policies.push((s.priority, name.clone(), selector)),
-                    // The configuration refuses such selectors. In limits that come another way they have no effect.
+                    // Configuration validation rejects invalid selectors. If the limits bypassed it, the
+                    // selector is ignored.
                     Err(error) => {
-                        tracing::error!(%name, selector = s.selector, %error, "policy cannot be read")
+                        tracing::error!(%name, selector = s.selector, %error, "invalid policy selector")
                     }
                 }
             }
         }
         policies.sort_by_key(|(priority, ..)| std::cmp::Reverse(*priority));
-        let levels = wanted.then(|| LevelDetector::new(&limits));
-        Self { levels, policies, limits, for_imports: OnceLock::new() }
+        let level_detector = detect_levels.then(|| LevelDetector::new(&limits));
+        Self { level_detector, policies, limits, import_limits: OnceLock::new() }
     }
 
-    /// Returns the limits for entries that another store has accepted once. Nothing is refused or changed because of its size
-    /// or its time. A name of the service and a level are added as to every push, so that the same entries are equal.
+    /// Returns relaxed limits for imported entries, which another store has already accepted. No entry is
+    /// rejected or modified because of its size or timestamp. `service_name` and `detected_level` are still
+    /// added, so that an imported entry equals the same entry pushed directly.
     pub(crate) fn for_imports(&self) -> &Arc<Self> {
-        self.for_imports.get_or_init(|| {
+        self.import_limits.get_or_init(|| {
             let limits = Limits {
                 reject_old_samples: false,
                 creation_grace_period: i64::MAX,
                 max_line_size: 0,
                 max_label_name_length: usize::MAX,
                 max_label_value_length: usize::MAX,
-                max_label_names_per_series: LABELS_OF_IMPORTS_MAX,
+                max_label_names_per_series: MAX_IMPORT_LABELS,
                 allow_structured_metadata: true,
                 max_structured_metadata_size: usize::MAX,
                 max_structured_metadata_entries_count: usize::MAX,
@@ -72,25 +73,26 @@ impl PreparedLimits {
         })
     }
 
-    /// Returns the policy of a stream with these labels.
-    pub(crate) fn policy_of(&self, labels: LabelsRef<'_>) -> Option<Arc<str>> {
+    /// Returns the highest-priority policy whose selector matches `labels`.
+    pub(crate) fn policy_for(&self, labels: LabelsRef<'_>) -> Option<Arc<str>> {
         self.policies.iter().find(|(.., selector)| selector.matches(labels)).map(|(_, name, _)| name.clone())
     }
 
-    /// Returns the time until which streams of the policy are refused; `None` if they are not refused now.
+    /// Returns the time until which ingestion is blocked for `policy`, or `None` if it is not blocked at
+    /// `now`.
     pub(crate) fn policy_blocked_until(&self, policy: Option<&str>, now: Timestamp) -> Option<Timestamp> {
         let until = *self.limits.block_ingestion_policy_until.get(policy.unwrap_or(NO_POLICY))?;
         (now < until).then_some(until)
     }
 
-    /// Returns the labels that streams of the policy must have and that are missing here.
+    /// Returns the enforced labels, tenant-wide or for `policy`, that are missing from `labels`.
     pub(crate) fn missing_labels<'a>(&'a self, policy: Option<&str>, labels: LabelsRef<'_>) -> Vec<&'a str> {
-        let of_policy = self.limits.policy_enforced_labels.get(policy.unwrap_or(NO_POLICY));
+        let policy_labels = self.limits.policy_enforced_labels.get(policy.unwrap_or(NO_POLICY));
         let mut missing: Vec<&str> = self
             .limits
             .enforced_labels
             .iter()
-            .chain(of_policy.into_iter().flatten())
+            .chain(policy_labels.into_iter().flatten())
             .map(String::as_str)
             .filter(|name| labels.get(name).is_none())
             .collect();
@@ -100,27 +102,26 @@ impl PreparedLimits {
     }
 }
 
-/// Remembers prepared limits. Most tenants share one set of limits.
+/// Caches [`PreparedLimits`] by the address of their [`Limits`]. Most tenants share one instance.
 #[derive(Default)]
 pub(crate) struct PreparedLimitsCache(Mutex<FxHashMap<usize, Arc<PreparedLimits>>>);
 
-/// The most prepared limits that are remembered although no tenant has these limits any more.
-const STALE_MAX: usize = 64;
+/// Cache size at which an insert evicts the limits that no tenant references.
+const EVICTION_THRESHOLD: usize = 64;
 
 impl PreparedLimitsCache {
-    /// Returns the prepared form of `limits`.
-    pub(crate) fn of(&self, limits: &Arc<Limits>) -> Arc<PreparedLimits> {
+    pub(crate) fn get_or_prepare(&self, limits: &Arc<Limits>) -> Arc<PreparedLimits> {
         let key = Arc::as_ptr(limits).addr();
-        let mut known = self.0.lock();
-        // The map keeps its limits alive, so no others can have the same address.
-        if let Some(prepared) = known.get(&key) {
+        let mut cache = self.0.lock();
+        // The cache keeps its limits alive, so their address cannot be reused.
+        if let Some(prepared) = cache.get(&key) {
             return prepared.clone();
         }
-        if known.len() >= STALE_MAX {
-            known.retain(|_, prepared| Arc::strong_count(&prepared.limits) > 1);
+        if cache.len() >= EVICTION_THRESHOLD {
+            cache.retain(|_, prepared| Arc::strong_count(&prepared.limits) > 1);
         }
         let prepared = Arc::new(PreparedLimits::new(limits.clone()));
-        known.insert(key, prepared.clone());
+        cache.insert(key, prepared.clone());
         prepared
     }
 }
@@ -132,12 +133,13 @@ mod tests {
     use skald_model::limits::PolicySelector;
 
     #[test]
-    fn the_highest_priority_names_the_policy() {
-        let of = |selector: &str, priority| vec![PolicySelector { selector: selector.into(), priority }];
+    fn highest_priority_selector_determines_policy() {
+        let selectors =
+            |selector: &str, priority| vec![PolicySelector { selector: selector.into(), priority }];
         let limits = Limits {
             policy_stream_mapping: [
-                ("low".to_owned(), of(r#"{env=~".+"}"#, 1)),
-                ("prod".to_owned(), of(r#"{env="prod"}"#, 2)),
+                ("low".to_owned(), selectors(r#"{env=~".+"}"#, 1)),
+                ("prod".to_owned(), selectors(r#"{env="prod"}"#, 2)),
             ]
             .into(),
             enforced_labels: vec!["team".into()],
@@ -146,7 +148,7 @@ mod tests {
             ..Limits::default()
         };
         let prepared = PreparedLimits::new(limits.into());
-        let policy = |env: &str| prepared.policy_of(Labels::from_pairs([("env", env)]).as_ref());
+        let policy = |env: &str| prepared.policy_for(Labels::from_pairs([("env", env)]).as_ref());
         assert_eq!(policy("prod").as_deref(), Some("prod"));
         assert_eq!(policy("dev").as_deref(), Some("low"));
         assert_eq!(policy(""), None);
@@ -160,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_limits_that_are_gone_are_forgotten() {
+    fn evicts_unreferenced_limits() {
         let cache = PreparedLimitsCache::default();
-        let kept = Arc::new(Limits::default());
-        let first = cache.of(&kept);
+        let live = Arc::new(Limits::default());
+        let first = cache.get_or_prepare(&live);
         for _ in 0..1000 {
-            cache.of(&Arc::new(Limits::default()));
+            cache.get_or_prepare(&Arc::new(Limits::default()));
         }
-        assert!(Arc::ptr_eq(&first, &cache.of(&kept)));
-        assert!(cache.0.lock().len() <= STALE_MAX + 1);
+        assert!(Arc::ptr_eq(&first, &cache.get_or_prepare(&live)));
+        assert!(cache.0.lock().len() <= EVICTION_THRESHOLD + 1);
     }
 }

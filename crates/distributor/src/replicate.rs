@@ -1,10 +1,14 @@
-//! Sends each ingester its part of a batch, and answers as soon as every stream has its quorum.
+//! Quorum replication: sends each ingester its streams of a batch, and responds once every stream has a write
+//! quorum.
 //!
-//! A push is a task of its own: it goes on if its caller goes away, and after the answer until all replicas have their part.
-//! Then no request accounts for its memory, so a budget bounds all such pushes. If a replica fails or is slow and a stream
-//! would miss its quorum, the next ingester on the ring takes its part; if there is none, the replica is tried again. All
-//! deliveries of a push have one stamp, by which an ingester recognises a part that it gets twice. If no quorum can be had at
-//! all, an ingester that takes the push writes it to the table before it is answered (see [`quorum`]).
+//! Each push runs in its own task, which outlives both a cancelled caller and the response, until all
+//! replicas have responded. No request accounts for its memory at that point, so a background budget bounds
+//! these tasks.
+//!
+//! If a slow or failed replica puts a stream's quorum at risk, a hedged request goes to the next ingester on
+//! the ring. If there is none, the failed replica is retried. All deliveries of a push carry the same stamp,
+//! which lets ingesters deduplicate them. If no quorum is reachable, the push falls back to write-through
+//! (see [`quorum`]).
 
 mod quorum;
 
@@ -19,7 +23,7 @@ use skald_model::{Batch, Error, PushStamp, Result, TenantId};
 use skald_rpc::ingester::IngesterPush;
 use skald_runtime::Tasks;
 use skald_runtime::memory::MemoryBudget;
-use skald_runtime::pool::{Cancellation, INLINE_BYTES_MAX, WorkPool};
+use skald_runtime::pool::{Cancellation, MAX_INLINE_BYTES, WorkPool};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -27,47 +31,48 @@ use self::quorum::{Delivery, Quorum};
 use crate::Config;
 use crate::metrics::ReplicationMetrics;
 
-/// The pause before a failed replica is tried again.
+/// Delay before retrying a failed replica.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The time from one warning that no quorum can be had to the next.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest time that pushes which were answered may take at shutdown to reach their last replica.
-const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(15);
+/// Minimum interval between warnings about a missing write quorum.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long shutdown waits for acknowledged pushes to reach their remaining replicas.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Sends batches to ingesters.
+/// Replicates batches to ingesters.
 pub(crate) struct Replicator {
     tasks: Tasks,
-    spare_after: Duration,
+    hedge_after: Duration,
     write_through: bool,
-    /// Bounds the memory of pushes that were answered and are still on their way to some replica.
-    background: MemoryBudget,
-    /// Divides large batches.
+    /// Bounds the memory of pushes that are still in flight after their request has ended.
+    background_budget: MemoryBudget,
+    /// Splits large batches by ingester.
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
-    complaint: Arc<Complaint>,
+    quorum_warning: Arc<QuorumWarning>,
 }
 
 impl Replicator {
-    /// Creates a replicator with these settings.
     pub(crate) fn new(config: &Config, pool: Arc<WorkPool>, metrics: ReplicationMetrics) -> Self {
-        let background = MemoryBudget::new(config.background_bytes_max);
-        let Config { spare_after, write_through, .. } = *config;
+        let background_budget = MemoryBudget::new(config.max_background_bytes);
+        let Config { hedge_after, write_through, .. } = *config;
         Self {
             tasks: Tasks::new(),
-            spare_after,
+            hedge_after,
             write_through,
-            background,
+            background_budget,
             pool,
             metrics,
-            complaint: Arc::default(),
+            quorum_warning: Arc::default(),
         }
     }
 
-    /// Stores `batch` on the replicas of its streams, which are chosen among `shard_size` ingesters (0 means all). Returns
-    /// `Ok` if each stream is on a quorum of them or in the table.
+    /// Stores `batch` on the replicas of its streams, chosen from a tenant shard of `shard_size` ingesters (0
+    /// means all). Returns `Ok` once every stream is on a write quorum or committed to the table.
     ///
-    /// A refusal that would come again (400) is returned as such, once the rest is stored. If there is no quorum, the error
-    /// may be retried.
+    /// # Errors
+    ///
+    /// A permanent rejection of some entries (400) is returned after the other entries are stored. Failure to
+    /// reach a quorum is retryable.
     pub(crate) async fn replicate(
         &self,
         view: &Arc<View>,
@@ -76,8 +81,8 @@ impl Replicator {
         batch: Batch,
         shard_size: usize,
     ) -> Result<()> {
-        if view.writable() == 0 {
-            return Err(Error::unavailable("no ingester takes pushes yet; the push can be repeated"));
+        if view.writable_count() == 0 {
+            return Err(Error::unavailable("no ingester is accepting pushes yet; retry the push"));
         }
         let batch = Arc::new(batch);
         if let [only] = view.ingesters()
@@ -89,180 +94,176 @@ impl Replicator {
         let subset = view.subset(tenant, shard_size);
         let replicas = batch.streams.iter().map(|s| view.replicas(s.id, subset.as_ref())).collect();
         let streams = batch.streams.iter().map(|s| s.id).collect();
-        let push = Push {
+        let task = ReplicationTask {
             quorum: Quorum::new(view.clone(), streams, replicas, self.write_through),
             view: view.clone(),
             tenant: tenant.clone(),
             stamp,
             batch,
-            spare_after: self.spare_after,
-            background: self.background.clone(),
+            hedge_after: self.hedge_after,
+            background_budget: self.background_budget.clone(),
             pool: self.pool.clone(),
             metrics: self.metrics.clone(),
-            complaint: self.complaint.clone(),
-            bytes: 0,
+            quorum_warning: self.quorum_warning.clone(),
+            memory_bytes: 0,
         };
-        let (answer, answered) = oneshot::channel();
-        self.tasks.spawn("distributor-push", move |_| push.run(answer));
-        let gone = |_| Err(Error::unavailable("the distributor shuts down; the push can be repeated"));
-        answered.await.unwrap_or_else(gone)
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.tasks.spawn("distributor-push", move |_| task.run(reply_tx));
+        let shutting_down = |_| Err(Error::unavailable("distributor is shutting down; retry the push"));
+        reply_rx.await.unwrap_or_else(shutting_down)
     }
 
-    /// Waits until all replicas have the pushes that were answered.
+    /// Waits up to [`SHUTDOWN_TIMEOUT`] for in-flight pushes to finish.
     pub(crate) async fn shutdown(&self) {
-        self.tasks.shutdown(SHUTDOWN_DEADLINE).await;
+        self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
     }
 }
 
-/// A push on its way to its replicas.
-struct Push {
+/// Drives the replication of one push.
+struct ReplicationTask {
     quorum: Quorum,
     view: Arc<View>,
     tenant: TenantId,
     stamp: PushStamp,
     batch: Arc<Batch>,
-    spare_after: Duration,
-    background: MemoryBudget,
+    hedge_after: Duration,
+    background_budget: MemoryBudget,
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
-    complaint: Arc<Complaint>,
-    /// The memory of the batch, and of the parts that do not share it.
-    bytes: usize,
+    quorum_warning: Arc<QuorumWarning>,
+    /// Memory used by the batch and by the sub-batches copied from it.
+    memory_bytes: usize,
 }
 
-/// The number of a delivery, and its outcome.
-type DeliveryOutcome = (usize, Result<()>);
+/// A delivery ID and the ingester's response.
+type DeliveryResult = (usize, Result<()>);
 
-impl Push {
-    async fn run(mut self, answer: oneshot::Sender<Result<()>>) {
-        let mut answer = Some(answer);
+impl ReplicationTask {
+    async fn run(mut self, reply_tx: oneshot::Sender<Result<()>>) {
+        let mut reply_tx = Some(reply_tx);
         let mut reservation = None;
-        let mut sends: FuturesUnordered<BoxFuture<'static, DeliveryOutcome>> = FuturesUnordered::new();
-        self.bytes = self.batch.entries.memory_bytes();
-        let first = self.quorum.begin();
-        self.send(first, &mut sends).await;
-        let mut slow = std::pin::pin!(tokio::time::sleep(self.spare_after));
-        let mut is_armed = true;
+        let mut in_flight: FuturesUnordered<BoxFuture<'static, DeliveryResult>> = FuturesUnordered::new();
+        self.memory_bytes = self.batch.entries.memory_bytes();
+        let initial = self.quorum.initial_deliveries();
+        self.send(initial, &mut in_flight).await;
+        let mut hedge_timer = std::pin::pin!(tokio::time::sleep(self.hedge_after));
+        let mut is_timer_armed = true;
         loop {
-            if let Some(outcome) = self.quorum.outcome() {
-                // Without a caller the rest goes on only if there is memory for it.
-                if reservation.is_none() && !sends.is_empty() {
-                    reservation = self.background.try_reserve(self.bytes);
+            if let Some(result) = self.quorum.outcome() {
+                // Backpressure: respond early only if the background budget covers the remaining deliveries.
+                if reservation.is_none() && !in_flight.is_empty() {
+                    reservation = self.background_budget.try_reserve(self.memory_bytes);
                 }
-                if (reservation.is_some() || sends.is_empty())
-                    && let Some(answer) = answer.take()
+                if (reservation.is_some() || in_flight.is_empty())
+                    && let Some(reply_tx) = reply_tx.take()
                 {
-                    // It does not matter if the caller has gone away.
-                    let _ = answer.send(outcome);
+                    // The caller may have been cancelled.
+                    let _ = reply_tx.send(result);
                 }
             }
-            if sends.is_empty() {
+            if in_flight.is_empty() {
                 break;
             }
             tokio::select! {
                 biased;
-                Some((number, outcome)) = sends.next() => self.quorum.take(number, outcome),
-                () = gone(&mut answer), if reservation.is_none() => {
-                    // The request held the memory of the push. Nothing was promised yet, so the push may be dropped.
-                    reservation = self.background.try_reserve(self.bytes);
+                Some((id, result)) = in_flight.next() => self.quorum.record_result(id, result),
+                () = caller_cancelled(&mut reply_tx), if reservation.is_none() => {
+                    // The request no longer accounts for this memory. The push is unacknowledged, so it can
+                    // be dropped if the budget is exhausted.
+                    reservation = self.background_budget.try_reserve(self.memory_bytes);
                     if reservation.is_none() {
                         return;
                     }
                 }
-                () = &mut slow, if is_armed => {
-                    is_armed = self.quorum.pending_are_slow();
-                    slow.as_mut().reset(Instant::now() + self.spare_after);
+                () = &mut hedge_timer, if is_timer_armed => {
+                    is_timer_armed = self.quorum.age_pending();
+                    hedge_timer.as_mut().reset(Instant::now() + self.hedge_after);
                 }
             }
-            let more = self.quorum.replace();
-            if !more.is_empty() {
-                slow.as_mut().reset(Instant::now() + self.spare_after);
-                is_armed = true;
+            let deliveries = self.quorum.next_deliveries();
+            if !deliveries.is_empty() {
+                hedge_timer.as_mut().reset(Instant::now() + self.hedge_after);
+                is_timer_armed = true;
             }
-            self.metrics.spares.inc_by(more.iter().filter(|d| !d.writes_through).count() as u64);
-            self.send(more, &mut sends).await;
+            self.metrics.hedged_pushes.inc_by(deliveries.iter().filter(|d| !d.write_through).count() as u64);
+            self.send(deliveries, &mut in_flight).await;
         }
-        if let Some(answer) = answer {
-            let _ = answer.send(self.quorum.failure());
+        if let Some(reply_tx) = reply_tx {
+            let _ = reply_tx.send(self.quorum.failure_result());
         }
         drop(reservation);
     }
 
     async fn send(
         &mut self,
-        sends: Vec<Delivery>,
-        into: &mut FuturesUnordered<BoxFuture<'static, DeliveryOutcome>>,
+        deliveries: Vec<Delivery>,
+        in_flight: &mut FuturesUnordered<BoxFuture<'static, DeliveryResult>>,
     ) {
-        for Delivery { number, ingester, streams, is_retry, writes_through } in sends {
-            if writes_through {
-                self.metrics.written_through.inc();
-                self.complaint.make();
+        for Delivery { id, ingester, stream_mask, is_retry, write_through } in deliveries {
+            if write_through {
+                self.metrics.write_through_pushes.inc();
+                self.quorum_warning.log();
             }
-            let batch = match self.part(streams).await {
+            let batch = match self.sub_batch(stream_mask).await {
                 Ok(batch) => batch,
                 Err(error) => {
-                    into.push(Box::pin(std::future::ready((number, Err(error)))));
+                    in_flight.push(Box::pin(std::future::ready((id, Err(error)))));
                     continue;
                 }
             };
-            let push = IngesterPush {
-                tenant: self.tenant.clone(),
-                stamp: self.stamp,
-                batch,
-                write_through: writes_through,
-            };
+            let push = IngesterPush { tenant: self.tenant.clone(), stamp: self.stamp, batch, write_through };
             let service = self.view.ingesters()[ingester].service.clone();
-            into.push(Box::pin(async move {
+            in_flight.push(Box::pin(async move {
                 if is_retry {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                (number, service.push(push).await)
+                (id, service.push(push).await)
             }));
         }
     }
 
-    /// Returns these streams of the batch. A part that is not the whole has memory of its own.
-    async fn part(&mut self, streams: Vec<bool>) -> Result<Arc<Batch>> {
-        if streams.iter().all(|mine| *mine) {
+    /// Returns the streams selected by `stream_mask`. Copies them unless the whole batch is selected.
+    async fn sub_batch(&mut self, stream_mask: Vec<bool>) -> Result<Arc<Batch>> {
+        if stream_mask.iter().all(|included| *included) {
             return Ok(self.batch.clone());
         }
-        let (batch, is_small) = (self.batch.clone(), self.batch.entries.memory_bytes() <= INLINE_BYTES_MAX);
-        let divide = move |_: &Cancellation| Ok(part(&batch, &streams));
-        let (part, _) = self.pool.run_here_if(is_small, &self.tenant, divide).await?;
-        self.bytes += part.entries.memory_bytes();
-        Ok(Arc::new(part))
+        let (batch, is_small) = (self.batch.clone(), self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES);
+        let select = move |_: &Cancellation| Ok(select_streams(&batch, &stream_mask));
+        let (selected, _) = self.pool.run_inline_if(is_small, &self.tenant, select).await?;
+        self.memory_bytes += selected.entries.memory_bytes();
+        Ok(Arc::new(selected))
     }
 }
 
-/// The warning that no quorum can be had, which is logged once in a while.
+/// Rate-limited warning about a missing write quorum.
 #[derive(Default)]
-struct Complaint(Mutex<Option<Instant>>);
+struct QuorumWarning(Mutex<Option<Instant>>);
 
-impl Complaint {
-    fn make(&self) {
-        let mut made = self.0.lock();
-        if made.is_none_or(|at| at.elapsed() >= COMPLAINT_INTERVAL) {
-            *made = Some(Instant::now());
+impl QuorumWarning {
+    fn log(&self) {
+        let mut last_logged = self.0.lock();
+        if last_logged.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *last_logged = Some(Instant::now());
             tracing::warn!(
-                "too few ingesters for a write quorum: pushes are acknowledged when the tables have them, which takes \
-                 longer (distributor.write_through)"
+                "too few ingesters for a write quorum, falling back to write-through with higher push latency \
+                 (distributor.write_through)"
             );
         }
     }
 }
 
-/// Returns when the caller has gone away without an answer.
-async fn gone(answer: &mut Option<oneshot::Sender<Result<()>>>) {
-    match answer {
-        Some(answer) => answer.closed().await,
+/// Completes when the caller drops its receiver. Never completes once the response has been sent.
+async fn caller_cancelled(reply_tx: &mut Option<oneshot::Sender<Result<()>>>) {
+    match reply_tx {
+        Some(reply_tx) => reply_tx.closed().await,
         None => std::future::pending().await,
     }
 }
 
-/// Copies these streams of a batch.
-fn part(batch: &Batch, streams: &[bool]) -> Batch {
-    let mut next = streams.iter();
-    batch.select(|_| next.next() == Some(&true))
+/// Copies the streams selected by `stream_mask` into a new batch.
+fn select_streams(batch: &Batch, stream_mask: &[bool]) -> Batch {
+    let mut mask = stream_mask.iter();
+    batch.select(|_| mask.next() == Some(&true))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Divides streams that are too fast for one ingester, by the label `__stream_shard__`.
+//! Automatic stream sharding: splits a high-volume stream across ingesters by adding Loki's
+//! `__stream_shard__` label.
 //!
-//! The rate of a stream is the number of bytes that came through this distributor in the last whole second. A stream is not
-//! divided before its rate is known, and a push with few entries into no more parts than it has entries.
+//! A stream's rate is measured locally, over the last completed window of at least one second. A stream is
+//! not sharded until its first window completes. A push never yields more shards than it has entries.
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -9,122 +10,134 @@ use skald_model::limits::ShardStreams;
 use skald_model::time::SECOND;
 use skald_model::{Batch, BatchStream, LabelsBuilder, StreamId, TenantId, Timestamp};
 
-/// The label that tells the parts of a stream apart.
+use crate::validate::entry_bytes;
+
 const SHARD_LABEL: &str = "__stream_shard__";
-/// The most streams whose rates are remembered. Other streams are not divided.
-const STREAMS_MAX: usize = 200_000;
-/// The time after which a stream without entries is forgotten.
+/// Maximum number of streams whose rate is tracked. Untracked streams are not sharded.
+const MAX_STREAMS: usize = 200_000;
+/// Idle time after which a stream's rate is evicted.
 const IDLE_NANOS: i64 = 60 * SECOND;
 
-/// Learns the rates of streams, and divides streams by them.
+/// Tracks stream rates and shards the streams that exceed the desired rate.
 #[derive(Default)]
-pub(crate) struct Sharder(Mutex<Rates>);
+pub(crate) struct Sharder(Mutex<RateTracker>);
 
 #[derive(Default)]
-struct Rates {
-    streams: FxHashMap<StreamId, Rate>,
-    swept: Timestamp,
+struct RateTracker {
+    streams: FxHashMap<StreamId, StreamRate>,
+    swept_at: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Rate {
-    second: Timestamp,
-    /// The bytes since `second` began.
+struct StreamRate {
+    window_start: Timestamp,
+    /// Bytes received since `window_start`.
     bytes: u64,
-    /// The bytes per second before that; 0 while they are not known.
-    known: f64,
+    /// Rate in the previous window; 0 during the first window.
+    bytes_per_second: f64,
 }
 
-impl Rates {
-    /// Counts `bytes` of a stream, and returns the number of parts that it should have.
-    fn parts(&mut self, stream: StreamId, bytes: u64, desired: u64, now: Timestamp) -> u32 {
-        if now.saturating_sub(self.swept) > IDLE_NANOS {
-            self.streams.retain(|_, r| now.saturating_sub(r.second) <= IDLE_NANOS);
-            self.swept = now;
+impl RateTracker {
+    /// Records `bytes` for `stream`, and returns the number of shards that it needs.
+    fn record_and_count_shards(
+        &mut self,
+        stream: StreamId,
+        bytes: u64,
+        desired_rate: u64,
+        now: Timestamp,
+    ) -> u32 {
+        if now.saturating_sub(self.swept_at) > IDLE_NANOS {
+            self.streams.retain(|_, r| now.saturating_sub(r.window_start) <= IDLE_NANOS);
+            self.swept_at = now;
         }
-        let full = self.streams.len() >= STREAMS_MAX;
+        let full = self.streams.len() >= MAX_STREAMS;
         let rate = match self.streams.entry(stream) {
             std::collections::hash_map::Entry::Occupied(rate) => rate.into_mut(),
             std::collections::hash_map::Entry::Vacant(_) if full => return 1,
-            std::collections::hash_map::Entry::Vacant(place) => {
-                place.insert(Rate { second: now, bytes: 0, known: 0.0 })
+            std::collections::hash_map::Entry::Vacant(entry) => {
+                entry.insert(StreamRate { window_start: now, bytes: 0, bytes_per_second: 0.0 })
             }
         };
-        let elapsed = now.saturating_sub(rate.second);
+        let elapsed = now.saturating_sub(rate.window_start);
         if elapsed >= SECOND {
-            let known = rate.bytes as f64 * SECOND as f64 / elapsed as f64;
-            *rate = Rate { second: now, bytes: 0, known };
+            let bytes_per_second = rate.bytes as f64 * SECOND as f64 / elapsed as f64;
+            *rate = StreamRate { window_start: now, bytes: 0, bytes_per_second };
         }
         rate.bytes += bytes;
-        if rate.known == 0.0 || desired == 0 {
+        if rate.bytes_per_second == 0.0 || desired_rate == 0 {
             return 1;
         }
-        ((rate.known + bytes as f64) / desired as f64).ceil().max(1.0) as u32
+        ((rate.bytes_per_second + bytes as f64) / desired_rate as f64).ceil().max(1.0) as u32
     }
 }
 
 impl Sharder {
-    /// Divides the streams of `batch` that are too fast.
-    pub(crate) fn divide(&self, tenant: &TenantId, batch: &mut Batch, config: &ShardStreams, now: Timestamp) {
+    /// Replaces each stream of `batch` that exceeds `config.desired_rate` with its shards.
+    pub(crate) fn shard_streams(
+        &self,
+        tenant: &TenantId,
+        batch: &mut Batch,
+        config: &ShardStreams,
+        now: Timestamp,
+    ) {
         if !config.enabled {
             return;
         }
-        let mut divided = false;
-        let parts: Vec<u32> = {
+        let mut any_sharded = false;
+        let shard_counts: Vec<u32> = {
             let mut rates = self.0.lock();
             let streams = batch.streams.iter();
             streams
                 .map(|s| {
-                    let bytes =
-                        batch.of(s).iter().map(|e| u64::from(e.line_len) + u64::from(e.metadata_len)).sum();
-                    let parts = rates.parts(s.id, bytes, config.desired_rate, now);
-                    divided |= parts > 1;
-                    parts
+                    let bytes = batch.stream_entries(s).iter().map(entry_bytes).sum();
+                    let shard_count = rates.record_and_count_shards(s.id, bytes, config.desired_rate, now);
+                    any_sharded |= shard_count > 1;
+                    shard_count
                 })
                 .collect()
         };
-        if !divided {
+        if !any_sharded {
             return;
         }
         let streams = std::mem::take(&mut batch.streams);
-        for (stream, parts) in streams.into_iter().zip(parts) {
-            if parts <= 1 {
+        for (stream, shard_count) in streams.into_iter().zip(shard_counts) {
+            if shard_count <= 1 {
                 batch.streams.push(stream);
                 continue;
             }
             if config.logging_enabled {
-                tracing::info!(%tenant, stream = %stream.labels, parts, "stream divided");
+                tracing::info!(%tenant, stream = %stream.labels, shard_count, "sharded stream");
             }
-            let time = batch.entries.refs[stream.entries.start as usize].timestamp;
-            divide_stream(tenant, &stream, parts, first_part(time), &mut batch.streams);
+            let timestamp = batch.entries.refs[stream.entries.start as usize].timestamp;
+            shard_stream(tenant, &stream, shard_count, first_shard(timestamp), &mut batch.streams);
         }
     }
 }
 
-/// Returns the part that a push begins with, by the time of its first entry. So small pushes reach all parts, and a repeated
-/// push goes where it went before.
-fn first_part(time: Timestamp) -> u32 {
-    (time.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u32
+/// Hashes the first entry's timestamp to choose the first shard. This spreads small pushes over all shards,
+/// and sends a retried push to the same shards as before.
+fn first_shard(timestamp: Timestamp) -> u32 {
+    (timestamp.cast_unsigned().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u32
 }
 
-/// Divides the entries of a stream into runs of the same length. Each run becomes a stream.
-fn divide_stream(
+/// Splits a stream's entries into contiguous runs of equal length, and appends one stream per run to `out`.
+fn shard_stream(
     tenant: &TenantId,
     stream: &BatchStream,
-    parts: u32,
+    shard_count: u32,
     first: u32,
     out: &mut Vec<BatchStream>,
 ) {
     let entries = stream.entries.end - stream.entries.start;
-    let run = entries.div_ceil(parts).max(1);
-    for (i, start) in (stream.entries.start..stream.entries.end).step_by(run as usize).enumerate() {
+    let run_len = entries.div_ceil(shard_count).max(1);
+    for (i, start) in (stream.entries.start..stream.entries.end).step_by(run_len as usize).enumerate() {
         let mut labels = LabelsBuilder::from_labels(&stream.labels);
-        labels.set(SHARD_LABEL, &(first.wrapping_add(i as u32) % parts).to_string());
+        labels.set(SHARD_LABEL, &(first.wrapping_add(i as u32) % shard_count).to_string());
         let labels = labels.build();
         out.push(BatchStream {
-            id: StreamId::of(tenant, labels.as_ref()),
+            id: StreamId::new(tenant, labels.as_ref()),
             labels,
-            entries: start..start.saturating_add(run).min(stream.entries.end),
+            entries: start..start.saturating_add(run_len).min(stream.entries.end),
         });
     }
 }
@@ -136,7 +149,7 @@ mod tests {
 
     fn batch(entries: u32, timestamp: i64) -> Batch {
         let labels = Labels::from_pairs([("app", "x")]);
-        let id = StreamId::of(&tenant(), labels.as_ref());
+        let id = StreamId::new(&tenant(), labels.as_ref());
         let mut b =
             Batch { streams: vec![BatchStream { id, labels, entries: 0..entries }], ..Batch::default() };
         let e = EntryRef { timestamp, line_start: 0, line_len: 100, metadata_start: 0, metadata_len: 0 };
@@ -148,43 +161,43 @@ mod tests {
         TenantId::new("t").unwrap()
     }
 
-    fn divided(sharder: &Sharder, entries: u32, now: Timestamp) -> Vec<(String, std::ops::Range<u32>)> {
+    fn shard_batch(sharder: &Sharder, entries: u32, now: Timestamp) -> Vec<(String, std::ops::Range<u32>)> {
         let mut b = batch(entries, now);
         let config = ShardStreams { enabled: true, desired_rate: 1000, ..ShardStreams::default() };
-        sharder.divide(&tenant(), &mut b, &config, now);
+        sharder.shard_streams(&tenant(), &mut b, &config, now);
         let shard = |s: &BatchStream| s.labels.get(SHARD_LABEL).unwrap_or("-").to_owned();
         b.streams.iter().map(|s| (shard(s), s.entries.clone())).collect()
     }
 
     #[test]
-    fn a_fast_stream_is_divided_once_its_rate_is_known() {
+    fn shards_stream_above_desired_rate() {
         let sharder = Sharder::default();
-        assert_eq!(divided(&sharder, 20, 0), [("-".to_owned(), 0..20)]);
-        // The last second had 2000 bytes, and this push has 1000.
-        let parts = divided(&sharder, 10, SECOND);
-        assert_eq!(parts.iter().map(|p| p.1.clone()).collect::<Vec<_>>(), [0..4, 4..8, 8..10]);
-        let names: std::collections::BTreeSet<_> = parts.into_iter().map(|p| p.0).collect();
+        assert_eq!(shard_batch(&sharder, 20, 0), [("-".to_owned(), 0..20)]);
+        // The previous window had 2000 bytes and this push has 1000, which makes 3 shards.
+        let shards = shard_batch(&sharder, 10, SECOND);
+        assert_eq!(shards.iter().map(|p| p.1.clone()).collect::<Vec<_>>(), [0..4, 4..8, 8..10]);
+        let names: std::collections::BTreeSet<_> = shards.into_iter().map(|p| p.0).collect();
         assert_eq!(names, ["0", "1", "2"].map(str::to_owned).into());
-        // The stream is slow again.
-        divided(&sharder, 1, 2 * SECOND);
-        assert_eq!(divided(&sharder, 1, 10 * SECOND), [("-".to_owned(), 0..1)]);
+        // The rate drops below the desired rate.
+        shard_batch(&sharder, 1, 2 * SECOND);
+        assert_eq!(shard_batch(&sharder, 1, 10 * SECOND), [("-".to_owned(), 0..1)]);
     }
 
     #[test]
-    fn small_pushes_reach_all_parts() {
+    fn spreads_small_pushes_over_all_shards() {
         let sharder = Sharder::default();
-        divided(&sharder, 25, 0);
+        shard_batch(&sharder, 25, 0);
         let names: std::collections::BTreeSet<_> =
-            (0..40).flat_map(|i| divided(&sharder, 1, SECOND + i)).map(|p| p.0).collect();
+            (0..40).flat_map(|i| shard_batch(&sharder, 1, SECOND + i)).map(|p| p.0).collect();
         assert_eq!(names.len(), 3, "{names:?}");
     }
 
     #[test]
-    fn it_can_be_switched_off() {
+    fn does_not_shard_when_disabled() {
         let (sharder, mut b) = (Sharder::default(), batch(1000, 0));
         let off = ShardStreams { enabled: false, desired_rate: 1, ..ShardStreams::default() };
-        sharder.divide(&tenant(), &mut b, &off, 0);
-        sharder.divide(&tenant(), &mut b, &off, SECOND);
+        sharder.shard_streams(&tenant(), &mut b, &off, 0);
+        sharder.shard_streams(&tenant(), &mut b, &off, SECOND);
         assert_eq!(b.streams.len(), 1);
     }
 }

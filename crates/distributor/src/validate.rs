@@ -1,29 +1,33 @@
-//! Checks streams and entries against the tenant's limits, with Loki's words.
+//! Validates streams and entries against the tenant's limits. Error messages match Loki's.
 
 use std::sync::Arc;
 
 use chrono::DateTime;
 use skald_model::{Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp};
 
-use crate::level::{Level, tag};
+use crate::level::{Level, add_detected_levels};
 use crate::prepared_limits::PreparedLimits;
-use crate::refusals::{Reason, Refusals};
+use crate::rejections::{DiscardReason, Rejections};
 use crate::streams::{Stream, StreamCache};
 
 /// A push after validation.
 pub(crate) struct ValidatedPush {
-    /// The entries that may be stored.
+    /// The accepted entries.
     pub(crate) batch: Batch,
-    /// The entries that are refused.
-    pub(crate) refused: Refusals,
-    /// The bytes that count against rates: lines and structured metadata as they came.
+    pub(crate) rejections: Rejections,
+    /// Size of the accepted lines and structured metadata, excluding `detected_level`. Rate limits apply to
+    /// it.
     pub(crate) bytes: u64,
-    /// The number of lines that were truncated, and the bytes that they lost.
-    pub(crate) truncated: (u64, u64),
+    pub(crate) truncated_lines: u64,
+    /// Total bytes removed from truncated lines.
+    pub(crate) truncated_bytes: u64,
 }
 
-/// Resolves the streams of a push and keeps the entries that the limits allow. Labels that cannot be parsed refuse the whole
-/// push; everything else refuses only the stream or the entry concerned.
+/// Resolves the streams of a push and filters out the entries that violate the limits.
+///
+/// # Errors
+///
+/// Unparsable labels fail the whole push. Any other violation rejects only the affected stream or entry.
 pub(crate) fn validate(
     push: Push,
     cache: &StreamCache,
@@ -35,44 +39,47 @@ pub(crate) fn validate(
     let limits = &*prepared.limits;
     let resolved: Vec<Stream> =
         streams.iter().map(|s| cache.resolve(tenant, &s.labels, prepared)).collect::<Result<_>>()?;
-    let window = Window::new(limits, now);
-    let mut refused = Refusals::default();
+    let window = TimeWindow::new(limits, now);
+    let mut rejections = Rejections::default();
     let mut batch = Batch { streams: Vec::with_capacity(streams.len()), ..Batch::default() };
     let mut levels: Vec<Option<Level>> = Vec::new();
-    let mut cut = TruncatedLines::default();
+    let mut truncated = TruncatedLines::default();
     let mut refs = std::mem::take(&mut entries.refs);
-    // Entries are kept in place: `kept` never overtakes the current entry, because ranges ascend.
+    // Filter `refs` in place. Stream ranges are ascending, so `kept` never overtakes the read index.
     let (mut kept, mut bytes) = (0usize, 0);
     for (pushed, stream) in streams.into_iter().zip(resolved) {
         let first = kept;
         let range = pushed.entries.start as usize..pushed.entries.end as usize;
         let blocked_until = prepared.policy_blocked_until(stream.policy.as_deref(), now);
-        if let Some(reason) = blocked_until.map(|_| Reason::BlockedIngestionPolicy).or(stream.refused) {
-            refs[range].iter().for_each(|e| refused.count(reason, bytes_of(e)));
-            refused.say(|| match blocked_until {
-                Some(until) => blocked(&stream, tenant, limits, until),
-                None => stream.refusal(reason, tenant, prepared),
+        if let Some(reason) =
+            blocked_until.map(|_| DiscardReason::BlockedIngestionPolicy).or(stream.discard_reason)
+        {
+            refs[range].iter().for_each(|e| rejections.record(reason, entry_bytes(e)));
+            rejections.add_message(|| match blocked_until {
+                Some(until) => blocked_message(&stream, tenant, limits, until),
+                None => stream.rejection_message(reason, tenant, prepared),
             });
             continue;
         }
         for i in range {
             let mut e = refs[i];
-            match check(&mut e, &entries, &window, limits, &mut cut) {
+            match check_entry(&mut e, &entries, &window, limits, &mut truncated) {
                 Ok(()) => {
                     refs[kept] = e;
                     kept += 1;
-                    bytes += bytes_of(&e);
+                    bytes += entry_bytes(&e);
                 }
                 Err(reason) => {
-                    refused.count(reason, bytes_of(&e));
+                    rejections.record(reason, entry_bytes(&e));
                     let metadata = entries.metadata(&e);
-                    refused.say(|| message(reason, &stream, &e, metadata, &window, limits));
+                    rejections
+                        .add_message(|| rejection_message(reason, &stream, &e, metadata, &window, limits));
                 }
             }
         }
         if kept > first {
             if limits.increment_duplicate_timestamp {
-                increment_duplicates(&mut refs[first..kept], &entries);
+                increment_duplicate_timestamps(&mut refs[first..kept], &entries);
             }
             let range = first as u32..kept as u32;
             batch.streams.push(BatchStream { id: stream.id, labels: stream.labels, entries: range });
@@ -83,16 +90,22 @@ pub(crate) fn validate(
     entries.refs = refs;
     batch.entries = entries;
     if !limits.max_line_size_truncate_identifier.is_empty() {
-        cut.mark(&mut batch, &limits.max_line_size_truncate_identifier);
+        truncated.append_identifier(&mut batch, &limits.max_line_size_truncate_identifier);
     }
-    if let Some(detector) = &prepared.levels {
-        tag(&mut batch, &levels, detector);
+    if let Some(detector) = &prepared.level_detector {
+        add_detected_levels(&mut batch, &levels, detector);
     }
-    Ok(ValidatedPush { batch, refused, bytes, truncated: (cut.lines.len() as u64, cut.bytes) })
+    Ok(ValidatedPush {
+        batch,
+        rejections,
+        bytes,
+        truncated_lines: truncated.offsets.len() as u64,
+        truncated_bytes: truncated.removed_bytes,
+    })
 }
 
-/// Returns the refusal of a stream whose policy is blocked.
-fn blocked(stream: &Stream, tenant: &TenantId, limits: &Limits, until: Timestamp) -> String {
+/// Returns the error message for a stream whose policy is blocked.
+fn blocked_message(stream: &Stream, tenant: &TenantId, limits: &Limits, until: Timestamp) -> String {
     format!(
         "ingestion blocked for user {tenant} (policy: {}) until '{}' with status code '{}'",
         stream.policy.as_deref().unwrap_or_default(),
@@ -101,40 +114,40 @@ fn blocked(stream: &Stream, tenant: &TenantId, limits: &Limits, until: Timestamp
     )
 }
 
-/// If an entry has the time of the one before it but another line, this moves it a nanosecond behind that one.
-fn increment_duplicates(refs: &mut [EntryRef], entries: &skald_model::batch::Entries) {
-    let Some(mut as_pushed) = refs.first().map(|e| e.timestamp) else { return };
+/// Moves each entry that has the same timestamp as its predecessor, but a different line, to one nanosecond
+/// after that predecessor.
+fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &skald_model::batch::Entries) {
+    let Some(mut original) = refs.first().map(|e| e.timestamp) else { return };
     for i in 1..refs.len() {
-        let (before, e) = (refs[i - 1], refs[i]);
-        let same_time = e.timestamp == as_pushed || e.timestamp == before.timestamp;
-        if same_time && entries.line(&before) != entries.line(&e) {
-            refs[i].timestamp = before.timestamp.saturating_add(1);
+        let (previous, e) = (refs[i - 1], refs[i]);
+        let same_time = e.timestamp == original || e.timestamp == previous.timestamp;
+        if same_time && entries.line(&previous) != entries.line(&e) {
+            refs[i].timestamp = previous.timestamp.saturating_add(1);
         } else {
-            as_pushed = e.timestamp;
+            original = e.timestamp;
         }
     }
 }
 
-/// Lines that were truncated because they are too long.
+/// Lines that were truncated to `max_line_size`.
 #[derive(Default)]
 struct TruncatedLines {
-    /// The positions of the lines in the body. Each line has a position of its own.
-    lines: Vec<u32>,
-    /// The bytes that the lines lost.
-    bytes: u64,
+    /// Offset of each line in the body, which uniquely identifies the line.
+    offsets: Vec<u32>,
+    removed_bytes: u64,
 }
 
 impl TruncatedLines {
-    /// Appends `identifier` to each truncated line. These lines move to the end of the body.
-    fn mark(&self, batch: &mut Batch, identifier: &str) {
-        if self.lines.is_empty() {
+    /// Appends `identifier` to each truncated line, copying the line to the end of the body to make space.
+    fn append_identifier(&self, batch: &mut Batch, identifier: &str) {
+        if self.offsets.is_empty() {
             return;
         }
         let entries = &mut batch.entries;
         let mut body = entries.body.to_vec();
-        let mut cut = self.lines.iter().peekable();
+        let mut offsets = self.offsets.iter().peekable();
         for e in &mut entries.refs {
-            if cut.next_if(|start| **start == e.line_start).is_none() {
+            if offsets.next_if(|start| **start == e.line_start).is_none() {
                 continue;
             }
             let start = body.len();
@@ -150,12 +163,13 @@ impl TruncatedLines {
     }
 }
 
-struct Window {
+/// The inclusive range of accepted timestamps.
+struct TimeWindow {
     oldest: Timestamp,
     newest: Timestamp,
 }
 
-impl Window {
+impl TimeWindow {
     fn new(limits: &Limits, now: Timestamp) -> Self {
         let oldest = if limits.reject_old_samples {
             now.saturating_sub(limits.reject_old_samples_max_age)
@@ -166,70 +180,73 @@ impl Window {
     }
 }
 
-fn bytes_of(e: &EntryRef) -> u64 {
+/// Returns the size of an entry's line and structured metadata.
+pub(crate) fn entry_bytes(e: &EntryRef) -> u64 {
     u64::from(e.line_len) + u64::from(e.metadata_len)
 }
 
-fn check(
+/// Checks an entry against the limits. If truncation is enabled, truncates an oversized line instead of
+/// rejecting it.
+fn check_entry(
     e: &mut EntryRef,
     entries: &skald_model::batch::Entries,
-    window: &Window,
+    window: &TimeWindow,
     limits: &Limits,
-    cut: &mut TruncatedLines,
-) -> std::result::Result<(), Reason> {
+    truncated: &mut TruncatedLines,
+) -> std::result::Result<(), DiscardReason> {
     if e.timestamp < window.oldest {
-        return Err(Reason::GreaterThanMaxSampleAge);
+        return Err(DiscardReason::GreaterThanMaxSampleAge);
     }
     if e.timestamp > window.newest {
-        return Err(Reason::TooFarInFuture);
+        return Err(DiscardReason::TooFarInFuture);
     }
     let too_long = limits.max_line_size > 0 && e.line_len as usize > limits.max_line_size;
     if too_long && !limits.max_line_size_truncate {
-        return Err(Reason::LineTooLong);
+        return Err(DiscardReason::LineTooLong);
     }
     if e.metadata_len > 0 {
         check_metadata(entries.metadata(e), limits)?;
     }
     if too_long {
-        let room = limits.max_line_size.saturating_sub(limits.max_line_size_truncate_identifier.len());
-        let len = char_boundary(entries.line(e), room) as u32;
-        cut.lines.push(e.line_start);
-        cut.bytes += u64::from(e.line_len - len);
+        let max_len = limits.max_line_size.saturating_sub(limits.max_line_size_truncate_identifier.len());
+        let len = floor_char_boundary(entries.line(e), max_len) as u32;
+        truncated.offsets.push(e.line_start);
+        truncated.removed_bytes += u64::from(e.line_len - len);
         e.line_len = len;
     }
     Ok(())
 }
 
-fn check_metadata(metadata: LabelsRef<'_>, limits: &Limits) -> std::result::Result<(), Reason> {
+fn check_metadata(metadata: LabelsRef<'_>, limits: &Limits) -> std::result::Result<(), DiscardReason> {
     if !limits.allow_structured_metadata {
-        return Err(Reason::DisallowedStructuredMetadata);
+        return Err(DiscardReason::DisallowedStructuredMetadata);
     }
     let (count, bytes) = metadata_size(metadata);
     if bytes > limits.max_structured_metadata_size {
-        return Err(Reason::StructuredMetadataTooLarge);
+        return Err(DiscardReason::StructuredMetadataTooLarge);
     }
     if count > limits.max_structured_metadata_entries_count {
-        return Err(Reason::StructuredMetadataTooMany);
+        return Err(DiscardReason::StructuredMetadataTooMany);
     }
     Ok(())
 }
 
-/// Returns the number of pairs, and the bytes of their names and values.
+/// Returns the number of pairs and the total size of their names and values, in bytes.
 fn metadata_size(metadata: LabelsRef<'_>) -> (usize, usize) {
     metadata.iter().fold((0, 0), |(n, b), (k, v)| (n + 1, b + k.len() + v.len()))
 }
 
-/// Returns the largest length up to `max` that does not cut a UTF-8 character.
-fn char_boundary(line: &[u8], max: usize) -> usize {
+/// Returns the largest length up to `max` that does not split a UTF-8 character.
+fn floor_char_boundary(line: &[u8], max: usize) -> usize {
     (0..=max).rev().find(|i| line.get(*i).is_none_or(|b| b & 0xc0 != 0x80)).unwrap_or(0)
 }
 
-fn message(
-    reason: Reason,
+fn rejection_message(
+    reason: DiscardReason,
     stream: &Stream,
     e: &EntryRef,
     metadata: LabelsRef<'_>,
-    window: &Window,
+    window: &TimeWindow,
     limits: &Limits,
 ) -> String {
     let labels = &stream.labels;
@@ -237,46 +254,46 @@ fn message(
         format!("Please see `limits_config.{key}` or contact your Loki administrator to {verb} it")
     };
     match reason {
-        Reason::LineTooLong => format!(
+        DiscardReason::LineTooLong => format!(
             "max entry size '{}' bytes exceeded for stream '{labels}' while adding an entry with length '{}' bytes",
             limits.max_line_size, e.line_len
         ),
-        Reason::GreaterThanMaxSampleAge => format!(
+        DiscardReason::GreaterThanMaxSampleAge => format!(
             "entry for stream '{labels}' has timestamp too old: {}, oldest acceptable timestamp is: {}",
             rfc3339(e.timestamp),
             rfc3339(window.oldest)
         ),
-        Reason::TooFarInFuture => {
+        DiscardReason::TooFarInFuture => {
             format!("entry for stream '{labels}' has timestamp too new: {}", rfc3339(e.timestamp))
         }
-        Reason::DisallowedStructuredMetadata => format!(
+        DiscardReason::DisallowedStructuredMetadata => format!(
             "stream '{labels}' includes structured metadata, but this feature is disallowed. {}",
             advice("allow_structured_metadata", "enable")
         ),
-        Reason::StructuredMetadataTooLarge => format!(
+        DiscardReason::StructuredMetadataTooLarge => format!(
             "stream '{labels}' has structured metadata too large: '{}' bytes, limit: '{}' bytes. {}",
             metadata_size(metadata).1,
             limits.max_structured_metadata_size,
             advice("max_structured_metadata_size", "increase")
         ),
-        Reason::StructuredMetadataTooMany => format!(
+        DiscardReason::StructuredMetadataTooMany => format!(
             "stream '{labels}' has too many structured metadata labels: '{}', limit: '{}'. {}",
             metadata_size(metadata).0,
             limits.max_structured_metadata_entries_count,
             advice("max_structured_metadata_entries_count", "increase")
         ),
-        // Refusals of whole streams have a message of their own.
-        Reason::MaxLabelNamesPerSeries
-        | Reason::LabelNameTooLong
-        | Reason::LabelValueTooLong
-        | Reason::MissingEnforcedLabels
-        | Reason::BlockedIngestionPolicy => {
-            format!("stream '{labels}' refused: {}", reason.as_str())
+        // These reasons reject a whole stream, and `validate` builds their messages separately.
+        DiscardReason::MaxLabelNamesPerSeries
+        | DiscardReason::LabelNameTooLong
+        | DiscardReason::LabelValueTooLong
+        | DiscardReason::MissingEnforcedLabels
+        | DiscardReason::BlockedIngestionPolicy => {
+            format!("stream '{labels}' rejected: {}", reason.as_str())
         }
     }
 }
 
-/// Formats a time as Loki does in its messages, without a fraction.
+/// Formats a timestamp as in Loki's error messages: RFC 3339 without fractional seconds.
 pub(crate) fn rfc3339(t: Timestamp) -> String {
     DateTime::from_timestamp_nanos(t).format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
@@ -310,16 +327,16 @@ mod tests {
         out
     }
 
-    fn validated(p: Push, limits: impl Into<Arc<Limits>>) -> ValidatedPush {
+    fn validate_push(p: Push, limits: impl Into<Arc<Limits>>) -> ValidatedPush {
         let (tenant, prepared) = (TenantId::new("t").unwrap(), Arc::new(PreparedLimits::new(limits.into())));
         validate(p, &StreamCache::new(1 << 20), &tenant, &prepared, 0).unwrap()
     }
 
-    fn run(p: Push, limits: impl Into<Arc<Limits>>) -> (Vec<String>, Option<String>) {
+    fn lines_and_error(p: Push, limits: impl Into<Arc<Limits>>) -> (Vec<String>, Option<String>) {
         let limits = limits.into();
-        let v = validated(p, limits.clone());
+        let v = validate_push(p, limits.clone());
         let lines = v.batch.streams.iter().flat_map(|s| {
-            v.batch.of(s).iter().map(|e| {
+            v.batch.stream_entries(s).iter().map(|e| {
                 format!(
                     "{} {}",
                     s.labels.get("app").unwrap(),
@@ -327,18 +344,18 @@ mod tests {
                 )
             })
         });
-        (lines.collect(), v.refused.to_error(&limits).map(|e| e.message))
+        (lines.collect(), v.rejections.to_error(&limits).map(|e| e.message))
     }
 
     #[test]
-    fn keeps_the_good_entries_of_a_mixed_push() {
+    fn keeps_valid_entries_of_mixed_push() {
         let limits = Limits { max_line_size: 4, reject_old_samples: false, ..Limits::default() };
         let p = push(&[
             ("a", &[(1, "ok"), (2, "too long"), (3, "fine")]),
             ("b", &[(1, "loooong")]),
             ("c", &[(5, "x")]),
         ]);
-        let (lines, error) = run(p, limits);
+        let (lines, error) = lines_and_error(p, limits);
         assert_eq!(lines, ["a ok", "a fine", "c x"]);
         assert!(
             error.unwrap().starts_with("2 errors: max entry size '4' bytes exceeded for stream '{app=\"a\"")
@@ -346,15 +363,15 @@ mod tests {
     }
 
     #[test]
-    fn cuts_lines_at_a_character() {
+    fn truncates_at_char_boundary() {
         let limits = Limits { max_line_size: 4, max_line_size_truncate: true, ..Limits::default() };
-        let (lines, error) = run(push(&[("a", &[(0, "abcüz")])]), limits);
+        let (lines, error) = lines_and_error(push(&[("a", &[(0, "abcüz")])]), limits);
         assert_eq!(lines, ["a abc"]);
         assert_eq!(error, None);
     }
 
     #[test]
-    fn lines_that_were_cut_are_marked_inside_of_the_limit() {
+    fn truncation_identifier_fits_within_limit() {
         let limits = Limits {
             max_line_size: 6,
             max_line_size_truncate: true,
@@ -362,22 +379,22 @@ mod tests {
             ..Limits::default()
         };
         let p = push(&[("a", &[(0, "short"), (1, "too long"), (2, "fine"), (3, "übermässig")])]);
-        let v = validated(p.clone(), limits.clone());
-        assert_eq!(v.truncated, (2, 5 + 9));
-        assert_eq!(run(p, limits).0, ["a short", "a too...", "a fine", "a üb..."]);
+        let v = validate_push(p.clone(), limits.clone());
+        assert_eq!((v.truncated_lines, v.truncated_bytes), (2, 5 + 9));
+        assert_eq!(lines_and_error(p, limits).0, ["a short", "a too...", "a fine", "a üb..."]);
     }
 
     #[test]
-    fn times_that_are_the_same_can_be_moved_apart() {
+    fn increments_duplicate_timestamps() {
         let limits = Limits { increment_duplicate_timestamp: true, ..Limits::default() };
         let entries = [(5, "a"), (5, "b"), (5, "c"), (5, "c"), (9, "d"), (9, "e"), (10, "f")];
-        let v = validated(push(&[("a", &entries)]), limits);
-        let times: Vec<_> = v.batch.entries.refs.iter().map(|e| e.timestamp).collect();
-        assert_eq!(times, [5, 6, 7, 5, 9, 10, 11]);
+        let v = validate_push(push(&[("a", &entries)]), limits);
+        let timestamps: Vec<_> = v.batch.entries.refs.iter().map(|e| e.timestamp).collect();
+        assert_eq!(timestamps, [5, 6, 7, 5, 9, 10, 11]);
     }
 
     #[test]
-    fn blocked_policies_are_refused_with_their_status_and_the_others_stored() {
+    fn rejects_only_streams_of_blocked_policy() {
         let selector = r#"{app="b"}"#.to_owned();
         let limits = Limits {
             policy_stream_mapping: [(
@@ -388,36 +405,36 @@ mod tests {
             block_ingestion_policy_until: [("p".to_owned(), 3_600_000_000_000)].into(),
             ..Limits::default()
         };
-        let v = validated(push(&[("a", &[(0, "x")]), ("b", &[(0, "y"), (0, "z")])]), limits.clone());
-        assert_eq!(v.refused.counts, [(Reason::BlockedIngestionPolicy, 2, 2)]);
+        let v = validate_push(push(&[("a", &[(0, "x")]), ("b", &[(0, "y"), (0, "z")])]), limits.clone());
+        assert_eq!(v.rejections.counts, [(DiscardReason::BlockedIngestionPolicy, 2, 2)]);
         assert_eq!(v.batch.streams.len(), 1);
-        let error = v.refused.to_error(&limits).unwrap();
+        let error = v.rejections.to_error(&limits).unwrap();
         assert_eq!(error.kind, Kind::Blocked(260));
         assert_eq!(
             error.message,
             "ingestion blocked for user t (policy: p) until '1970-01-01T01:00:00Z' with status code '260'"
         );
         let silent = Limits { block_ingestion_status_code: 200, ..limits };
-        assert!(v.refused.to_error(&silent).is_none());
+        assert!(v.rejections.to_error(&silent).is_none());
     }
 
     #[test]
-    fn entries_get_their_level() {
-        let v = validated(push(&[("a", &[(0, "level=warn x"), (0, "y")])]), Limits::default());
+    fn adds_detected_level() {
+        let v = validate_push(push(&[("a", &[(0, "level=warn x"), (0, "y")])]), Limits::default());
         let levels: Vec<_> =
             v.batch.entries.refs.iter().map(|e| v.batch.entries.metadata(e).to_string()).collect();
         assert_eq!(levels, [r#"{detected_level="warn"}"#, r#"{detected_level="unknown"}"#]);
-        assert_eq!(v.bytes, 13, "what is added does not count");
+        assert_eq!(v.bytes, 13, "detected_level should not count toward the rate limit");
         let off = Limits { discover_log_levels: false, ..Limits::default() };
-        let v = validated(push(&[("a", &[(0, "level=warn x")])]), off);
+        let v = validate_push(push(&[("a", &[(0, "level=warn x")])]), off);
         assert_eq!(v.batch.entries.refs[0].metadata_len, 0);
     }
 
     #[test]
-    fn holds_entries_to_the_time_window() {
-        let new = 2_051_222_400_000_000_000;
-        let (lines, error) = run(
-            push(&[("a", &[(0, "now"), (new, "new"), (-8 * 86_400_000_000_000, "old")])]),
+    fn rejects_entries_outside_time_window() {
+        let future = 2_051_222_400_000_000_000;
+        let (lines, error) = lines_and_error(
+            push(&[("a", &[(0, "now"), (future, "new"), (-8 * 86_400_000_000_000, "old")])]),
             Limits::default(),
         );
         assert_eq!(lines, ["a now"]);

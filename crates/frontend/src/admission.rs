@@ -1,11 +1,11 @@
-//! Refuses queries that break a limit, before anything is read for them.
+//! Admission control: rejects queries that exceed a limit before any entries are read.
 
 use skald_logql::ast::{Expr, Stage};
 use skald_model::limits::BlockedQuery;
 use skald_model::regex::{Mode, Regex};
 use skald_model::{Error, Limits, Result, Selector, TenantId, TimeRange};
 use skald_removal::RemovalRules;
-use skald_rpc::tasks::{HeldStream, StreamsTask};
+use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::Snapshot;
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use crate::replicas::Replicas;
 use crate::{Frontend, metadata};
 
 impl Frontend {
-    /// Checks a query by its text alone: blocked queries, matchers, ranges.
+    /// Checks the limits that depend only on the query text: blocked queries, matchers and ranges.
     pub(crate) fn admit(&self, tenant: &TenantId, text: &str, expr: &Expr, limits: &Limits) -> Result<()> {
-        skald_logql::guard::check(expr, limits)?;
+        skald_logql::limits::check(expr, limits)?;
         if is_blocked(text, expr, &limits.blocked_queries) {
             self.metrics.blocked_queries.with_label_values(&[tenant.as_str()]).inc();
             return Err(Error::invalid("query blocked by policy"));
@@ -23,8 +23,9 @@ impl Frontend {
         Ok(())
     }
 
-    /// Checks how many bytes a log query would read at most. If the blocks that may have its streams are larger than the limit
-    /// allows, their stream indexes tell how large the streams really are.
+    /// Checks an upper bound on the bytes that a log query reads. The first estimate is the total size of the
+    /// candidate blocks. Only if that exceeds a limit are the stream indexes read, for the size of the
+    /// matching streams.
     pub(crate) async fn check_log_bytes(
         &self,
         tenant: &TenantId,
@@ -34,25 +35,26 @@ impl Frontend {
         snapshot: &Arc<Snapshot>,
         rules: &RemovalRules,
     ) -> Result<()> {
-        let limits = self.limits.of(tenant);
+        let limits = self.limits.for_tenant(tenant);
         let selectors = Arc::from([selector.clone()]);
         let bytes = snapshot.select(range, &selectors).map(|b| b.summary.raw_bytes);
         if check_bytes(bytes.sum(), &limits).is_ok() {
             return Ok(());
         }
         let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
-        let found = metadata::find_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
-        check_bytes(bytes_of(&found.memory) + bytes_of(found.table_streams()), &limits)
+        let found =
+            metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
+        check_bytes(total_bytes(&found.in_memory) + total_bytes(found.table_streams()), &limits)
     }
 }
 
-/// Returns the bytes of all lines of `streams`.
-pub(crate) fn bytes_of(streams: &[HeldStream]) -> u64 {
+/// Returns the total size of the lines in `streams`.
+pub(crate) fn total_bytes(streams: &[StreamStats]) -> u64 {
     streams.iter().map(|s| s.bytes).sum()
 }
 
 /// Checks the number of streams that a selector matches against `cardinality_limit`.
-pub(crate) fn check_streams(selector: &Selector, streams: usize, limits: &Limits) -> Result<()> {
+pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Limits) -> Result<()> {
     if limits.cardinality_limit > 0 && streams > limits.cardinality_limit {
         return Err(Error::invalid(format!(
             "cardinality limit exceeded for {selector}; {streams} entries, more than limit of {} \
@@ -65,42 +67,42 @@ pub(crate) fn check_streams(selector: &Selector, streams: usize, limits: &Limits
 
 /// Checks the bytes that a query would read against `max_query_bytes_read` and `max_querier_bytes_read`.
 pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
-    let text = skald_logql::units::format_bytes;
-    let (query_max, querier_max) = (limits.max_query_bytes_read, limits.max_querier_bytes_read);
-    if query_max > 0 && bytes > query_max {
+    let format_bytes = skald_logql::units::format_bytes;
+    let (max_query, max_querier) = (limits.max_query_bytes_read, limits.max_querier_bytes_read);
+    if max_query > 0 && bytes > max_query {
         return Err(Error::invalid(format!(
             "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream selectors or \
              reduce the time range of the query",
-            text(bytes),
-            text(query_max)
+            format_bytes(bytes),
+            format_bytes(max_query)
         )));
     }
-    if querier_max > 0 && bytes > querier_max {
+    if max_querier > 0 && bytes > max_querier {
         return Err(Error::invalid(format!(
             "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific stream \
              selectors, reduce the time range of the query, or adjust parallelization settings",
-            text(bytes),
-            text(querier_max)
+            format_bytes(bytes),
+            format_bytes(max_querier)
         )));
     }
     Ok(())
 }
 
-/// Returns true if the first rule that matches the query is for queries of its kind.
+/// Returns `true` if the first rule that matches the query applies to its query type.
 fn is_blocked(text: &str, expr: &Expr, rules: &[BlockedQuery]) -> bool {
     let text = text.trim();
-    let about = |rule: &&BlockedQuery| {
+    let matches_query = |rule: &&BlockedQuery| {
         let pattern = rule.pattern.trim();
         (rule.hash != 0 && rule.hash == fnv1_32(text))
             || (!pattern.is_empty() && pattern == text)
             || (rule.regex && Regex::new(pattern, Mode::Search).is_ok_and(|r| r.is_match(text.as_bytes())))
     };
-    let Some(rule) = rules.iter().find(about) else { return false };
-    rule.types.is_empty() || rule.types.iter().any(|kind| kind == kind_of(expr))
+    let Some(rule) = rules.iter().find(matches_query) else { return false };
+    rule.types.is_empty() || rule.types.iter().any(|kind| kind == query_type(expr))
 }
 
-/// Returns Loki's name for the kind of a query.
-fn kind_of(expr: &Expr) -> &'static str {
+/// Returns the query type as Loki names it.
+fn query_type(expr: &Expr) -> &'static str {
     match expr {
         Expr::Metric(_) => "metric",
         Expr::Log(log) if log.stages.iter().any(|s| matches!(s, Stage::LineFilter(_))) => "filter",
@@ -108,7 +110,7 @@ fn kind_of(expr: &Expr) -> &'static str {
     }
 }
 
-/// Returns the hash of a query as Loki logs it.
+/// Returns the 32-bit FNV-1 hash, which Loki logs as the query hash.
 fn fnv1_32(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, b| hash.wrapping_mul(0x0100_0193) ^ u32::from(b))
 }
@@ -117,7 +119,7 @@ fn fnv1_32(text: &str) -> u32 {
 mod tests {
     use super::*;
 
-    fn blocked(query: &str, rules: &[BlockedQuery]) -> bool {
+    fn is_query_blocked(query: &str, rules: &[BlockedQuery]) -> bool {
         is_blocked(query, &skald_logql::parse(query).unwrap(), rules)
     }
 
@@ -127,30 +129,32 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_blocked_by_text_expression_hash_and_kind() {
+    fn blocks_queries_by_text_regex_hash_and_type() {
         let log = r#"{app="x"} |= "y""#;
-        assert!(!blocked(log, &[]));
-        assert!(blocked(log, &[rule(log, false, &[])]));
-        assert!(blocked(log, &[rule("app=.x", true, &[])]));
-        assert!(!blocked(log, &[rule("app=.x", false, &[])]));
-        assert!(blocked(log, &[rule(log, false, &["filter"])]));
-        assert!(!blocked(log, &[rule(log, false, &["metric", "limited"])]));
-        assert!(blocked(r#"{app="x"}"#, &[rule(".*", true, &["limited"])]));
-        // The first rule that is about the query decides.
-        assert!(!blocked(log, &[rule(".*", true, &["metric"]), rule(".*", true, &["filter"])]));
+        assert!(!is_query_blocked(log, &[]));
+        assert!(is_query_blocked(log, &[rule(log, false, &[])]));
+        assert!(is_query_blocked(log, &[rule("app=.x", true, &[])]));
+        assert!(!is_query_blocked(log, &[rule("app=.x", false, &[])]));
+        assert!(is_query_blocked(log, &[rule(log, false, &["filter"])]));
+        assert!(!is_query_blocked(log, &[rule(log, false, &["metric", "limited"])]));
+        assert!(is_query_blocked(r#"{app="x"}"#, &[rule(".*", true, &["limited"])]));
+        // The first matching rule wins.
+        assert!(!is_query_blocked(log, &[rule(".*", true, &["metric"]), rule(".*", true, &["filter"])]));
         let hash = BlockedQuery { hash: fnv1_32(log), ..BlockedQuery::default() };
-        assert!(blocked(log, std::slice::from_ref(&hash)) && !blocked(r#"{app="y"}"#, &[hash]));
+        assert!(
+            is_query_blocked(log, std::slice::from_ref(&hash)) && !is_query_blocked(r#"{app="y"}"#, &[hash])
+        );
         assert_eq!(fnv1_32("a"), 0x050c_5d7e);
     }
 
     #[test]
-    fn bytes_are_held_to_both_limits() {
+    fn enforces_byte_and_cardinality_limits() {
         let limits = Limits { max_query_bytes_read: 10, max_querier_bytes_read: 5, ..Limits::default() };
         assert!(check_bytes(5, &limits).is_ok());
         assert!(check_bytes(6, &limits).unwrap_err().message.starts_with("query too large to execute"));
         assert!(
             check_bytes(11, &limits).unwrap_err().message.starts_with("the query would read too many bytes")
         );
-        assert!(check_streams(&Selector::default(), 100_001, &limits).is_err());
+        assert!(check_cardinality(&Selector::default(), 100_001, &limits).is_err());
     }
 }

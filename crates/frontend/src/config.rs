@@ -1,32 +1,34 @@
-//! Settings of the query frontend.
+//! Query frontend configuration.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Settings of the query frontend.
+/// Query frontend configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Most bytes of cached answers to requests for labels, series and volumes. More makes dashboards' variables and label
-    /// browsers cheaper, less saves memory. Answers are cached by version of the table, so they are never stale.
+    /// Capacity in bytes of the cache for label, series and volume results. A larger cache speeds up
+    /// dashboard variables and label browsers. Results are keyed by the immutable blocks they came from, so
+    /// they are never stale.
     pub metadata_cache_bytes: u64,
-    /// Longest duration of a live tail. Its reader then has to begin a new one, which may go to other members.
+    /// Maximum duration of a live tail. The client must then reconnect, possibly to another member.
     #[serde(with = "skald_runtime::units::duration")]
     pub tail_max_duration: Duration,
-    /// Most bytes of entries that a live tail with `delay_for` holds back; beyond it they are sent early.
+    /// Maximum bytes that a live tail with `delay_for` buffers. Beyond this limit, entries are sent early.
     #[serde(with = "skald_runtime::units::bytes")]
     pub tail_buffer_bytes: u64,
-    /// Longest time that a query waits for an ingester that it can do without. More tolerates slow moments, less answers sooner
-    /// while an ingester hangs.
+    /// How long a query waits for an ingester that is not needed for the read quorum. A higher value
+    /// tolerates latency spikes. A lower value speeds up queries while an ingester hangs.
     #[serde(with = "skald_runtime::units::duration")]
     pub ingester_timeout: Duration,
-    /// Most tasks of a tenant that wait for their turn. More are refused with 429.
+    /// Maximum number of queued tasks per tenant. Further tasks are rejected with HTTP 429.
     pub max_outstanding_per_tenant: usize,
-    /// Most tasks that a querier gets from this frontend at a time. Further tasks go to the next querier. If all have as many,
-    /// tasks wait, and tenants take turns. More keeps queriers busy while the store is slow, less is fairer.
+    /// Maximum number of concurrent tasks that this frontend sends to one querier. Further tasks go to the
+    /// next querier. When all queriers are at the limit, tasks wait in the per-tenant fair queue. A higher
+    /// value keeps queriers busy while the object store is slow. A lower value is fairer.
     pub max_tasks_per_querier: usize,
-    /// Hides entries that have expired by age or size.
+    /// Whether queries hide entries that have expired under age-based or size-based retention.
     pub retention_enabled: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A cluster in memory for tests: ingesters with logs, queriers with blocks, and one table.
+//! In-memory test cluster: fake ingesters, fake queriers and one table.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use skald_model::{
     Chunk, Digest, EntryHash, EntryLabels, Error, GroupVolume, Labels, LabelsRef, Limits, LogEntry,
     LogMerger, RemovalSpec, Result, StreamId, TenantId, VolumeCollector,
 };
-use skald_rpc::ingester::{FlushProgress, HeldStreams, IngesterPush, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier};
@@ -32,42 +32,42 @@ use skald_storage::table::{
 
 use crate::{Config, Frontend};
 
-/// An entry: its stream, time and number.
+/// A test entry. `number` distinguishes entries with the same stream and timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FakeEntry {
     pub(crate) stream: u8,
-    pub(crate) time: i64,
+    pub(crate) timestamp: i64,
     pub(crate) number: u8,
 }
 
 impl FakeEntry {
     pub(crate) fn line(&self) -> String {
-        format!("{}-{}-{}", self.stream, self.time, self.number)
+        format!("{}-{}-{}", self.stream, self.timestamp, self.number)
     }
 
     fn labels(&self) -> Labels {
         Labels::from_pairs([("app", self.stream.to_string().as_str())])
     }
 
-    pub(crate) fn id(&self) -> StreamId {
+    pub(crate) fn stream_id(&self) -> StreamId {
         StreamId(u64::from(self.stream) + 1)
     }
 
     fn hash(&self) -> EntryHash {
-        EntryHash::of(self.time, self.line().as_bytes(), LabelsRef::EMPTY)
+        EntryHash::new(self.timestamp, self.line().as_bytes(), LabelsRef::EMPTY)
     }
 
-    fn entry(&self) -> LogEntry {
+    fn to_log_entry(&self) -> LogEntry {
         let labels = EntryLabels {
             stream: self.labels(),
             structured_metadata: Labels::empty(),
             parsed: Labels::empty(),
         };
         LogEntry {
-            timestamp: self.time,
+            timestamp: self.timestamp,
             line: self.line().into(),
             labels: Arc::new(labels),
-            stream: self.id(),
+            stream: self.stream_id(),
             identity: self.hash(),
         }
     }
@@ -77,65 +77,69 @@ pub(crate) fn tenant() -> TenantId {
     TenantId::new("t").unwrap()
 }
 
-/// Streams of these items, which are sorted and each once.
-fn streams(items: &BTreeSet<FakeEntry>, task: &StreamsTask, tells: bool) -> Vec<HeldStream> {
-    let mut by_stream: BTreeMap<Labels, (HeldStream, Digest)> = BTreeMap::new();
-    for item in items {
-        let labels = item.labels();
-        if !task.selects(labels.as_ref()) {
+/// Returns the statistics of the streams that `task` selects, sorted by labels.
+fn stream_stats(entries: &BTreeSet<FakeEntry>, task: &StreamsTask, with_digests: bool) -> Vec<StreamStats> {
+    let mut by_stream: BTreeMap<Labels, (StreamStats, Digest)> = BTreeMap::new();
+    for entry in entries {
+        let labels = entry.labels();
+        if !task.matches(labels.as_ref()) {
             continue;
         }
-        let one = HeldStream {
-            id: item.id(),
+        let entry_stats = StreamStats {
+            id: entry.stream_id(),
             labels: labels.clone(),
-            min_ts: item.time,
-            max_ts: item.time,
+            min_ts: entry.timestamp,
+            max_ts: entry.timestamp,
             entries: 1,
-            bytes: item.line().len() as u64,
+            bytes: entry.line().len() as u64,
             digest: Digest::default(),
         };
-        let none = HeldStream { entries: 0, bytes: 0, min_ts: i64::MAX, max_ts: i64::MIN, ..one.clone() };
-        let (info, digest) = by_stream.entry(labels).or_insert((none, Digest::default()));
-        digest.add(item.hash());
-        if task.range.contains(item.time) {
-            info.merge(&one);
+        let empty =
+            StreamStats { entries: 0, bytes: 0, min_ts: i64::MAX, max_ts: i64::MIN, ..entry_stats.clone() };
+        let (stats, digest) = by_stream.entry(labels).or_insert((empty, Digest::default()));
+        digest.add(entry.hash());
+        if task.range.contains(entry.timestamp) {
+            stats.merge(&entry_stats);
         }
     }
-    let told = |(info, digest): (HeldStream, Digest)| HeldStream {
-        digest: if tells { digest } else { Digest::default() },
-        ..info
+    let attach_digest = |(stats, digest): (StreamStats, Digest)| StreamStats {
+        digest: if with_digests { digest } else { Digest::default() },
+        ..stats
     };
-    by_stream.into_values().filter(|(info, _)| info.entries > 0).map(told).collect()
+    by_stream.into_values().filter(|(stats, _)| stats.entries > 0).map(attach_digest).collect()
 }
 
-fn evaluate(items: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> MetricResult {
+fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> MetricResult {
     let Expr::Metric(expr) = skald_logql::parse(&task.query).unwrap() else { panic!("{}", task.query) };
     let query = MetricQuery::compile(&expr).unwrap();
     let steps = Steps::range(task.start, task.end, task.step);
-    let states = query.leaves().iter().map(|leaf| {
+    let partials = query.leaves().iter().map(|leaf| {
         let mut observer = leaf.observer(steps).unwrap();
-        for item in items() {
-            let (labels, times) = (item.labels(), leaf.times(steps));
-            if leaf.selector.matches(labels.as_ref()) && times.contains(item.time) {
-                observer.observe(item.time, item.line().as_bytes(), &labels, LabelsRef::EMPTY).unwrap();
+        for entry in entries() {
+            let (labels, range) = (entry.labels(), leaf.time_range(steps));
+            if leaf.selector.matches(labels.as_ref()) && range.contains(entry.timestamp) {
+                observer
+                    .observe(entry.timestamp, entry.line().as_bytes(), &labels, LabelsRef::EMPTY)
+                    .unwrap();
             }
         }
         observer.finish().encode()
     });
-    MetricResult { partials: MetricResult::pack(&states.collect::<Vec<_>>()), ..MetricResult::default() }
+    MetricResult { partials: MetricResult::pack(&partials.collect::<Vec<_>>()), ..MetricResult::default() }
 }
 
-fn first(items: impl IntoIterator<Item = FakeEntry>, task: &LogTask) -> LogResult {
+fn evaluate_logs(entries: impl IntoIterator<Item = FakeEntry>, task: &LogTask) -> LogResult {
     let Expr::Log(LogExpr { selector, .. }) = skald_logql::parse(&task.query).unwrap() else {
         panic!("{}", task.query)
     };
-    let wanted = |i: &FakeEntry| task.range.contains(i.time) && selector.matches(i.labels().as_ref());
+    let is_selected =
+        |e: &FakeEntry| task.range.contains(e.timestamp) && selector.matches(e.labels().as_ref());
     let mut merger = LogMerger::new(task.direction, task.limit);
-    merger.add(items.into_iter().filter(wanted).map(|i| i.entry()).collect());
+    merger.add(entries.into_iter().filter(is_selected).map(|e| e.to_log_entry()).collect());
     LogResult { entries: merger.finish().0, ..LogResult::default() }
 }
 
-/// The number of blocks and the removals that came with a task.
+/// The block count and the removal rules of a received task.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskRecord {
     pub(crate) blocks: usize,
@@ -150,118 +154,126 @@ impl TaskRecord {
     }
 }
 
-/// An ingester that answers from a list of entries.
+/// An ingester backed by a list of entries.
 #[derive(Default)]
 pub(crate) struct FakeIngester {
-    /// The entries that were appended, in this order, repeated pushes included.
-    pub(crate) log: Mutex<Vec<FakeEntry>>,
-    /// Entries of which the ingester knows that the table has them.
-    pub(crate) covered: Mutex<BTreeSet<FakeEntry>>,
-    /// Entries that are appended right after the next answer.
-    pub(crate) arriving: Mutex<Vec<FakeEntry>>,
-    /// Entries that become covered right after the next answer.
-    pub(crate) settling: Mutex<BTreeSet<FakeEntry>>,
-    /// Number of questions that the ingester still answers; `None` for any number.
-    pub(crate) answers_left: Mutex<Option<usize>>,
-    /// If true, the ingester does not answer at all, not even with an error.
+    /// Appended entries in order, including duplicates from retried pushes.
+    pub(crate) wal: Mutex<Vec<FakeEntry>>,
+    /// Entries that the ingester considers committed to the table.
+    pub(crate) flushed: Mutex<BTreeSet<FakeEntry>>,
+    /// Entries that are appended right after the next response.
+    pub(crate) pending_appends: Mutex<Vec<FakeEntry>>,
+    /// Entries that become flushed right after the next response.
+    pub(crate) pending_flushes: Mutex<BTreeSet<FakeEntry>>,
+    /// Number of calls that succeed before the ingester becomes unavailable. `None` means unlimited.
+    pub(crate) remaining_responses: Mutex<Option<usize>>,
+    /// If `true`, calls never complete.
     pub(crate) hangs: Mutex<bool>,
-    /// The questions that were asked.
-    pub(crate) asked: Mutex<Vec<&'static str>>,
-    /// If true, the ingester does not tell digests.
-    pub(crate) is_silent: bool,
-    /// The tasks that came with them.
+    /// The names of the methods called so far.
+    pub(crate) calls: Mutex<Vec<&'static str>>,
+    /// If `true`, stream statistics have no digests.
+    pub(crate) omits_digests: bool,
+    /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
 }
 
 impl FakeIngester {
-    pub(crate) fn with(items: impl IntoIterator<Item = FakeEntry>) -> Arc<Self> {
-        Arc::new(Self { log: Mutex::new(items.into_iter().collect()), ..Self::default() })
+    pub(crate) fn new(entries: impl IntoIterator<Item = FakeEntry>) -> Arc<Self> {
+        Arc::new(Self { wal: Mutex::new(entries.into_iter().collect()), ..Self::default() })
     }
 
-    async fn asked(&self, question: &'static str) -> Result<()> {
+    async fn handle_call(&self, method: &'static str) -> Result<()> {
         let hangs = *self.hangs.lock();
         if hangs {
             std::future::pending::<()>().await;
         }
-        self.asked.lock().push(question);
-        if let Some(left) = &mut *self.answers_left.lock() {
-            if *left == 0 {
+        self.calls.lock().push(method);
+        if let Some(remaining) = &mut *self.remaining_responses.lock() {
+            if *remaining == 0 {
                 return Err(Error::unavailable("connection refused"));
             }
-            *left -= 1;
+            *remaining -= 1;
         }
         Ok(())
     }
 
-    /// Returns the entries that are not covered, of the first `cut` of the log.
-    fn held(&self, cut: u64) -> BTreeSet<FakeEntry> {
-        let covered = self.covered.lock();
-        let log = self.log.lock();
-        log.iter().take(cut as usize).filter(|i| !covered.contains(i)).copied().collect()
+    /// Returns the unflushed entries among the first `read_lsn` entries of the WAL.
+    fn unflushed(&self, read_lsn: u64) -> BTreeSet<FakeEntry> {
+        let flushed = self.flushed.lock();
+        let wal = self.wal.lock();
+        wal.iter().take(read_lsn as usize).filter(|e| !flushed.contains(e)).copied().collect()
     }
 
-    fn record(&self, removals: &Option<Arc<RemovalSpec>>) {
+    fn record_task(&self, removals: &Option<Arc<RemovalSpec>>) {
         self.tasks.lock().push(TaskRecord { blocks: 0, removals: removals.clone() });
     }
 
-    fn answered(&self) {
-        self.log.lock().append(&mut self.arriving.lock());
-        self.covered.lock().append(&mut self.settling.lock());
+    fn apply_pending(&self) {
+        self.wal.lock().append(&mut self.pending_appends.lock());
+        self.flushed.lock().append(&mut self.pending_flushes.lock());
     }
 }
 
 #[async_trait]
 impl Ingester for FakeIngester {
     async fn push(&self, _: IngesterPush) -> Result<()> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
-        self.asked("logs").await?;
-        self.record(&task.removals);
-        let result = first(self.held(u64::MAX), &task);
-        self.answered();
+        self.handle_call("logs").await?;
+        self.record_task(&task.removals);
+        let result = evaluate_logs(self.unflushed(u64::MAX), &task);
+        self.apply_pending();
         Ok(result)
     }
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        self.asked("metric").await?;
-        self.record(&task.removals);
-        let kept =
-            |i: &FakeEntry| !source.skip.contains(&i.id()) && !source.exclude.contains(&(i.id(), i.hash()));
-        let cut = source.cut.unwrap_or(u64::MAX);
-        let result = evaluate(|| self.held(cut).into_iter().filter(kept).collect(), &task);
-        self.answered();
+        self.handle_call("metric").await?;
+        self.record_task(&task.removals);
+        let is_included = |e: &FakeEntry| {
+            !source.skip.contains(&e.stream_id()) && !source.exclude.contains(&(e.stream_id(), e.hash()))
+        };
+        let read_lsn = source.read_lsn.unwrap_or(u64::MAX);
+        let result =
+            evaluate_metric(|| self.unflushed(read_lsn).into_iter().filter(is_included).collect(), &task);
+        self.apply_pending();
         Ok(result)
     }
-    async fn streams(&self, task: StreamsTask, _: i64) -> Result<HeldStreams> {
-        self.asked("streams").await?;
-        self.record(&task.removals);
-        let held = self.held(u64::MAX);
-        let cut = self.log.lock().len() as u64;
-        let streams = streams(&held, &task, !self.is_silent);
-        self.answered();
-        Ok(HeldStreams { cut, streams })
+    async fn streams(&self, task: StreamsTask, _: i64) -> Result<IngesterStreams> {
+        self.handle_call("streams").await?;
+        self.record_task(&task.removals);
+        let unflushed = self.unflushed(u64::MAX);
+        let read_lsn = self.wal.lock().len() as u64;
+        let streams = stream_stats(&unflushed, &task, !self.omits_digests);
+        self.apply_pending();
+        Ok(IngesterStreams { read_lsn, streams })
     }
-    async fn identities(&self, task: IdentitiesTask, _: i64, cut: u64) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.asked("identities").await?;
-        self.record(&task.removals);
-        let wanted = |i: &&FakeEntry| task.streams.contains(&i.id()) && task.range.contains(i.time);
-        let held = self.held(cut);
-        let found = held.iter().filter(wanted).map(|i| (i.id(), i.hash())).collect();
-        self.answered();
+    async fn identities(
+        &self,
+        task: IdentitiesTask,
+        _: i64,
+        read_lsn: u64,
+    ) -> Result<Vec<(StreamId, EntryHash)>> {
+        self.handle_call("identities").await?;
+        self.record_task(&task.removals);
+        let is_selected =
+            |e: &&FakeEntry| task.streams.contains(&e.stream_id()) && task.range.contains(e.timestamp);
+        let unflushed = self.unflushed(read_lsn);
+        let found = unflushed.iter().filter(is_selected).map(|e| (e.stream_id(), e.hash())).collect();
+        self.apply_pending();
         Ok(found)
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        self.asked("holding").await?;
+        self.handle_call("flush_progress").await?;
         Ok(FlushProgress { name: String::new(), oldest_stamp: None })
     }
     async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn volumes(
         &self,
@@ -269,39 +281,39 @@ impl Ingester for FakeIngester {
         _: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        self.asked("volumes").await?;
-        let mut all = VolumeCollector::new(task.spec, task.streams.range);
-        let held = self.held(u64::MAX);
-        for s in streams(&held, &task.streams, false) {
+        self.handle_call("volumes").await?;
+        let mut collector = VolumeCollector::new(task.spec, task.streams.range);
+        let unflushed = self.unflushed(u64::MAX);
+        for s in stream_stats(&unflushed, &task.streams, false) {
             if !skip.contains(&s.id) {
                 let (min_ts, max_ts, entries, bytes) = (s.min_ts, s.max_ts, s.entries, s.bytes);
-                all.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes })?;
+                collector.add_chunk(&s.labels, &Chunk { min_ts, max_ts, entries, bytes })?;
             }
         }
-        Ok(all.finish())
+        Ok(collector.finish())
     }
     async fn flush(&self, _: Option<TenantId>) -> Result<()> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
 }
 
-/// A querier that answers from lists of entries.
+/// A querier backed by one list of entries per block.
 #[derive(Default)]
 pub(crate) struct FakeQuerier {
     pub(crate) blocks: Arc<Vec<(String, Vec<FakeEntry>)>>,
-    /// If true, the querier cannot be reached.
+    /// If `true`, all calls fail as unavailable.
     pub(crate) is_down: Mutex<bool>,
-    /// The questions that were asked.
-    pub(crate) asked: Mutex<Vec<&'static str>>,
-    /// If there is a semaphore, each question waits for one of its permits.
+    /// The names of the methods called so far.
+    pub(crate) calls: Mutex<Vec<&'static str>>,
+    /// If set, each call waits for a permit and consumes it.
     pub(crate) gate: Option<Arc<tokio::sync::Semaphore>>,
-    /// The tasks that came with them.
+    /// The tasks received so far.
     pub(crate) tasks: Mutex<Vec<TaskRecord>>,
 }
 
 impl FakeQuerier {
-    async fn asked(&self, question: &'static str) -> Result<()> {
-        self.asked.lock().push(question);
+    async fn handle_call(&self, method: &'static str) -> Result<()> {
+        self.calls.lock().push(method);
         if let Some(gate) = &self.gate {
             gate.acquire().await.unwrap().forget();
         }
@@ -309,22 +321,22 @@ impl FakeQuerier {
         if is_down { Err(Error::unavailable("connection refused")) } else { Ok(()) }
     }
 
-    fn record(&self, blocks: &[BlockRef], removals: &Option<Arc<RemovalSpec>>) {
+    fn record_task(&self, blocks: &[BlockRef], removals: &Option<Arc<RemovalSpec>>) {
         self.tasks.lock().push(TaskRecord { blocks: blocks.len(), removals: removals.clone() });
     }
 
-    fn of(&self, blocks: &[BlockRef]) -> BTreeSet<FakeEntry> {
-        let named = |(path, _): &&(String, Vec<FakeEntry>)| blocks.iter().any(|b| *b.path == **path);
-        self.blocks.iter().filter(named).flat_map(|(_, items)| items).copied().collect()
+    fn entries_in(&self, blocks: &[BlockRef]) -> BTreeSet<FakeEntry> {
+        let is_requested = |(path, _): &&(String, Vec<FakeEntry>)| blocks.iter().any(|b| *b.path == **path);
+        self.blocks.iter().filter(is_requested).flat_map(|(_, entries)| entries).copied().collect()
     }
 }
 
 #[async_trait]
 impl Querier for FakeQuerier {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-        self.asked("logs").await?;
-        self.record(&blocks, &task.removals);
-        Ok(first(self.of(&blocks), &task))
+        self.handle_call("logs").await?;
+        self.record_task(&blocks, &task.removals);
+        Ok(evaluate_logs(self.entries_in(&blocks), &task))
     }
     async fn query_metric(
         &self,
@@ -332,55 +344,59 @@ impl Querier for FakeQuerier {
         blocks: Vec<BlockRef>,
         shard: Shard,
     ) -> Result<MetricResult> {
-        self.asked("metric").await?;
-        self.record(&blocks, &task.removals);
-        Ok(evaluate(|| self.of(&blocks).into_iter().filter(|i| shard.has(i.id())).collect(), &task))
+        self.handle_call("metric").await?;
+        self.record_task(&blocks, &task.removals);
+        Ok(evaluate_metric(
+            || self.entries_in(&blocks).into_iter().filter(|e| shard.contains(e.stream_id())).collect(),
+            &task,
+        ))
     }
-    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<HeldStream>> {
-        self.asked("streams").await?;
-        self.record(&blocks, &task.removals);
-        Ok(streams(&self.of(&blocks), &task, false))
+    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
+        self.handle_call("streams").await?;
+        self.record_task(&blocks, &task.removals);
+        Ok(stream_stats(&self.entries_in(&blocks), &task, false))
     }
     async fn identities(
         &self,
         task: IdentitiesTask,
         blocks: Vec<BlockRef>,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.asked("identities").await?;
-        self.record(&blocks, &task.removals);
-        let wanted = |i: &&FakeEntry| task.streams.contains(&i.id()) && task.range.contains(i.time);
-        Ok(self.of(&blocks).iter().filter(wanted).map(|i| (i.id(), i.hash())).collect())
+        self.handle_call("identities").await?;
+        self.record_task(&blocks, &task.removals);
+        let is_selected =
+            |e: &&FakeEntry| task.streams.contains(&e.stream_id()) && task.range.contains(e.timestamp);
+        Ok(self.entries_in(&blocks).iter().filter(is_selected).map(|e| (e.stream_id(), e.hash())).collect())
     }
     async fn volumes(&self, task: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        self.asked("volumes").await?;
+        self.handle_call("volumes").await?;
         Ok(VolumeCollector::new(task.spec, task.streams.range).finish())
     }
     async fn field_columns(&self, _: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
-        self.asked("columns").await?;
-        // Only the first block has a column.
+        self.handle_call("columns").await?;
+        // Only the first block has a field column.
         let with_column = blocks.iter().filter(|block| *block.path == *self.blocks[0].0).count() as u64;
         Ok(FieldColumns { entries: blocks.len() as u64, fields: [("status".to_owned(), with_column)].into() })
     }
 }
 
-/// Commits blocks of these items to a new table.
-pub(crate) async fn table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec<(String, Vec<FakeEntry>)>>) {
+/// Creates a table with one commit per non-empty block. Returns the catalog, and the entries by block path.
+pub(crate) async fn create_table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec<(String, Vec<FakeEntry>)>>) {
     let registry = prometheus::Registry::new();
     let catalog = Catalog::new(&CatalogConfig::default(), Arc::new(InMemory::new()), "", &registry).unwrap();
-    let mut out = Vec::new();
-    for (n, items) in blocks.iter().enumerate().filter(|(_, items)| !items.is_empty()) {
-        let times = items.iter().map(|i| i.time);
-        let (min_ts, max_ts) = times.clone().min().zip(times.max()).unwrap();
-        let apps = items.iter().map(|i| i.stream.to_string());
-        let path = block_path(skald_model::time::day_of(min_ts), &format!("b{n}"));
+    let mut committed = Vec::new();
+    for (n, entries) in blocks.iter().enumerate().filter(|(_, entries)| !entries.is_empty()) {
+        let timestamps = entries.iter().map(|e| e.timestamp);
+        let (min_ts, max_ts) = timestamps.clone().min().zip(timestamps.max()).unwrap();
+        let apps = entries.iter().map(|e| e.stream.to_string());
+        let path = block_path(skald_model::time::epoch_day(min_ts), &format!("b{n}"));
         let summary = BlockSummary {
-            rows: items.len() as u64,
+            rows: entries.len() as u64,
             streams: 1,
             min_ts,
             max_ts,
             file_size: 10,
-            // As if they were long.
-            raw_bytes: (items.len() as u64) << 28,
+            // Pretend that each entry has 256 MiB, so that metric queries are sharded.
+            raw_bytes: (entries.len() as u64) << 28,
             label_values: BTreeMap::from([("app".to_owned(), Some(apps.collect()))]),
             ..BlockSummary::default()
         };
@@ -394,43 +410,43 @@ pub(crate) async fn table(blocks: &[Vec<FakeEntry>]) -> (Catalog, Arc<Vec<(Strin
         };
         let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
         catalog.commit_flush(&tenant(), &commit).await.unwrap();
-        out.push((path, items.clone()));
+        committed.push((path, entries.clone()));
     }
-    (catalog, Arc::new(out))
+    (catalog, Arc::new(committed))
 }
 
-/// A view of these members.
+/// Builds a cluster view with ingesters `i0`, `i1`, … and queriers `q0`, `q1`, ….
 pub(crate) fn view(
-    nodes: &[Arc<FakeIngester>],
+    fakes: &[Arc<FakeIngester>],
     queriers: &[Arc<FakeQuerier>],
-    rf: usize,
+    replication_factor: usize,
     absent: &[&str],
 ) -> View {
-    let ingesters = nodes.iter().enumerate().map(|(n, node)| {
-        let place = RingMember { name: format!("i{n}"), zone: String::new(), tokens: vec![n as u32] };
-        (place, node.clone() as Arc<dyn Ingester>)
+    let ingesters = fakes.iter().enumerate().map(|(n, fake)| {
+        let ring_member = RingMember { name: format!("i{n}"), zone: String::new(), tokens: vec![n as u32] };
+        (ring_member, fake.clone() as Arc<dyn Ingester>)
     });
     let queriers = queriers
         .iter()
         .enumerate()
         .map(|(n, querier)| Member { name: format!("q{n}"), service: querier.clone() as Arc<dyn Querier> });
     let absent = absent.iter().map(|name| AbsentIngester { name: (*name).into(), zone: String::new() });
-    View::new(ingesters.collect(), queriers.collect(), rf).with_absent(absent.collect())
+    View::new(ingesters.collect(), queriers.collect(), replication_factor).with_absent(absent.collect())
 }
 
-/// A frontend over these ingesters, and the querier of these blocks.
+/// Builds a frontend with the given ingesters and one querier that serves `blocks`.
 pub(crate) async fn cluster(
-    nodes: &[Arc<FakeIngester>],
+    fakes: &[Arc<FakeIngester>],
     blocks: &[Vec<FakeEntry>],
-    rf: usize,
+    replication_factor: usize,
 ) -> (Frontend, Arc<FakeQuerier>) {
-    let (catalog, blocks) = table(blocks).await;
+    let (catalog, blocks) = create_table(blocks).await;
     let querier = Arc::new(FakeQuerier { blocks, ..FakeQuerier::default() });
-    let view = view(nodes, std::slice::from_ref(&querier), rf, &[]);
-    (frontend(&Config::default(), catalog, Topology::new(view), Limits::default()), querier)
+    let view = view(fakes, std::slice::from_ref(&querier), replication_factor, &[]);
+    (build_frontend(&Config::default(), catalog, Topology::new(view), Limits::default()), querier)
 }
 
-pub(crate) fn frontend(
+pub(crate) fn build_frontend(
     config: &Config,
     catalog: Catalog,
     topology: Arc<Topology>,

@@ -1,4 +1,5 @@
-//! Detects the fields of entries: runs a log query and looks at what its entries have besides the labels of their streams.
+//! Detected fields: runs a log query and extracts the fields that its entries have in addition to their
+//! stream labels.
 
 use skald_logql::Expr;
 use skald_logql::fields::{self, Field};
@@ -13,35 +14,35 @@ pub(crate) async fn detected_fields(
     query: DetectedFieldsQuery,
 ) -> Result<Vec<DetectedField>> {
     let limit = query.limit;
-    let found = on_entries(frontend, query, move |entries| fields::detect(&entries, limit)).await?;
-    let field = |f: Field| DetectedField {
+    let detected = analyze_entries(frontend, query, move |entries| fields::detect(&entries, limit)).await?;
+    let to_detected_field = |f: Field| DetectedField {
         name: f.name,
         kind: f.kind.name().to_owned(),
         cardinality: f.cardinality,
         parsers: f.parsers.into_iter().map(String::from).collect(),
         json_path: f.json_path,
     };
-    Ok(found.into_iter().map(field).collect())
+    Ok(detected.into_iter().map(to_detected_field).collect())
 }
 
-pub(crate) async fn values(
+pub(crate) async fn detected_field_values(
     frontend: &Frontend,
     query: DetectedFieldsQuery,
     name: &str,
 ) -> Result<Vec<String>> {
     let (limit, name) = (query.limit, name.to_owned());
-    on_entries(frontend, query, move |entries| fields::values(&entries, &name, limit)).await
+    analyze_entries(frontend, query, move |entries| fields::values(&entries, &name, limit)).await
 }
 
-/// Runs `look` over the entries of a log query, on a thread that it may block.
-async fn on_entries<T: Send + 'static>(
+/// Runs a log query and passes its entries to `analyze` on a blocking thread.
+async fn analyze_entries<T: Send + 'static>(
     frontend: &Frontend,
     query: DetectedFieldsQuery,
-    look: impl FnOnce(Vec<LogEntry>) -> T + Send + 'static,
+    analyze: impl FnOnce(Vec<LogEntry>) -> T + Send + 'static,
 ) -> Result<T> {
-    // It is refused before anything is planned: a metric query may have more steps than are allowed.
+    // Reject metric queries before planning: with a step of 1 ns they could exceed the step limit.
     if let Ok(Expr::Metric(_)) = skald_logql::parse(&query.query) {
-        return Err(only_log_queries());
+        return Err(not_a_log_query());
     }
     let query = RangeQuery {
         tenant: query.tenant,
@@ -57,19 +58,19 @@ async fn on_entries<T: Send + 'static>(
     };
     let response = frontend.query_range(query).await?;
     let memory = response.memory;
-    let look = |entries| {
-        let found = look(entries);
+    let analyze = |entries| {
+        let result = analyze(entries);
         drop(memory);
-        found
+        result
     };
     match response.data {
-        QueryData::Streams(entries) => skald_runtime::blocking(move || look(entries))
+        QueryData::Streams(entries) => skald_runtime::blocking(move || analyze(entries))
             .await
-            .map_err(|_| Error::internal("looking for fields panicked; the log has the details")),
-        _ => Err(only_log_queries()),
+            .map_err(|_| Error::internal("field detection panicked; see the server log for details")),
+        _ => Err(not_a_log_query()),
     }
 }
 
-fn only_log_queries() -> Error {
+fn not_a_log_query() -> Error {
     Error::invalid("only log selector is supported")
 }

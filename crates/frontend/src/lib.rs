@@ -1,21 +1,46 @@
-//! The query frontend answers queries. It cuts them into tasks for queriers, which read blocks, and for ingesters, which read
-//! their memory, and merges the answers.
+//! Query frontend: splits queries into tasks, fans them out to queriers and ingesters, and merges the
+//! results.
 //!
-//! It reads the table's snapshot, never a block, and knows LogQL only as far as it must to plan. Every answer is made
-//! at one version of the table: from the blocks of that version, and from the entries of ingesters that it lacks. An
-//! ingester that no longer has some of these, because a newer version has them, says so, and the query starts over at a
-//! newer version.
+//! Queriers read blocks, and ingesters read their in-memory segments. The frontend plans from the table
+//! snapshot and never reads a block itself. The entry point is [`Frontend`], which implements
+//! [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`.
+//!
+//! # Guarantees
+//!
+//! - **Snapshot reads.** A query reads the blocks of one table version, plus the ingester entries that are
+//!   not in that version. If an ingester has already released such entries, it returns
+//!   [`Kind::SnapshotTooOld`], and the query restarts at a newer version.
+//! - **Deduplication.** Log and metric queries see each acknowledged entry exactly once, however many
+//!   replicas and blocks contain it.
+//! - **Read quorum.** A query fails if too many ingesters are unreachable. With `query_partial_data`, it
+//!   returns a partial result instead.
+//! - **Fairness.** When all queriers are busy, tasks wait in a [`FairQueue`] that serves tenants round-robin.
+//!
+//! # Example
+//!
+//! ```
+//! use skald_frontend::Frontend;
+//! use skald_model::{Result, TenantId, TimeRange};
+//! use skald_rpc::QueryFrontend as _;
+//! use skald_rpc::frontend::MetadataRequest;
+//!
+//! async fn list_apps(frontend: &Frontend, tenant: TenantId, range: TimeRange) -> Result<Vec<String>> {
+//!     let selectors = vec![r#"{env="prod"}"#.to_owned()];
+//!     frontend.label_values(MetadataRequest { tenant, range, selectors }, "app").await
+//! }
+//! ```
 
 mod admission;
 mod config;
 #[cfg(test)]
 mod fakes;
-mod field_use;
+mod field_usage;
 mod fields;
 mod log_query;
 mod metadata;
 mod metric_query;
 mod metrics;
+mod multi_tenant;
 mod parse;
 mod patterns;
 mod queriers;
@@ -23,7 +48,6 @@ mod removals;
 mod replicas;
 mod table_cache;
 mod tail;
-mod tenants;
 mod volume;
 
 use std::sync::Arc;
@@ -38,33 +62,34 @@ use skald_model::{Error, Kind, Limits, Result, TenantId, TenantLimits};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    PARTIAL_RESULT, QueryData, QueryResponse, RangeQuery, VolumeQuery,
+    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::patterns::{PatternSeries, PatternsQuery};
 use skald_rpc::tail::{TailQuery, TailStream};
-use skald_rpc::tasks::{FieldColumns, HeldStream};
+use skald_rpc::tasks::{FieldColumns, StreamStats};
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, FairQueue};
 use skald_storage::table::{Catalog, ObjectKind, Snapshot};
 use tokio::time::Instant;
 
 pub use crate::config::Config;
-use crate::field_use::UsedFields;
+use crate::field_usage::FieldUsage;
 use crate::metrics::Metrics;
 use crate::parse::ParsedQuery;
-use crate::queriers::Queriers;
-use crate::replicas::{AskOptions, Replicas, Warnings};
+use crate::queriers::QuerierPool;
+use crate::replicas::{FanOutOptions, Replicas, Warnings};
 use crate::table_cache::TableCache;
 
-/// Most times that a query begins because its snapshot has become too old. Each time it takes the newest version, so a second
-/// time is rare and a third one hardly happens.
-const SNAPSHOT_ATTEMPTS: usize = 8;
+/// Maximum number of attempts of a query whose snapshot keeps going stale. Each retry reads the latest table
+/// version, so even a second attempt is rare.
+const MAX_SNAPSHOT_ATTEMPTS: usize = 8;
 
-/// Most corrupt blocks that a query with `query_partial_data` skips. Each one restarts the query.
-const SKIPPED_BLOCKS_MAX: usize = 64;
+/// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each one restarts the
+/// query.
+const MAX_SKIPPED_BLOCKS: usize = 64;
 
-/// The query frontend; see the crate's documentation. Clones share everything.
+/// The query frontend. See the [crate documentation](crate) for its guarantees. Clones share all state.
 #[derive(Clone)]
 pub struct Frontend {
     topology: Arc<Topology>,
@@ -73,19 +98,23 @@ pub struct Frontend {
     clock: Arc<dyn Clock>,
     memory: QueryMemory,
     table_cache: TableCache,
-    used_fields: Arc<UsedFields>,
+    field_usage: Arc<FieldUsage>,
     resolver: Arc<Resolver>,
     metrics: Metrics,
     tail: tail::Settings,
     ingester_timeout: Duration,
-    queriers: Queriers,
-    /// For what takes long here: large expressions, and the evaluation of metric queries.
+    queriers: QuerierPool,
+    /// Runs CPU-heavy work: compiling large regular expressions, and merging and evaluating metric queries.
     pool: Arc<WorkPool>,
 }
 
 impl Frontend {
-    /// Creates a frontend over the members of `topology` and the tables of `catalog`. It reserves memory for answers in
-    /// `memory`.
+    /// Creates a frontend that queries the members of `topology` and the tables of `catalog`. Query results
+    /// reserve their memory in `memory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metrics cannot be registered in `registry`.
     pub fn new(
         config: &Config,
         memory: QueryMemory,
@@ -95,10 +124,10 @@ impl Frontend {
         topology: Arc<Topology>,
         registry: &Registry,
     ) -> std::result::Result<Self, prometheus::Error> {
-        skald_logql::syntax::prepare();
+        skald_logql::syntax::init_tables();
         let metrics = Metrics::new(registry)?;
-        let waiting = Some(metrics.queue_length.clone());
-        let queue = FairQueue::new(config.max_outstanding_per_tenant, waiting).with_guests();
+        let queue_length = Some(metrics.queue_length.clone());
+        let queue = FairQueue::new(config.max_outstanding_per_tenant, queue_length).with_overcommit();
         Ok(Self {
             topology,
             resolver: Arc::new(Resolver::new(catalog.clone(), limits.clone(), config.retention_enabled)),
@@ -107,45 +136,47 @@ impl Frontend {
             clock,
             memory,
             table_cache: TableCache::new(config.metadata_cache_bytes),
-            used_fields: Arc::default(),
+            field_usage: Arc::default(),
             metrics,
-            queriers: Queriers::new(queue, config.max_tasks_per_querier),
+            queriers: QuerierPool::new(queue, config.max_tasks_per_querier),
             tail: tail::Settings {
-                duration_max: config.tail_max_duration,
-                held_bytes_max: config.tail_buffer_bytes as usize,
+                max_duration: config.tail_max_duration,
+                max_buffered_bytes: config.tail_buffer_bytes as usize,
             },
             ingester_timeout: config.ingester_timeout,
             pool: Arc::new(WorkPool::new(0)),
         })
     }
 
-    /// Evaluates retention at the time that `guard` trusts.
+    /// Takes the current time for retention from `guard`, which protects against a faulty system clock.
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: Arc::new(Resolver::clone(&self.resolver).with_clock_guard(guard)), ..self }
     }
 
-    /// Returns the newest snapshot of the tenant's table. If `is_repeated`, the last one was too old.
-    async fn snapshot(&self, tenant: &TenantId, is_repeated: bool) -> Result<Arc<Snapshot>> {
-        if tenant.is_joined() {
-            return Err(Error::invalid(format!(
-                "this request is for one tenant, not for several ({tenant})"
-            )));
+    /// Returns the latest snapshot of the tenant's table. `force_refresh` always checks the object store for
+    /// new commits.
+    async fn snapshot(&self, tenant: &TenantId, force_refresh: bool) -> Result<Arc<Snapshot>> {
+        if tenant.is_multi_tenant() {
+            return Err(Error::invalid(format!("this request supports only one tenant, got {tenant}")));
         }
-        let snapshot = match is_repeated {
-            true => self.catalog.snapshot(tenant).await,
-            false => self.catalog.snapshot_for_query(tenant).await,
+        let snapshot = if force_refresh {
+            self.catalog.snapshot(tenant).await
+        } else {
+            self.catalog.snapshot_for_query(tenant).await
         };
         snapshot.map_err(|e| Error::unavailable(e.to_string()))
     }
 
-    /// Runs `attempt` at the newest version of the table, and again as long as an ingester says that the version is too old.
+    /// Runs `attempt` on the latest table snapshot, and retries while an ingester reports that the snapshot
+    /// is too old.
     ///
-    /// The view of the members is taken before the snapshot, and the members are asked after it. Entries that an ingester
-    /// lets go of in between are in a newer version, and the ingester then refuses the older one.
+    /// The order matters: take the cluster view, then the snapshot, then query the members. If an ingester
+    /// releases entries in between, a newer table version contains them, and the ingester rejects the older
+    /// version.
     ///
-    /// If the tenant allows partial data, the attempt is also repeated without each block that turns out to be corrupt.
-    async fn at_one_version<T, F>(
+    /// With `query_partial_data`, a corrupt block also causes a retry, which skips that block.
+    async fn with_snapshot<T, F>(
         &self,
         tenant: &TenantId,
         warnings: &Warnings,
@@ -154,14 +185,14 @@ impl Frontend {
     where
         F: Future<Output = Result<T>>,
     {
-        let (mut outdated, mut skipped) = (0, Vec::new());
+        let (mut stale_attempts, mut skipped_blocks) = (0, Vec::new());
         loop {
             let replicas = self.replicas(tenant, self.topology.view(), warnings);
-            let mut snapshot = self.snapshot(tenant, outdated > 0).await?;
-            // Each version has its own delete requests.
-            let rules = self.resolver.at(tenant, &snapshot, self.clock.now()).await?;
-            if !skipped.is_empty() {
-                snapshot = Arc::new(snapshot.without(skipped.clone()));
+            let mut snapshot = self.snapshot(tenant, stale_attempts > 0).await?;
+            // Delete requests depend on the table version, so resolve the rules again on each attempt.
+            let rules = self.resolver.query_rules(tenant, &snapshot, self.clock.now()).await?;
+            if !skipped_blocks.is_empty() {
+                snapshot = Arc::new(snapshot.without_blocks(skipped_blocks.clone()));
             }
             let error = match attempt(replicas, snapshot, rules).await {
                 Ok(result) => return Ok(result),
@@ -170,45 +201,51 @@ impl Frontend {
             match error.corrupt_block_path() {
                 Some(path) if self.snapshot(tenant, true).await?.block(path).is_some() => {
                     self.catalog.count_corruption(ObjectKind::Block);
-                    if !self.limits.of(tenant).query_partial_data || skipped.len() == SKIPPED_BLOCKS_MAX {
+                    if !self.limits.for_tenant(tenant).query_partial_data
+                        || skipped_blocks.len() == MAX_SKIPPED_BLOCKS
+                    {
                         return Err(error);
                     }
-                    warnings.add(format!("{PARTIAL_RESULT}: {error}"));
-                    skipped.push(path.to_owned());
+                    warnings.add(format!("{PARTIAL_RESULT_WARNING}: {error}"));
+                    skipped_blocks.push(path.to_owned());
                     continue;
                 }
-                // A compaction or a repair has replaced the block.
+                // A compaction or a repair has replaced the corrupt block.
                 Some(_) => {}
                 None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
                 None => return Err(error),
             }
-            outdated += 1;
-            if outdated == SNAPSHOT_ATTEMPTS {
+            stale_attempts += 1;
+            if stale_attempts == MAX_SNAPSHOT_ATTEMPTS {
                 return Err(Error::unavailable(format!(
-                    "the table changes faster than the query can read it: {error}"
+                    "table snapshot became stale on every query attempt: {error}"
                 )));
             }
         }
     }
 
-    /// Returns the ingesters of `view`, to be asked for a query of `tenant`.
+    /// Prepares a fan-out to the ingesters in `view` for a query of `tenant`.
     fn replicas(&self, tenant: &TenantId, view: Arc<View>, warnings: &Warnings) -> Arc<Replicas> {
-        let options = AskOptions {
+        let options = FanOutOptions {
             timeout: self.ingester_timeout,
-            allows_partial: self.limits.of(tenant).query_partial_data,
+            allows_partial: self.limits.for_tenant(tenant).query_partial_data,
             warnings: warnings.clone(),
-            lacking_total: self.metrics.ingesters_lacking.clone(),
+            failures_total: self.metrics.ingester_request_failures.clone(),
         };
         Arc::new(Replicas::new(view, options))
     }
 
-    /// Ends a query when the tenant's `query_timeout` has passed.
-    async fn timed<T>(&self, limits: &Limits, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Cancels `future` with a timeout error after the tenant's `query_timeout`.
+    async fn with_query_timeout<T>(
+        &self,
+        limits: &Limits,
+        future: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         if limits.query_timeout <= 0 {
-            return work.await;
+            return future.await;
         }
         let limit = Duration::from_nanos(limits.query_timeout as u64);
-        tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
+        tokio::time::timeout(limit, future).await.unwrap_or_else(|_| {
             Err(Error::new(
                 Kind::Timeout,
                 format!("the query ran longer than {limit:?} (limits_config.query_timeout)"),
@@ -221,74 +258,86 @@ impl Frontend {
 impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.limits.of_query(&query.tenant);
+        let limits = self.limits.for_query(&query.tenant);
         let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
-        self.used_fields.count(&query.tenant, &expr);
-        let text = canonical(&expr);
-        let answer = match &expr {
-            Expr::Log(log) if query.tenant.is_joined() => {
-                self.timed(&limits, tenants::log(self, &query, log, &limits)).await
+        self.field_usage.record(&query.tenant, &expr);
+        let canonical_query = canonical(&expr);
+        let result = match &expr {
+            Expr::Log(log) if query.tenant.is_multi_tenant() => {
+                self.with_query_timeout(&limits, multi_tenant::query_logs(self, &query, log, &limits)).await
             }
-            Expr::Log(log) => self.timed(&limits, log_query::run(self, &query, log, &text, &limits)).await,
+            Expr::Log(log) => {
+                self.with_query_timeout(&limits, log_query::run(self, &query, log, &canonical_query, &limits))
+                    .await
+            }
             Expr::Metric(metric) => {
-                self.timed(&limits, metric_query::range(self, &query, metric, &text, &limits)).await
+                self.with_query_timeout(
+                    &limits,
+                    metric_query::run_range(self, &query, metric, &canonical_query, &limits),
+                )
+                .await
             }
         };
-        self.finish(answer, started, (&query.query, &query.tags), "range")
+        self.finish_query(result, started, &query.query, &query.tags, "range")
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.limits.of_query(&query.tenant);
+        let limits = self.limits.for_query(&query.tenant);
         let ParsedQuery { expr, memory: _memory } = self.parse(&query.tenant, &query.query, &limits).await?;
         self.admit(&query.tenant, &query.query, &expr, &limits)?;
-        self.used_fields.count(&query.tenant, &expr);
-        let text = canonical(&expr);
+        self.field_usage.record(&query.tenant, &expr);
+        let canonical_query = canonical(&expr);
         let Expr::Metric(metric) = expr else {
             return Err(Error::invalid(
                 "log queries are not supported as an instant query type, please change your query to a range query type",
             ));
         };
-        let answer = self.timed(&limits, metric_query::instant(self, &query, &metric, &text, &limits)).await;
-        self.finish(answer, started, (&query.query, &query.tags), "instant")
+        let result = self
+            .with_query_timeout(
+                &limits,
+                metric_query::run_instant(self, &query, &metric, &canonical_query, &limits),
+            )
+            .await;
+        self.finish_query(result, started, &query.query, &query.tags, "instant")
     }
 
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
-        if request.tenant.is_joined() {
-            return tenants::label_names(self, &request).await;
+        if request.tenant.is_multi_tenant() {
+            return multi_tenant::label_names(self, &request).await;
         }
         metadata::label_names(self, request).await
     }
 
     async fn label_values(&self, request: MetadataRequest, name: &str) -> Result<Vec<String>> {
-        if request.tenant.is_joined() {
-            return tenants::label_values(self, &request, name).await;
+        if request.tenant.is_multi_tenant() {
+            return multi_tenant::label_values(self, &request, name).await;
         }
         metadata::label_values(self, request, name).await
     }
 
-    async fn series(&self, request: MetadataRequest) -> Result<Vec<HeldStream>> {
-        if request.tenant.is_joined() {
-            return tenants::series(self, &request).await;
+    async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>> {
+        if request.tenant.is_multi_tenant() {
+            return multi_tenant::series(self, &request).await;
         }
         metadata::series(self, request).await
     }
 
     async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        if query.tenant.is_joined() {
-            return tenants::patterns(self, &query).await;
+        if query.tenant.is_multi_tenant() {
+            return multi_tenant::patterns(self, &query).await;
         }
         patterns::run(self, query).await
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
-        tail::begin(self.clone(), query).await
+        tail::start(self.clone(), query).await
     }
 
     async fn index_stats(&self, request: MetadataRequest) -> Result<IndexStats> {
-        if request.tenant.is_joined() {
-            return tenants::index_stats(self, &request).await;
+        if request.tenant.is_multi_tenant() {
+            return multi_tenant::index_stats(self, &request).await;
         }
         volume::index_stats(self, request).await
     }
@@ -298,8 +347,8 @@ impl skald_rpc::QueryFrontend for Frontend {
     }
 
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>> {
-        if request.tenant.is_joined() {
-            return tenants::detected_labels(self, &request).await;
+        if request.tenant.is_multi_tenant() {
+            return multi_tenant::detected_labels(self, &request).await;
         }
         metadata::detected_labels(self, request).await
     }
@@ -309,7 +358,7 @@ impl skald_rpc::QueryFrontend for Frontend {
     }
 
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
-        fields::values(self, query, name).await
+        fields::detected_field_values(self, query, name).await
     }
 
     async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns> {
@@ -318,16 +367,17 @@ impl skald_rpc::QueryFrontend for Frontend {
 }
 
 impl Frontend {
-    /// Adds the duration to an answer, counts the query, and writes the line of log that operators search for.
-    fn finish(
+    /// Records the query's latency in the response and the metrics, and writes the query log line.
+    fn finish_query(
         &self,
-        answer: Result<QueryResponse>,
+        result: Result<QueryResponse>,
         started: Instant,
-        (query, tags): (&str, &str),
+        query: &str,
+        tags: &str,
         range_type: &'static str,
     ) -> Result<QueryResponse> {
         let seconds = started.elapsed().as_secs_f64();
-        let (kind, status) = match &answer {
+        let (kind, status) = match &result {
             Ok(r) if matches!(r.data, QueryData::Streams(_)) => ("filter", "200"),
             Ok(_) => ("metric", "200"),
             Err(e) if matches!(e.kind, Kind::Internal | Kind::Unavailable) => ("unknown", "500"),
@@ -335,24 +385,24 @@ impl Frontend {
             Err(_) => ("unknown", "400"),
         };
         self.metrics.query_seconds.with_label_values(&[kind, range_type, status]).observe(seconds);
-        let mut answer = answer.inspect_err(|e| {
+        let mut response = result.inspect_err(|e| {
             tracing::info!(query, status, latency_seconds = seconds, error = %e, "query failed");
         })?;
-        answer.stats.exec_seconds = seconds;
-        // The span around the request has the tenant.
+        response.stats.exec_seconds = seconds;
+        // The enclosing request span records the tenant.
         tracing::info!(
             query,
             tags,
             status,
             query_type = kind,
             latency_seconds = seconds,
-            total_bytes = answer.stats.block_bytes + answer.stats.head_bytes,
-            total_lines = answer.stats.block_lines + answer.stats.head_lines,
-            blocks = answer.stats.blocks,
-            entries = answer.stats.entries_returned,
+            total_bytes = response.stats.block_bytes + response.stats.head_bytes,
+            total_lines = response.stats.block_lines + response.stats.head_lines,
+            blocks = response.stats.blocks,
+            entries = response.stats.entries_returned,
             "query done"
         );
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -1,11 +1,12 @@
-//! Answers log queries: asks ingesters first, then reads blocks in order of time until it has as many entries as the limit.
+//! Log query execution: queries the ingesters first, then reads blocks in time order until no further block
+//! can change the result.
 
-mod distinct;
+mod dedup;
 
 use std::sync::Arc;
 
 use futures::stream::{FuturesOrdered, TryStreamExt as _};
-use skald_logql::StoredFilters;
+use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
 use skald_model::{
     Direction, Error, LabelCondition, Limits, LogEntry, LogMerger, QueryStats, Result, Selector, TimeRange,
@@ -13,7 +14,7 @@ use skald_model::{
 };
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::LogTask;
 use skald_rpc::{Ingester, Querier};
@@ -21,42 +22,43 @@ use skald_storage::block::LineIndexKeys;
 use skald_storage::table::{BlockEntry, Snapshot};
 
 use crate::Frontend;
-use crate::metadata::divide;
+use crate::metadata::group_by_querier;
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
 
-/// Runs a log query. `text` is its canonical form, which queriers and ingesters read alike for all tenants.
+/// Runs a log query. Queriers and ingesters receive `canonical_query`, which parses identically for all
+/// tenants.
 pub(crate) async fn run(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &LogExpr,
-    text: &str,
+    canonical_query: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    let entries_max = limits.max_entries_limit_per_query;
-    if query.limit > entries_max && entries_max > 0 && !query.with_ties {
+    let max_entries = limits.max_entries_limit_per_query;
+    if query.limit > max_entries && max_entries > 0 && !query.with_ties {
         return Err(Error::invalid(format!(
-            "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {entries_max})",
+            "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {max_entries})",
             query.limit
         )));
     }
-    let Some(range) = range_of(frontend, query, expr, limits)? else {
+    let Some(range) = effective_range(frontend, query, expr, limits)? else {
         return Ok(QueryResponse::new(QueryData::Streams(Vec::new()), QueryStats::default()));
     };
     let task = LogTask {
         tenant: query.tenant.clone(),
-        query: text.into(),
+        query: canonical_query.into(),
         range,
         direction: query.direction,
         limit: query.limit,
         max_bytes: if limits.max_query_bytes_read == 0 { u64::MAX } else { limits.max_query_bytes_read },
         removals: None,
     };
-    let waves = Waves::new(expr, limits.max_query_parallelism);
+    let waves = WaveSchedule::new(expr, limits.max_query_parallelism);
     let warnings = Warnings::default();
-    let page = |task: LogTask| {
-        frontend.at_one_version(&query.tenant, &warnings, move |replicas, snapshot, rules| {
+    let fetch_page = |task: LogTask| {
+        frontend.with_snapshot(&query.tenant, &warnings, move |replicas, snapshot, rules| {
             let task = task.clone();
             async move {
                 let range = task.range;
@@ -65,125 +67,138 @@ pub(crate) async fn run(
                 frontend
                     .check_log_bytes(&query.tenant, selector, range, &replicas, &snapshot, &rules)
                     .await?;
-                let task = LogTask { removals: rules.spec(), ..task };
-                let share = frontend.memory.share_of(&query.tenant);
-                collect(frontend, replicas, snapshot, (selector, &rules), task, waves, share).await
+                let task = LogTask { removals: rules.to_spec(), ..task };
+                execute(frontend, replicas, snapshot, selector, &rules, task, waves).await
             }
         })
     };
     let changes_labels =
         |stage: &Stage| matches!(stage, Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_));
-    let found = if query.interval > 0 {
-        thinned(task, query.interval, page).await?
+    let page = if query.interval > 0 {
+        fetch_with_interval(task, query.interval, fetch_page).await?
     } else if query.with_ties {
-        with_ties(task, page).await?
+        fetch_with_ties(task, fetch_page).await?
     } else if expr.stages.iter().any(changes_labels) {
-        distinct::distinct(task, page).await?
+        dedup::fetch_deduplicated(task, fetch_page).await?
     } else {
-        page(task).await?
+        fetch_page(task).await?
     };
-    let LogAnswer { entries, mut stats, share } = found;
+    let LogPage { entries, mut stats, reservation } = page;
     stats.entries_returned = entries.len() as u64;
-    let memory = Some(Arc::new(share));
-    let warnings = warnings.list();
+    let memory = Some(Arc::new(reservation));
+    let warnings = warnings.to_vec();
     Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
 }
 
-/// The entries of an answer, with the memory that is reserved for them.
-struct LogAnswer {
+/// The entries of a log query result, with their memory reservation.
+struct LogPage {
     entries: Vec<LogEntry>,
     stats: QueryStats,
-    share: QueryShare,
+    reservation: QueryReservation,
 }
 
-/// Most blocks that a query asks all queriers for at a time.
-const GROUPED_MAX: usize = 1024;
+/// Maximum number of blocks in a grouped wave, across all queriers.
+const MAX_WAVE_BLOCKS: usize = 1024;
 
-/// Fewest entries that a thinned query reads at a time; it drops most of them.
-const THINNED_PAGE: usize = 1000;
+/// Minimum page size of a query with `interval`, which discards most of the entries it reads.
+const MIN_SAMPLING_PAGE_ENTRIES: usize = 1000;
 
-/// Most entries of one time that a page has. In practice their memory is the limit.
-const TIED_MAX: usize = u32::MAX as usize;
+/// Maximum number of entries with the same timestamp in one page. In practice the memory limit is reached
+/// first.
+const MAX_TIED_ENTRIES: usize = u32::MAX as usize;
 
-/// Returns the answer without entries that are nearer than `interval` to the last one returned. Reads page after page, each
-/// beginning at the next time that can be returned, so that memory holds one page however many entries are dropped.
-async fn thinned<F>(mut task: LogTask, interval: i64, page: impl Fn(LogTask) -> F) -> Result<LogAnswer>
+/// Samples the result so that returned entries are at least `interval` nanoseconds apart.
+///
+/// Each page starts at the next eligible timestamp. Only one page is in memory, however many entries are
+/// discarded.
+async fn fetch_with_interval<F>(
+    mut task: LogTask,
+    interval: i64,
+    fetch_page: impl Fn(LogTask) -> F,
+) -> Result<LogPage>
 where
-    F: Future<Output = Result<LogAnswer>>,
+    F: Future<Output = Result<LogPage>>,
 {
     let limit = task.limit;
-    let (mut kept, mut stats) = (Vec::<LogEntry>::new(), QueryStats::default());
-    task.limit = limit.max(THINNED_PAGE);
+    let (mut sampled, mut stats) = (Vec::<LogEntry>::new(), QueryStats::default());
+    task.limit = limit.max(MIN_SAMPLING_PAGE_ENTRIES);
     loop {
-        let LogAnswer { entries, stats: page_stats, mut share } = page(task.clone()).await?;
+        let LogPage { entries, stats: page_stats, mut reservation } = fetch_page(task.clone()).await?;
         stats.merge(&page_stats);
-        let full = entries.len() >= task.limit;
-        for e in entries {
-            let end_first = task.direction == Direction::Backward;
-            if kept.len() == limit || !task.range.contains(e.timestamp) {
+        let is_full = entries.len() >= task.limit;
+        for entry in entries {
+            if sampled.len() == limit || !task.range.contains(entry.timestamp) {
                 continue;
             }
-            // The rest of the range begins at the next time that can be returned.
-            match end_first {
-                true => task.range.end = e.timestamp.saturating_sub(interval).saturating_add(1),
-                false => task.range.start = e.timestamp.saturating_add(interval),
+            // Narrow the range to the timestamps that are still eligible.
+            match task.direction {
+                Direction::Backward => {
+                    task.range.end = entry.timestamp.saturating_sub(interval).saturating_add(1)
+                }
+                Direction::Forward => task.range.start = entry.timestamp.saturating_add(interval),
             }
-            kept.push(e);
+            sampled.push(entry);
         }
-        share.resize(kept.iter().map(LogEntry::memory_bytes).sum()).await?;
-        if !full || kept.len() == limit || task.range.is_empty() {
-            return Ok(LogAnswer { entries: kept, stats, share });
+        reservation.resize(sampled.iter().map(LogEntry::memory_bytes).sum()).await?;
+        if !is_full || sampled.len() == limit || task.range.is_empty() {
+            return Ok(LogPage { entries: sampled, stats, reservation });
         }
     }
 }
 
-/// Returns the first entries up to the task's limit, and all others that have the time of the last one.
-async fn with_ties<F>(task: LogTask, page: impl Fn(LogTask) -> F) -> Result<LogAnswer>
+/// Returns the first `task.limit` entries, plus all entries that share the timestamp of the last one.
+async fn fetch_with_ties<F>(task: LogTask, fetch_page: impl Fn(LogTask) -> F) -> Result<LogPage>
 where
-    F: Future<Output = Result<LogAnswer>>,
+    F: Future<Output = Result<LogPage>>,
 {
     let limit = task.limit.max(1);
-    // One more tells whether the limit lies between two times.
-    let mut answer = page(LogTask { limit: limit + 1, ..task.clone() }).await?;
-    let entries = &mut answer.entries;
-    let Some(beyond) = entries.get(limit).map(|e| e.timestamp) else { return Ok(answer) };
+    // One extra entry shows whether the limit splits a run of equal timestamps.
+    let mut page = fetch_page(LogTask { limit: limit + 1, ..task.clone() }).await?;
+    let entries = &mut page.entries;
+    let Some(next_timestamp) = entries.get(limit).map(|e| e.timestamp) else { return Ok(page) };
     entries.truncate(limit);
-    if entries.last().is_some_and(|last| last.timestamp != beyond) {
-        return Ok(answer);
+    if entries.last().is_some_and(|last| last.timestamp != next_timestamp) {
+        return Ok(page);
     }
-    entries.truncate(entries.partition_point(|e| e.timestamp != beyond));
-    let range = TimeRange::new(beyond, beyond.saturating_add(1));
-    let LogAnswer { entries: tied, stats, share } = page(LogTask { range, limit: TIED_MAX, ..task }).await?;
-    answer.entries.extend(tied);
-    answer.stats.merge(&stats);
-    drop(share);
-    answer.share.resize(answer.entries.iter().map(LogEntry::memory_bytes).sum()).await?;
-    Ok(answer)
+    entries.truncate(entries.partition_point(|e| e.timestamp != next_timestamp));
+    let range = TimeRange::new(next_timestamp, next_timestamp.saturating_add(1));
+    let LogPage { entries: tied, stats, reservation } =
+        fetch_page(LogTask { range, limit: MAX_TIED_ENTRIES, ..task }).await?;
+    page.entries.extend(tied);
+    page.stats.merge(&stats);
+    drop(reservation);
+    page.reservation.resize(page.entries.iter().map(LogEntry::memory_bytes).sum()).await?;
+    Ok(page)
 }
 
-/// Returns the range that the query reads: as given, or the last `[range]` before the end if the query ends with one. `None`
-/// if the look-back limit leaves nothing.
-fn range_of(
+/// Returns the time range to read. A trailing `[range]` in the query restricts it to that duration before the
+/// end. Returns `None` if the whole range is older than `max_query_lookback`.
+fn effective_range(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &LogExpr,
     limits: &Limits,
 ) -> Result<Option<TimeRange>> {
     let mut range = TimeRange::new(query.start, query.end);
-    // The pages of an answer have different ends.
+    // With ties, the caller paginates and `query.end` varies by page, so the caller applies the trailing
+    // range.
     if let Some(trailing) = expr.range.filter(|_| !query.with_ties) {
         range.start = range.start.max(query.end.saturating_sub(trailing));
     }
-    // A range of one point asks for that point.
+    // If start equals end, select that single timestamp.
     if range.start == range.end {
         range.end = range.end.saturating_add(1);
     }
-    limit_range(range, limits, frontend.clock.now())
+    apply_range_limits(range, limits, frontend.clock.now())
 }
 
-/// Cuts a range to `max_query_lookback`, and refuses one that is longer than `max_query_length`. Returns `None` if nothing is
-/// left.
-pub(crate) fn limit_range(mut range: TimeRange, limits: &Limits, now: i64) -> Result<Option<TimeRange>> {
+/// Clamps `range` to `max_query_lookback`, and rejects it if it exceeds `max_query_length`. Returns `None` if
+/// the whole range is older than the lookback.
+pub(crate) fn apply_range_limits(
+    mut range: TimeRange,
+    limits: &Limits,
+    now: i64,
+) -> Result<Option<TimeRange>> {
     if limits.max_query_lookback > 0 {
         let oldest = now.saturating_sub(limits.max_query_lookback);
         if range.end < oldest {
@@ -202,52 +217,56 @@ pub(crate) fn limit_range(mut range: TimeRange, limits: &Limits, now: i64) -> Re
     Ok(Some(range))
 }
 
-/// Collects the answer at one version of the table.
-async fn collect(
+/// Executes `task` against one table snapshot.
+async fn execute(
     frontend: &Frontend,
     replicas: Arc<Replicas>,
     snapshot: Arc<Snapshot>,
-    (selector, rules): (&Selector, &RemovalRules),
+    selector: &Selector,
+    rules: &RemovalRules,
     task: LogTask,
-    mut waves: Waves,
-    mut share: QueryShare,
-) -> Result<LogAnswer> {
+    mut waves: WaveSchedule,
+) -> Result<LogPage> {
+    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
     let mut merger = LogMerger::new(task.direction, task.limit);
     let mut stats = QueryStats::default();
 
     let view = replicas.view();
-    let ask = |i: Arc<dyn Ingester>| {
+    let send = |ingester: Arc<dyn Ingester>| {
         let (task, version) = (task.clone(), snapshot.version);
-        async move { i.query_logs(task, version).await }
+        async move { ingester.query_logs(task, version).await }
     };
-    for (_, result) in replicas.ask(ask).await? {
+    for (_, result) in replicas.query_all(send).await? {
         stats.ingesters += 1;
         stats.merge(&result.stats);
         merger.add(result.entries);
-        share.resize(merger.memory_bytes()).await?;
+        reservation.resize(merger.memory_bytes()).await?;
     }
 
-    let mut blocks = BlockQueue::new(&snapshot, (selector, rules), task.range, task.direction);
+    let mut blocks = BlockQueue::new(&snapshot, selector, rules, task.range, task.direction);
     stats.blocks_pruned += blocks.pruned;
     loop {
-        let range = merger.open_range(task.range);
-        let next = blocks.take(range, waves.next_size());
-        if next.is_empty() {
+        let range = merger.remaining_range(task.range);
+        let wave = blocks.take(range, waves.next_size());
+        if wave.is_empty() {
             break;
         }
-        let spent = stats.block_bytes + stats.head_bytes;
-        let parts =
-            if waves.is_grouped { divide(view, &next) } else { next.iter().map(|b| vec![b]).collect() };
-        let tasks = parts.into_iter().map(|blocks| {
-            let all_stay = blocks.iter().all(|b| rules.block(b) == Verdict::Keep);
+        let bytes_read = stats.block_bytes + stats.head_bytes;
+        let groups = if waves.is_grouped {
+            group_by_querier(view, &wave)
+        } else {
+            wave.iter().map(|b| vec![b]).collect()
+        };
+        let tasks = groups.into_iter().map(|blocks| {
+            let is_unaffected = blocks.iter().all(|b| rules.block_verdict(b) == Verdict::Keep);
             let task = LogTask {
                 range,
-                removals: if all_stay { None } else { task.removals.clone() },
-                max_bytes: task.max_bytes.saturating_sub(spent),
+                removals: if is_unaffected { None } else { task.removals.clone() },
+                max_bytes: task.max_bytes.saturating_sub(bytes_read),
                 ..task.clone()
             };
             async move {
-                let route = Route { tenant: &task.tenant, key: &blocks[0].path, part: 0 };
+                let route = Route { tenant: &task.tenant, key: &blocks[0].path, shard: 0 };
                 let refs: Vec<_> = blocks.iter().map(|b| block_ref(b)).collect();
                 let run = |querier: Arc<dyn Querier>| {
                     let (task, blocks) = (task.clone(), refs.clone());
@@ -257,71 +276,73 @@ async fn collect(
             }
         });
         let mut tasks: FuturesOrdered<_> = tasks.collect();
-        while let Some((result, waited)) = tasks.try_next().await? {
+        while let Some((result, queue_seconds)) = tasks.try_next().await? {
             stats.subqueries += 1;
-            stats.queue_seconds += waited;
+            stats.queue_seconds += queue_seconds;
             stats.merge(&result.stats);
             merger.add(result.entries);
-            share.resize(merger.memory_bytes()).await?;
+            reservation.resize(merger.memory_bytes()).await?;
         }
     }
-    stats.blocks_pruned += blocks.left() as u64;
+    stats.blocks_pruned += blocks.remaining_count() as u64;
     let (entries, duplicates) = merger.finish();
     stats.duplicates += duplicates;
-    Ok(LogAnswer { entries, stats, share })
+    Ok(LogPage { entries, stats, reservation })
 }
 
-/// The numbers of blocks that a query reads at a time.
+/// The sizes of successive waves. A wave is a set of blocks that a query reads concurrently.
 #[derive(Clone, Copy)]
-struct Waves {
+struct WaveSchedule {
     size: usize,
     growth: usize,
-    max: usize,
-    /// If true, a querier gets all its blocks of a wave in one task, and leaves most of them out by their line indexes. Otherwise
-    /// each block is a task.
+    max_size: usize,
+    /// If `true`, each querier receives all its blocks of a wave in one task and prunes most of them by their
+    /// line indexes. Otherwise each block is a separate task.
     is_grouped: bool,
 }
 
-impl Waves {
-    /// Chooses waves by the texts that a line must have. An id is rare, so all blocks are asked for it at once. Otherwise the
-    /// answer often lies in the first block alone; where it does not, more are read at a time.
+impl WaveSchedule {
+    /// Chooses a schedule from the strings that a matching line must contain. IDs are rare, so an ID lookup
+    /// starts with the largest wave. Other queries are often satisfied by the first block, so their waves
+    /// start at one block and grow exponentially.
     fn new(expr: &LogExpr, parallelism: usize) -> Self {
-        let StoredFilters { predicate, conditions } = StoredFilters::of(expr);
+        let PushdownFilters { predicate, conditions } = PushdownFilters::from_expr(expr);
         let keys = LineIndexKeys::new(&predicate);
         let metadata = conditions.iter().filter_map(LabelCondition::value);
-        let has_ids = keys.has_ids() || metadata.map(LineIndexKeys::of_metadata).any(|keys| keys.has_ids());
+        let has_ids = keys.requires_id()
+            || metadata.map(LineIndexKeys::for_metadata_value).any(|keys| keys.requires_id());
         if keys.is_empty() && !has_ids {
-            return Self { size: 1, growth: 2, max: parallelism.max(1), is_grouped: false };
+            return Self { size: 1, growth: 2, max_size: parallelism.max(1), is_grouped: false };
         }
-        let size = if has_ids { GROUPED_MAX } else { 1 };
-        Self { size, growth: 4, max: GROUPED_MAX, is_grouped: true }
+        let size = if has_ids { MAX_WAVE_BLOCKS } else { 1 };
+        Self { size, growth: 4, max_size: MAX_WAVE_BLOCKS, is_grouped: true }
     }
 
-    /// Returns the number of blocks of the next wave.
+    /// Returns the number of blocks in the next wave.
     fn next_size(&mut self) -> usize {
-        let size = self.size.min(self.max);
+        let size = self.size.min(self.max_size);
         self.size = size * self.growth;
         size
     }
 }
 
-/// Makes the reference to a block that a task carries.
-pub(crate) fn block_ref(b: &BlockEntry) -> BlockRef {
+/// Builds the block reference that is sent with a task.
+pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
     BlockRef {
-        path: b.path.as_str().into(),
-        size: b.summary.file_size,
-        tail_offset: b.summary.tail_offset,
-        counts_bytes: b.summary.counts_bytes,
-        id_head_bytes: b.summary.id_head_bytes,
-        id_slices_bytes: b.summary.id_slices_bytes,
-        received_min: b.origin.received_min,
-        deletes: b.origin.deletes,
-        min_ts: b.summary.min_ts,
-        max_ts: b.summary.max_ts,
+        path: block.path.as_str().into(),
+        size: block.summary.file_size,
+        footer_offset: block.summary.tail_offset,
+        count_index_bytes: block.summary.counts_bytes,
+        id_filter_header_bytes: block.summary.id_head_bytes,
+        id_filter_slices_bytes: block.summary.id_slices_bytes,
+        min_received: block.origin.received_min,
+        delete_generation: block.origin.deletes,
+        min_ts: block.summary.min_ts,
+        max_ts: block.summary.max_ts,
     }
 }
 
-/// Blocks in the order in which a query reads them: those first that can have the first entries of the answer.
+/// Candidate blocks in read order: by newest entry for backward queries, by oldest entry for forward queries.
 struct BlockQueue {
     blocks: std::collections::VecDeque<Arc<BlockEntry>>,
     pruned: u64,
@@ -330,12 +351,14 @@ struct BlockQueue {
 impl BlockQueue {
     fn new(
         snapshot: &Snapshot,
-        (selector, rules): (&Selector, &RemovalRules),
+        selector: &Selector,
+        rules: &RemovalRules,
         range: TimeRange,
         direction: Direction,
     ) -> Self {
-        let left = RemainingBlocks::of(snapshot.select(range, std::slice::from_ref(selector)), rules, range);
-        let mut blocks: Vec<_> = left.blocks.into_iter().cloned().collect();
+        let remaining =
+            RemainingBlocks::new(snapshot.select(range, std::slice::from_ref(selector)), rules, range);
+        let mut blocks: Vec<_> = remaining.blocks.into_iter().cloned().collect();
         let pruned = (snapshot.blocks.len() - blocks.len()) as u64;
         match direction {
             Direction::Backward => blocks.sort_by_key(|b| std::cmp::Reverse(b.summary.max_ts)),
@@ -344,13 +367,13 @@ impl BlockQueue {
         Self { blocks: blocks.into(), pruned }
     }
 
-    /// Takes the next `count` blocks with entries inside `range`.
+    /// Removes and returns the next `count` blocks that overlap `range`, and prunes those that do not.
     fn take(&mut self, range: TimeRange, count: usize) -> Vec<Arc<BlockEntry>> {
         let mut taken = Vec::with_capacity(count);
         while taken.len() < count {
-            let Some(b) = self.blocks.pop_front() else { break };
-            if range.overlaps(b.summary.min_ts, b.summary.max_ts) {
-                taken.push(b);
+            let Some(block) = self.blocks.pop_front() else { break };
+            if range.overlaps(block.summary.min_ts, block.summary.max_ts) {
+                taken.push(block);
             } else {
                 self.pruned += 1;
             }
@@ -358,7 +381,7 @@ impl BlockQueue {
         taken
     }
 
-    fn left(&self) -> usize {
+    fn remaining_count(&self) -> usize {
         self.blocks.len()
     }
 }

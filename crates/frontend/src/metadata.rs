@@ -1,7 +1,7 @@
-//! Answers requests for label names, label values and series.
+//! Metadata queries: label names, label values and series.
 //!
-//! Blocks never change, so the table's part of an answer is cached ([`crate::table_cache`]). Ingesters are asked each time, and
-//! both parts are joined.
+//! A result merges the streams of the table with those of the ingesters. Blocks are immutable, so the table's
+//! streams are cached ([`crate::table_cache`]). Ingesters are queried on every request.
 
 mod days;
 mod labels;
@@ -15,9 +15,9 @@ use skald_logql::ParseOptions;
 use skald_model::{Error, Labels, Result, TenantId, TimeRange, Timestamp};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{FieldColumns, HeldStream, StreamsTask};
+use skald_rpc::tasks::{FieldColumns, StreamStats, StreamsTask};
 use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, Snapshot};
 
@@ -25,54 +25,55 @@ use crate::log_query::block_ref;
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
-use crate::table_cache::{TableAnswer, TableKey};
+use crate::table_cache::{TableKey, TableResult};
 use crate::{Frontend, replicas};
 
+use days::CoveredDays;
 pub(crate) use days::DayStreams;
-use days::WholeDays;
 pub(crate) use labels::{label_names, label_values};
 
-/// Most blocks that are looked at to find out which fields have columns.
-const COLUMN_BLOCKS_MAX: usize = 32;
+/// Maximum number of blocks sampled to determine which fields have columns.
+const MAX_SAMPLED_BLOCKS: usize = 32;
 
 /// The streams of a table, sorted by labels.
-pub(crate) struct TableStreams(Vec<HeldStream>);
+pub(crate) struct TableStreams(Vec<StreamStats>);
 
 impl TableStreams {
-    /// Returns about how many bytes of memory the streams take.
+    /// Returns the approximate memory usage in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        held_bytes(&self.0)
+        streams_memory_bytes(&self.0)
     }
 
     /// Returns the streams, sorted by labels.
-    pub(crate) fn streams(&self) -> &[HeldStream] {
+    pub(crate) fn streams(&self) -> &[StreamStats] {
         &self.0
     }
 
-    /// Returns the first and the last time at which the table has a stream.
-    pub(crate) fn times(&self, stream: &HeldStream) -> Option<(Timestamp, Timestamp)> {
-        let at = self.0.binary_search_by(|t| t.labels.cmp(&stream.labels)).ok()?;
-        Some((self.0[at].min_ts, self.0[at].max_ts))
+    /// Returns the first and last timestamp of `stream` in the table, or `None` if the table does not contain
+    /// it.
+    pub(crate) fn time_bounds(&self, stream: &StreamStats) -> Option<(Timestamp, Timestamp)> {
+        let index = self.0.binary_search_by(|t| t.labels.cmp(&stream.labels)).ok()?;
+        Some((self.0[index].min_ts, self.0[index].max_ts))
     }
 }
 
-/// Returns about how many bytes of memory some streams take.
-fn held_bytes(streams: &[HeldStream]) -> usize {
+/// Returns the approximate memory usage of `streams` in bytes.
+fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
     streams.iter().map(|s| s.labels.packed().len() + 96).sum()
 }
 
-/// The streams of the table at one version, and those of ingesters with the entries that the version lacks.
-pub(crate) struct FoundStreams {
+/// The matching streams of one table snapshot, and those with ingester entries that are not in the snapshot.
+pub(crate) struct MatchedStreams {
     table: Arc<TableStreams>,
-    /// Each stream once, from the ingester that has most of it.
-    pub(crate) memory: Vec<HeldStream>,
-    /// Memory for the streams, and for an answer that is made of them.
-    _share: QueryShare,
+    /// Ingester streams, deduplicated: each comes from the replica with the most entries.
+    pub(crate) in_memory: Vec<StreamStats>,
+    /// Covers the streams and a response built from them.
+    _reservation: QueryReservation,
 }
 
-impl FoundStreams {
+impl MatchedStreams {
     /// Returns the table's streams, sorted by labels.
-    pub(crate) fn table_streams(&self) -> &[HeldStream] {
+    pub(crate) fn table_streams(&self) -> &[StreamStats] {
         self.table.streams()
     }
 }
@@ -81,94 +82,96 @@ pub(crate) async fn detected_labels(
     frontend: &Frontend,
     request: MetadataRequest,
 ) -> Result<Vec<DetectedLabel>> {
-    let found = find(frontend, request).await?;
-    Ok(detected(found.table_streams().iter().chain(&found.memory).map(|s| &s.labels)))
+    let matched = find_streams(frontend, request).await?;
+    Ok(detect_labels(matched.table_streams().iter().chain(&matched.in_memory).map(|s| &s.labels)))
 }
 
-/// Returns the labels that are worth showing, with the numbers of their values.
-pub(crate) fn detected<'a>(streams: impl Iterator<Item = &'a Labels>) -> Vec<DetectedLabel> {
+/// Returns the labels that are useful for grouping, with their cardinalities.
+pub(crate) fn detect_labels<'a>(streams: impl Iterator<Item = &'a Labels>) -> Vec<DetectedLabel> {
     let mut values: BTreeMap<&str, HashSet<&str>> = BTreeMap::new();
     for (name, value) in streams.flat_map(|labels| labels.iter()) {
         values.entry(name).or_default().insert(value);
     }
-    let worth_showing = |(name, values): &(&str, HashSet<&str>)| {
-        ALWAYS_SHOWN.contains(name) || !values.iter().all(|v| is_id(v))
+    let should_report = |(name, values): &(&str, HashSet<&str>)| {
+        ALWAYS_REPORTED_LABELS.contains(name) || !values.iter().all(|v| is_id(v))
     };
     let label = |(name, values): (&str, HashSet<&str>)| DetectedLabel {
         name: name.to_owned(),
         cardinality: values.len() as u64,
     };
-    values.into_iter().filter(worth_showing).map(label).collect()
+    values.into_iter().filter(should_report).map(label).collect()
 }
 
-/// Labels that are shown even if all their values are ids.
-const ALWAYS_SHOWN: [&str; 4] = ["cluster", "namespace", "instance", "pod"];
+/// Labels that are reported even if all their values are IDs.
+const ALWAYS_REPORTED_LABELS: [&str; 4] = ["cluster", "namespace", "instance", "pod"];
 
-/// Returns true for a number or a UUID, by which nobody would want to break logs down.
+/// Returns `true` for a number or a UUID. Such values are not useful for grouping logs.
 fn is_id(value: &str) -> bool {
     value.parse::<f64>().is_ok() || is_uuid(value)
 }
 
 fn is_uuid(value: &str) -> bool {
     const DASHES: [usize; 4] = [8, 13, 18, 23];
-    let fits = |(i, b): (usize, u8)| match DASHES.contains(&i) {
-        true => b == b'-',
-        false => b.is_ascii_hexdigit(),
-    };
-    value.len() == 36 && value.bytes().enumerate().all(fits)
+    let is_valid = |(i, b): (usize, u8)| if DASHES.contains(&i) { b == b'-' } else { b.is_ascii_hexdigit() };
+    value.len() == 36 && value.bytes().enumerate().all(is_valid)
 }
 
-pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<HeldStream>> {
-    let found = find(frontend, request).await?;
-    if found.memory.is_empty() {
-        return Ok(found.table_streams().to_vec());
+pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<StreamStats>> {
+    let matched = find_streams(frontend, request).await?;
+    if matched.in_memory.is_empty() {
+        return Ok(matched.table_streams().to_vec());
     }
-    let mut all = found.table_streams().to_vec();
-    all.extend(found.memory);
-    Ok(HeldStream::join(all))
+    let mut all = matched.table_streams().to_vec();
+    all.extend(matched.in_memory);
+    Ok(StreamStats::merge_all(all))
 }
 
-/// Returns which fields of lines have columns in the blocks that may have the request's streams.
+/// Returns the field columns in a sample of the blocks that may contain the requested streams.
 pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumns> {
-    let (task, _memory) = streams_task(frontend, request).await?;
+    let (task, _reservation) = streams_task(frontend, request).await?;
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
     let blocks: Vec<_> = snapshot.select(task.range, &task.selectors).collect();
-    // They are in order of their days, so these are from all parts of the range.
-    let some = blocks.iter().copied().step_by(blocks.len().div_ceil(COLUMN_BLOCKS_MAX).max(1));
-    let ask = |querier: Arc<dyn Querier>, blocks| {
+    // Blocks are sorted by day, so a fixed stride samples the whole time range.
+    let sample = blocks.iter().copied().step_by(blocks.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1));
+    let send = |querier: Arc<dyn Querier>, blocks| {
         let tenant = task.tenant.clone();
         async move { querier.field_columns(tenant, blocks).await }
     };
-    let limits = frontend.limits.of(&task.tenant);
-    let found = frontend.timed(&limits, by_querier(frontend, &view, &task.tenant, some, ask)).await?;
+    let limits = frontend.limits.for_tenant(&task.tenant);
+    let responses = frontend
+        .with_query_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send))
+        .await?;
     let mut all = FieldColumns::default();
-    found.into_iter().for_each(|columns| all.add(columns));
+    responses.into_iter().for_each(|columns| all.merge(columns));
     Ok(all)
 }
 
-async fn find(frontend: &Frontend, request: MetadataRequest) -> Result<FoundStreams> {
-    let (task, _memory) = streams_task(frontend, request).await?;
-    let find = |replicas, snapshot, rules| find_at(frontend, &task, replicas, snapshot, rules);
-    at_one_version(frontend, &task, find).await
+async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<MatchedStreams> {
+    let (task, _reservation) = streams_task(frontend, request).await?;
+    let attempt = |replicas, snapshot, rules| find_streams_at(frontend, &task, replicas, snapshot, rules);
+    with_snapshot_and_timeout(frontend, &task, attempt).await
 }
 
-/// Makes the task for the streams that a request is about. The share is for its selectors.
-async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<(StreamsTask, QueryShare)> {
+/// Validates `request` and converts it to a task. The reservation covers the compiled selectors.
+async fn streams_task(
+    frontend: &Frontend,
+    request: MetadataRequest,
+) -> Result<(StreamsTask, QueryReservation)> {
     if request.range.end < request.range.start {
-        let limits = frontend.limits.of(&request.tenant);
+        let limits = frontend.limits.for_tenant(&request.tenant);
         return Err(Error::invalid(format!(
             "this data is no longer available, it is past now - max_query_lookback ({})",
             skald_logql::units::format_go_duration(limits.max_query_lookback)
         )));
     }
     let MetadataRequest { tenant, range, selectors } = request;
-    let options = ParseOptions { loki_strict: frontend.limits.of(&tenant).loki_strict };
-    let (selectors, memory) = frontend.selectors(&tenant, &selectors, options, true).await?;
-    Ok((StreamsTask { tenant, range, selectors: selectors.into(), removals: None }, memory))
+    let options = ParseOptions { loki_strict: frontend.limits.for_tenant(&tenant).loki_strict };
+    let (selectors, reservation) = frontend.parse_selectors(&tenant, &selectors, options, true).await?;
+    Ok((StreamsTask { tenant, range, selectors: selectors.into(), removals: None }, reservation))
 }
 
-/// Runs `attempt` for a task, within the time that the tenant's queries have.
-async fn at_one_version<T, F>(
+/// Runs `attempt` with [`Frontend::with_snapshot`], under the tenant's query timeout.
+async fn with_snapshot_and_timeout<T, F>(
     frontend: &Frontend,
     task: &StreamsTask,
     attempt: impl FnMut(Arc<Replicas>, Arc<Snapshot>, RemovalRules) -> F,
@@ -176,45 +179,45 @@ async fn at_one_version<T, F>(
 where
     F: Future<Output = Result<T>>,
 {
-    // There is no place for warnings in these answers.
+    // Metadata responses cannot carry warnings, so they are discarded.
     let warnings = Warnings::default();
-    let limits = frontend.limits.of(&task.tenant);
-    frontend.timed(&limits, frontend.at_one_version(&task.tenant, &warnings, attempt)).await
+    let limits = frontend.limits.for_tenant(&task.tenant);
+    frontend.with_query_timeout(&limits, frontend.with_snapshot(&task.tenant, &warnings, attempt)).await
 }
 
-/// Finds the streams of a task at ingesters and in the table. The removals of `task` are ignored; `rules` has them.
-pub(crate) async fn find_at(
+/// Finds the matching streams in the ingesters and in `snapshot`. Applies `rules` instead of `task.removals`.
+pub(crate) async fn find_streams_at(
     frontend: &Frontend,
     task: &StreamsTask,
     replicas: Arc<Replicas>,
     snapshot: Arc<Snapshot>,
     rules: RemovalRules,
-) -> Result<FoundStreams> {
+) -> Result<MatchedStreams> {
     let table = table_streams(frontend, task, replicas.view(), &snapshot, &rules);
-    let (memory, table) = try_join(held_streams(task, &replicas, &snapshot, &rules), table).await?;
-    let mut share = frontend.memory.share_of(&task.tenant);
-    share.resize(2 * (table.memory_bytes() + held_bytes(&memory))).await?;
-    Ok(FoundStreams { table, memory, _share: share })
+    let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
+    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    reservation.resize(2 * (table.memory_bytes() + streams_memory_bytes(&in_memory))).await?;
+    Ok(MatchedStreams { table, in_memory, _reservation: reservation })
 }
 
-/// Finds the streams of a task at ingesters: each once, from the one that has most of it.
-async fn held_streams(
+/// Finds the matching streams in the ingesters. Each stream comes from the replica with the most entries.
+async fn ingester_streams(
     task: &StreamsTask,
     replicas: &Replicas,
     snapshot: &Snapshot,
     rules: &RemovalRules,
-) -> Result<Vec<HeldStream>> {
-    let task = StreamsTask { removals: rules.within(task.range).spec(), ..task.clone() };
-    let ask = |i: Arc<dyn Ingester>| {
+) -> Result<Vec<StreamStats>> {
+    let task = StreamsTask { removals: rules.within(task.range).to_spec(), ..task.clone() };
+    let send = |ingester: Arc<dyn Ingester>| {
         let (task, version) = (task.clone(), snapshot.version);
-        async move { i.streams(task, version).await }
+        async move { ingester.streams(task, version).await }
     };
-    let held = replicas.ask(ask).await?;
-    Ok(replicas::once(held.into_iter().map(|(_, held)| held.streams).collect()))
+    let responses = replicas.query_all(send).await?;
+    Ok(replicas::dedup_streams(responses.into_iter().map(|(_, response)| response.streams).collect()))
 }
 
-/// Finds the streams of a task in the table. Blocks that can't have them are not opened. The removals of `task` are ignored;
-/// `rules` has them.
+/// Finds the matching streams in the table, pruning blocks that cannot contain them. Applies `rules` instead
+/// of `task.removals`.
 pub(crate) async fn table_streams(
     frontend: &Frontend,
     task: &StreamsTask,
@@ -222,65 +225,70 @@ pub(crate) async fn table_streams(
     snapshot: &Snapshot,
     rules: &RemovalRules,
 ) -> Result<Arc<TableStreams>> {
-    let left = RemainingBlocks::of(snapshot.select(task.range, &task.selectors), rules, task.range);
-    streams_of(frontend, task, (view, snapshot), left).await
+    let remaining = RemainingBlocks::new(snapshot.select(task.range, &task.selectors), rules, task.range);
+    streams_in_blocks(frontend, task, view, snapshot, remaining).await
 }
 
-/// Finds the streams of a task in the blocks that are `left`.
-async fn streams_of(
+/// Finds the matching streams in the `remaining` blocks, using the table cache.
+async fn streams_in_blocks(
     frontend: &Frontend,
     task: &StreamsTask,
-    (view, snapshot): (&View, &Snapshot),
-    left: RemainingBlocks<'_>,
+    view: &View,
+    snapshot: &Snapshot,
+    remaining: RemainingBlocks<'_>,
 ) -> Result<Arc<TableStreams>> {
-    let range = clamp(task.range, left.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
-    let key = TableKey::new(&task.tenant, range, &task.selectors, None, &left);
-    if let Some(TableAnswer::Streams(table)) = frontend.table_cache.get(&key) {
+    let range =
+        clamp_to_blocks(task.range, remaining.blocks.iter().map(|b| (b.summary.min_ts, b.summary.max_ts)));
+    let key = TableKey::new(&task.tenant, range, &task.selectors, None, &remaining);
+    if let Some(TableResult::Streams(table)) = frontend.table_cache.get(&key) {
         return Ok(table);
     }
-    let whole_days = WholeDays::of(snapshot, &left, task.range);
-    let RemainingBlocks { blocks, removals, .. } = left;
+    let covered_days = CoveredDays::new(snapshot, &remaining, task.range);
+    let RemainingBlocks { blocks, removals, .. } = remaining;
     let task = StreamsTask { range, removals, ..task.clone() };
-    let table = Arc::new(TableStreams(days::find(frontend, &task, view, (blocks, &whole_days)).await?));
-    frontend.table_cache.insert(key, TableAnswer::Streams(table.clone()));
+    let table =
+        Arc::new(TableStreams(days::find_streams(frontend, &task, view, blocks, &covered_days).await?));
+    frontend.table_cache.insert(key, TableResult::Streams(table.clone()));
     Ok(table)
 }
 
-/// Divides blocks among queriers, so that each gets those that it is likely to have cached. The order stays.
-pub(crate) fn divide<'a>(
+/// Groups blocks by their preferred querier, which is likely to have them cached. Preserves the order within
+/// each group.
+pub(crate) fn group_by_querier<'a>(
     view: &View,
     blocks: impl IntoIterator<Item = &'a Arc<BlockEntry>>,
 ) -> Vec<Vec<&'a Arc<BlockEntry>>> {
-    let mut parts: BTreeMap<Option<&str>, Vec<&Arc<BlockEntry>>> = BTreeMap::new();
-    for b in blocks {
-        parts.entry(view.querier(&b.path).map(|m| &*m.name)).or_default().push(b);
+    let mut groups: BTreeMap<Option<&str>, Vec<&Arc<BlockEntry>>> = BTreeMap::new();
+    for block in blocks {
+        groups.entry(view.preferred_querier(&block.path).map(|m| &*m.name)).or_default().push(block);
     }
-    parts.into_values().collect()
+    groups.into_values().collect()
 }
 
-/// Divides blocks among queriers and asks them.
-pub(crate) async fn by_querier<'a, T, F>(
+/// Sends one task to each preferred querier of `blocks`, concurrently, and returns the responses.
+pub(crate) async fn fan_out_to_queriers<'a, T, F>(
     frontend: &Frontend,
     view: &View,
     tenant: &TenantId,
     blocks: impl IntoIterator<Item = &'a Arc<BlockEntry>>,
-    ask: impl Fn(Arc<dyn Querier>, Vec<BlockRef>) -> F,
+    send: impl Fn(Arc<dyn Querier>, Vec<BlockRef>) -> F,
 ) -> Result<Vec<T>>
 where
     F: Future<Output = Result<T>>,
 {
-    let asked = divide(view, blocks).into_iter().map(|blocks| {
+    let requests = group_by_querier(view, blocks).into_iter().map(|blocks| {
         let refs: Vec<_> = blocks.iter().map(|b| block_ref(b)).collect();
-        let ask = &ask;
-        // All of these blocks lead to the same querier.
-        let route = Route { tenant, key: &blocks[0].path, part: 0 };
-        async move { frontend.queriers.run(view, route, |querier| ask(querier, refs.clone())).await }
+        let send = &send;
+        // All blocks of a group have the same preferred querier, so any of them works as the routing key.
+        let route = Route { tenant, key: &blocks[0].path, shard: 0 };
+        async move { frontend.queriers.run(view, route, |querier| send(querier, refs.clone())).await }
     });
-    Ok(try_join_all(asked).await?.into_iter().map(|(answer, _)| answer).collect())
+    Ok(try_join_all(requests).await?.into_iter().map(|(response, _)| response).collect())
 }
 
-/// Returns the part of `range` in which the blocks have entries. Requests that differ only outside of it share a cached answer.
-pub(crate) fn clamp(range: TimeRange, blocks: impl Iterator<Item = (i64, i64)>) -> TimeRange {
+/// Clamps `range` to the time bounds of `blocks`. Requests that differ only outside these bounds then share a
+/// cache entry.
+pub(crate) fn clamp_to_blocks(range: TimeRange, blocks: impl Iterator<Item = (i64, i64)>) -> TimeRange {
     let (min, max) = blocks.fold((i64::MAX, i64::MIN), |(a, b), (min, max)| (a.min(min), b.max(max)));
     if min > max {
         return TimeRange::new(0, 0);

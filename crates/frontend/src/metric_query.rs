@@ -1,5 +1,5 @@
-//! Answers metric queries: queriers and ingesters compute partial states of the range aggregations; they are merged and
-//! evaluated here.
+//! Metric query execution. Queriers and ingesters compute partial aggregates of the range aggregations. The
+//! frontend merges them and evaluates the rest of the expression.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,135 +7,144 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use skald_logql::ast::{Expr, MetricExpr};
-use skald_logql::metric::{MetricQuery, PartialState, QueryLimits, QueryValue, RangeLeaf, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
 use skald_logql::syntax::canonical;
-use skald_logql::tenants::metric_for;
+use skald_logql::tenants::metric_for_tenant;
 use skald_model::rendezvous::rank;
 use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
-    InstantQuery, QueryData, QueryResponse, RangeQuery, Series, wants_partial_results,
+    InstantQuery, QueryData, QueryResponse, RangeQuery, Series, allows_partial_results,
 };
-use skald_rpc::ingester::{HeldStreams, MemorySource};
-use skald_rpc::memory::QueryShare;
+use skald_rpc::ingester::{IngesterStreams, MemorySource};
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::Shard;
-use skald_rpc::tasks::{HeldStream, IdentitiesTask, MetricResult, MetricTask, StreamsTask, check_identities};
+use skald_rpc::tasks::{
+    IdentitiesTask, MetricResult, MetricTask, StreamStats, StreamsTask, check_identity_limit,
+};
 use skald_rpc::{Ingester, Querier};
 use skald_runtime::pool::Cancellation;
 use skald_storage::table::{BlockEntry, Snapshot};
 
-use crate::admission::{bytes_of, check_bytes, check_streams};
-use crate::log_query::{block_ref, limit_range};
+use crate::admission::{check_bytes, check_cardinality, total_bytes};
+use crate::log_query::{apply_range_limits, block_ref};
 use crate::metadata::TableStreams;
 use crate::queriers::Route;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{COMPARED_MAX, IdentitiesBySide, Identity, Plan, Replicas, Side, Warnings};
+use crate::replicas::{IdentitiesBySource, Identity, MAX_COMPARED_ENTRIES, Plan, Replicas, Source, Warnings};
 use crate::{Frontend, metadata, replicas};
 
-/// Most times that ingesters are asked for their streams again, because they disagree about many entries.
-const DISPUTE_ATTEMPTS: usize = 2;
-/// Encoded states of fewer bytes are merged at once, without another thread.
-const QUICK_BYTES: usize = 256 << 10;
-/// Most entries that ingesters may disagree about without being asked again.
-const DISPUTED_MAX: u64 = 50_000;
+/// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
+const MAX_DIVERGENCE_RETRIES: usize = 2;
+/// Encoded partial aggregates below this size are merged inline instead of on the work pool.
+const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
+/// If more entries than this are in divergent streams, the streams are listed again before comparing entries.
+const MAX_DIVERGENT_ENTRIES: u64 = 50_000;
 
-/// Runs a metric query over a range. `text` is its canonical form, which queriers and ingesters read alike for all tenants.
-pub(crate) async fn range(
+/// Runs a range metric query. Queriers and ingesters receive `canonical_query`, which parses identically for
+/// all tenants.
+pub(crate) async fn run_range(
     frontend: &Frontend,
     query: &RangeQuery,
     expr: &MetricExpr,
-    text: &str,
+    canonical_query: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    if limit_range(TimeRange::new(query.start, query.end), limits, frontend.clock.now())?.is_none() {
-        return Ok(respond(QueryValue::Matrix(Vec::new()), QueryStats::default()));
+    if apply_range_limits(TimeRange::new(query.start, query.end), limits, frontend.clock.now())?.is_none() {
+        return Ok(build_response(QueryValue::Matrix(Vec::new()), QueryStats::default()));
     }
-    // Loki splits range queries by time, and aligns them with the step for it.
+    // Loki aligns a range query to its step when it splits the query by time.
     let steps = if limits.split_queries_by_interval > 0 {
         Steps::aligned(query.start, query.end, query.step)
     } else {
         Steps::range(query.start, query.end, query.step)
     };
-    run(frontend, &query.tenant, (text, &query.tags), expr, steps, limits).await
+    run(frontend, &query.tenant, canonical_query, &query.tags, expr, steps, limits).await
 }
 
-/// Runs a metric query at one point in time.
-pub(crate) async fn instant(
+/// Runs an instant metric query.
+pub(crate) async fn run_instant(
     frontend: &Frontend,
     query: &InstantQuery,
     expr: &MetricExpr,
-    text: &str,
+    canonical_query: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    run(frontend, &query.tenant, (text, &query.tags), expr, Steps::instant(query.time), limits).await
+    run(frontend, &query.tenant, canonical_query, &query.tags, expr, Steps::instant(query.time), limits).await
 }
 
 async fn run(
     frontend: &Frontend,
     tenant: &TenantId,
-    (text, tags): (&str, &str),
+    canonical_query: &str,
+    tags: &str,
     expr: &MetricExpr,
     steps: Steps,
     limits: &Limits,
 ) -> Result<QueryResponse> {
     let query = Arc::new(MetricQuery::compile(expr)?);
-    let partial = wants_partial_results(tags);
-    let max_series = QueryLimits { max_series: if partial { 0 } else { limits.max_query_series } };
+    let allows_partial = allows_partial_results(tags);
+    let query_limits = QueryLimits { max_series: if allows_partial { 0 } else { limits.max_query_series } };
     let warnings = Warnings::default();
-    let finish = async |merged: Vec<PartialState>, stats, mut share: QueryShare| {
-        share.resize(share.bytes() + query.evaluation_bytes(&merged, steps)).await?;
+    let finish = async |merged: Vec<PartialAggregate>, stats, mut reservation: QueryReservation| {
+        reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&merged, steps)).await?;
         let query = query.clone();
-        let evaluate = move |cancelled: &Cancellation| {
-            query.evaluate_until(&merged, steps, max_series, cancelled).map(|value| respond(value, stats))
+        let evaluate = move |cancellation: &Cancellation| {
+            query
+                .evaluate_cancellable(&merged, steps, query_limits, cancellation)
+                .map(|value| build_response(value, stats))
         };
         let (mut response, _) = frontend.pool.run_for(tenant, evaluate).await?;
-        response.warnings = warnings.list();
-        if partial {
-            cut_series(&mut response, limits.max_query_series);
+        response.warnings = warnings.to_vec();
+        if allows_partial {
+            truncate_series(&mut response, limits.max_query_series);
         }
-        share.resize(response.data.memory_bytes()).await?;
-        response.memory = Some(Arc::new(share));
+        reservation.resize(response.data.memory_bytes()).await?;
+        response.memory = Some(Arc::new(reservation));
         Ok(response)
     };
     if query.leaves().is_empty() {
-        return finish(Vec::new(), QueryStats::default(), frontend.memory.share_of(tenant)).await;
+        return finish(Vec::new(), QueryStats::default(), frontend.memory.new_tenant_reservation(tenant))
+            .await;
     }
-    if !tenant.is_joined() {
-        let gathered = gather(frontend, tenant, (text, &query), steps, limits, &warnings).await?;
-        let (partials, stats, share) = gathered;
-        return finish(partials, stats, share).await;
+    if !tenant.is_multi_tenant() {
+        let (partials, stats, reservation) =
+            aggregate_tenant(frontend, tenant, canonical_query, &query, steps, limits, &warnings).await?;
+        return finish(partials, stats, reservation).await;
     }
-    let (mut merged, mut stats) = (Vec::<PartialState>::new(), QueryStats::default());
-    let mut share = frontend.memory.share_of(tenant);
-    for tenant in tenant.parts() {
-        let expr = metric_for(expr, tenant.as_str());
+    let (mut merged, mut stats) = (Vec::<PartialAggregate>::new(), QueryStats::default());
+    let mut reservation = frontend.memory.new_tenant_reservation(tenant);
+    for tenant in tenant.tenants() {
+        let expr = metric_for_tenant(expr, tenant.as_str());
         let query = MetricQuery::compile(&expr)?;
-        let text = canonical(&Expr::Metric(expr));
-        let (partials, tenant_stats, own) =
-            gather(frontend, &tenant, (&text, &query), steps, limits, &warnings).await?;
+        let canonical_query = canonical(&Expr::Metric(expr));
+        let (partials, tenant_stats, tenant_reservation) =
+            aggregate_tenant(frontend, &tenant, &canonical_query, &query, steps, limits, &warnings).await?;
         stats.merge(&tenant_stats);
-        match merged.is_empty() {
-            true => merged = partials,
-            false => merged.iter_mut().zip(partials).for_each(|(all, one)| all.merge(one)),
+        if merged.is_empty() {
+            merged = partials;
+        } else {
+            merged.iter_mut().zip(partials).for_each(|(total, partial)| total.merge(partial));
         }
-        drop(own);
-        share.resize(merged.iter().map(PartialState::memory_bytes).sum()).await?;
+        drop(tenant_reservation);
+        reservation.resize(merged.iter().map(PartialAggregate::memory_bytes).sum()).await?;
     }
-    finish(merged, stats, share).await
+    finish(merged, stats, reservation).await
 }
 
-/// Returns the merged states of the query's range aggregations over the entries of one tenant.
-async fn gather(
+/// Returns one merged partial aggregate per range aggregation, over the entries of one tenant.
+async fn aggregate_tenant(
     frontend: &Frontend,
     tenant: &TenantId,
-    (text, query): (&str, &MetricQuery),
+    canonical_query: &str,
+    query: &MetricQuery,
     steps: Steps,
     limits: &Limits,
     warnings: &Warnings,
-) -> Result<(Vec<PartialState>, QueryStats, QueryShare)> {
+) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let task = MetricTask {
         tenant: tenant.clone(),
-        query: text.into(),
+        query: canonical_query.into(),
         start: steps.start(),
         end: steps.end(),
         step: steps.step(),
@@ -143,17 +152,17 @@ async fn gather(
         removals: None,
     };
     frontend
-        .at_one_version(tenant, warnings, |replicas, snapshot, rules| {
-            let range = hull(query, steps);
+        .with_snapshot(tenant, warnings, |replicas, snapshot, rules| {
+            let range = read_range(query, steps);
             let rules = rules.within(range);
-            let task = MetricTask { removals: rules.spec(), ..task.clone() };
-            collect(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
+            let task = MetricTask { removals: rules.to_spec(), ..task.clone() };
+            execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
         })
         .await
 }
 
-/// Keeps the first `max` series (0 keeps all), and adds a warning if there were more.
-fn cut_series(response: &mut QueryResponse, max: usize) {
+/// Truncates the result to `max` series and adds a warning if it had more. A `max` of 0 means unlimited.
+fn truncate_series(response: &mut QueryResponse, max: usize) {
     if let QueryData::Matrix(series) | QueryData::Vector(series) = &mut response.data
         && max > 0
         && series.len() > max
@@ -165,7 +174,7 @@ fn cut_series(response: &mut QueryResponse, max: usize) {
     }
 }
 
-fn respond(value: QueryValue, stats: QueryStats) -> QueryResponse {
+fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
     let data = match value {
         QueryValue::Scalar(time, value) => QueryData::Scalar(time, value),
         QueryValue::Vector(samples) => QueryData::Vector(
@@ -181,71 +190,81 @@ fn respond(value: QueryValue, stats: QueryStats) -> QueryResponse {
     QueryResponse::new(data, stats)
 }
 
-/// Collects the merged states of the query's range aggregations at one version of the table.
+/// Computes one merged partial aggregate per range aggregation against one table snapshot.
 ///
-/// Ingesters are first asked for their streams, and then each for its part of the states. A single ingester is asked for its
-/// states while the table's streams are looked up; if the table turns out to have some of its entries, it is asked once more.
-/// The streams come first because that is quick: later an ingester may have let go of entries that the version lacks.
-async fn collect(attempt: Attempt<'_>) -> Result<(Vec<PartialState>, QueryStats, QueryShare)> {
+/// Ingesters first list their streams, then aggregate the streams assigned to them. A single ingester
+/// aggregates speculatively while the table's streams are looked up, and aggregates again only if the table
+/// has some of its entries. Listing comes first because it is fast: later, an ingester may have released
+/// entries that are not in the snapshot.
+async fn execute(attempt: Attempt<'_>) -> Result<(Vec<PartialAggregate>, QueryStats, QueryReservation)> {
     let mut stats = QueryStats::default();
     let tenant = &attempt.task.tenant;
-    let mut share = attempt.frontend.memory.share_of(tenant);
+    let mut reservation = attempt.frontend.memory.new_tenant_reservation(tenant);
     let mut results = if attempt.replicas.is_single() {
-        let held = attempt.held().await?;
-        let (first, table) = try_join(attempt.at_once(&held), attempt.table(&held)).await?;
-        let memory = attempt.memory(held, table, Some(first));
-        let (memory, blocks) = try_join(memory, attempt.blocks(&mut stats)).await?;
-        // `None` only if the tenant accepts partial answers.
-        [memory.unwrap_or_default(), blocks].concat()
+        let listings = attempt.list_ingester_streams().await?;
+        let (speculative, tables) = try_join(
+            attempt.aggregate_speculatively(&listings),
+            attempt.check_limits_and_list_table(&listings),
+        )
+        .await?;
+        let ingester_results = attempt.aggregate_ingesters(listings, tables, Some(speculative));
+        let (ingester_results, blocks) =
+            try_join(ingester_results, attempt.aggregate_blocks(&mut stats)).await?;
+        // `None` is possible only with `query_partial_data`.
+        [ingester_results.unwrap_or_default(), blocks].concat()
     } else {
-        let (held, table) = attempt.held_and_table().await?;
-        let first = Mutex::new(Some((held, table)));
-        let memory = attempt.replicas.until_settled(|| async {
-            let first = first.lock().take();
-            let (held, table) = match first {
-                Some(first) => first,
-                None => attempt.held_and_table().await?,
+        let (listings, tables) = attempt.list_streams().await?;
+        let initial = Mutex::new(Some((listings, tables)));
+        let ingester_results = attempt.replicas.retry_on_ingester_loss(|| async {
+            let initial = initial.lock().take();
+            let (listings, tables) = match initial {
+                Some(initial) => initial,
+                None => attempt.list_streams().await?,
             };
-            attempt.memory(held, table, None).await
+            attempt.aggregate_ingesters(listings, tables, None).await
         });
-        let (memory, blocks) = try_join(memory, attempt.blocks(&mut stats)).await?;
-        [memory, blocks].concat()
+        let (ingester_results, blocks) =
+            try_join(ingester_results, attempt.aggregate_blocks(&mut stats)).await?;
+        [ingester_results, blocks].concat()
     };
-    let mut partials: Vec<PartialState> = attempt.query.leaves().iter().map(|l| l.empty()).collect();
-    // While a state is decoded, there is its encoded form beside the merged ones.
-    let mut encoded: usize = results.iter().map(|r| r.partials.len()).sum();
+    let mut partials: Vec<PartialAggregate> =
+        attempt.query.leaves().iter().map(|l| l.empty_aggregate()).collect();
+    // The reservation covers the merged aggregates and all results that are still encoded.
+    let mut encoded_bytes: usize = results.iter().map(|r| r.partials.len()).sum();
     for result in results.drain(..) {
-        share.resize(encoded + partials.iter().map(PartialState::memory_bytes).sum::<usize>()).await?;
-        encoded -= result.partials.len();
+        reservation
+            .resize(encoded_bytes + partials.iter().map(PartialAggregate::memory_bytes).sum::<usize>())
+            .await?;
+        encoded_bytes -= result.partials.len();
         stats.subqueries += 1;
         stats.merge(&result.stats);
-        if result.partials.len() < QUICK_BYTES {
-            merge(&mut partials, &result)?;
+        if result.partials.len() < MAX_INLINE_MERGE_BYTES {
+            merge_result(&mut partials, &result)?;
             continue;
         }
-        let merge = move |_: &Cancellation| merge(&mut partials, &result).map(|()| partials);
+        let merge = move |_: &Cancellation| merge_result(&mut partials, &result).map(|()| partials);
         (partials, _) = attempt.frontend.pool.run_for(tenant, merge).await?;
     }
-    share.resize(partials.iter().map(PartialState::memory_bytes).sum()).await?;
-    Ok((partials, stats, share))
+    reservation.resize(partials.iter().map(PartialAggregate::memory_bytes).sum()).await?;
+    Ok((partials, stats, reservation))
 }
 
-/// Adds the states of a task to those of all.
-fn merge(partials: &mut [PartialState], result: &MetricResult) -> Result<()> {
-    let malformed = || Error::internal("a task's partial states are not well formed");
-    let states = MetricResult::unpack(&result.partials).ok_or_else(malformed)?;
-    for (merged, state) in partials.iter_mut().zip(states) {
-        if !state.is_empty() {
-            merged.merge(PartialState::decode(state).map_err(|_| malformed())?);
+/// Decodes the partial aggregates of a task result and merges them into `partials`.
+fn merge_result(partials: &mut [PartialAggregate], result: &MetricResult) -> Result<()> {
+    let malformed = || Error::internal("malformed partial aggregates in task result");
+    let encoded_partials = MetricResult::unpack(&result.partials).ok_or_else(malformed)?;
+    for (merged, encoded) in partials.iter_mut().zip(encoded_partials) {
+        if !encoded.is_empty() {
+            merged.merge(PartialAggregate::decode(encoded).map_err(|_| malformed())?);
         }
     }
     Ok(())
 }
 
-/// The streams that ingesters hold, by their positions in the view.
-type StreamsByIngester = Vec<(usize, HeldStreams)>;
+/// The stream listing of each responding ingester, with its position in the view.
+type StreamsByIngester = Vec<(usize, IngesterStreams)>;
 
-/// One attempt to answer a query, at one version of the table.
+/// One attempt to execute a query against one table snapshot.
 struct Attempt<'a> {
     frontend: &'a Frontend,
     query: &'a MetricQuery,
@@ -257,25 +276,27 @@ struct Attempt<'a> {
     rules: RemovalRules,
 }
 
-/// Returns the range of time that a query reads.
-fn hull(query: &MetricQuery, steps: Steps) -> TimeRange {
-    let times = query.leaves().iter().map(|l| l.times(steps));
-    times.reduce(|a, b| a.hull(&b)).unwrap_or(TimeRange::new(0, 0))
+/// Returns the smallest time range that covers all range aggregations of the query.
+fn read_range(query: &MetricQuery, steps: Steps) -> TimeRange {
+    let ranges = query.leaves().iter().map(|l| l.time_range(steps));
+    ranges.reduce(|a, b| a.hull(&b)).unwrap_or(TimeRange::new(0, 0))
 }
 
 impl Attempt<'_> {
-    /// Asks the single ingester for the states of all its entries, also of those that the table has, too.
-    async fn at_once(&self, held: &StreamsByIngester) -> Result<Vec<MetricResult>> {
-        let cut = held.first().map(|(_, held)| held.cut);
-        let ask = |i: Arc<dyn Ingester>| {
-            let (task, source) =
-                (self.task.clone(), MemorySource { cut, ..MemorySource::at(self.snapshot.version) });
-            async move { i.query_metric(task, source).await }
+    /// Aggregates all entries of the single ingester, on the assumption that the table has none of them.
+    async fn aggregate_speculatively(&self, listings: &StreamsByIngester) -> Result<Vec<MetricResult>> {
+        let read_lsn = listings.first().map(|(_, listing)| listing.read_lsn);
+        let send = |ingester: Arc<dyn Ingester>| {
+            let (task, source) = (
+                self.task.clone(),
+                MemorySource { read_lsn, ..MemorySource::at_version(self.snapshot.version) },
+            );
+            async move { ingester.query_metric(task, source).await }
         };
-        Ok(self.replicas.ask(ask).await?.into_iter().map(|(_, result)| result).collect())
+        Ok(self.replicas.query_all(send).await?.into_iter().map(|(_, result)| result).collect())
     }
 
-    /// Returns the selectors of the query's range aggregations, each once.
+    /// Returns the distinct selectors of the query's range aggregations.
     fn selectors(&self) -> Vec<Selector> {
         let mut all: Vec<Selector> = Vec::new();
         for leaf in self.query.leaves() {
@@ -286,53 +307,62 @@ impl Attempt<'_> {
         all
     }
 
-    /// Asks ingesters for the streams that the query selects.
-    async fn held(&self) -> Result<StreamsByIngester> {
+    /// Lists the matching streams of each ingester.
+    async fn list_ingester_streams(&self) -> Result<StreamsByIngester> {
         let task = StreamsTask {
             tenant: self.task.tenant.clone(),
-            range: hull(self.query, self.steps),
+            range: read_range(self.query, self.steps),
             selectors: self.selectors().into(),
             removals: self.task.removals.clone(),
         };
-        let ask = |i: Arc<dyn Ingester>| {
+        let send = |ingester: Arc<dyn Ingester>| {
             let (task, version) = (task.clone(), self.snapshot.version);
-            async move { i.streams(task, version).await }
+            async move { ingester.streams(task, version).await }
         };
-        self.replicas.ask(ask).await
+        self.replicas.query_all(send).await
     }
 
-    /// Asks ingesters for their streams, and then finds those of the table.
-    async fn held_and_table(&self) -> Result<(StreamsByIngester, Vec<Arc<TableStreams>>)> {
-        let held = self.held().await?;
-        let table = self.table(&held).await?;
-        Ok((held, table))
+    /// Lists the streams of the ingesters, then those of the table.
+    async fn list_streams(&self) -> Result<(StreamsByIngester, Vec<Arc<TableStreams>>)> {
+        let listings = self.list_ingester_streams().await?;
+        let tables = self.check_limits_and_list_table(&listings).await?;
+        Ok((listings, tables))
     }
 
-    /// Checks the query against the tenant's limits, and finds for each range aggregation the streams of the table that may have
-    /// entries of ingesters, too.
+    /// Checks the query against the tenant's limits. Returns, for each range aggregation, the table streams
+    /// that may overlap ingester entries.
     ///
-    /// All streams of the table are looked up only if the table's log can't tell that the query keeps to the limits.
-    async fn table(&self, held: &StreamsByIngester) -> Result<Vec<Arc<TableStreams>>> {
-        if self.is_within_limits(held) {
-            let streams = || held.iter().flat_map(|(_, held)| &held.streams);
+    /// Lists the query's entire time range only if the block summaries cannot prove that the query is within
+    /// the limits.
+    async fn check_limits_and_list_table(
+        &self,
+        listings: &StreamsByIngester,
+    ) -> Result<Vec<Arc<TableStreams>>> {
+        if self.is_within_limits(listings) {
+            let streams = || listings.iter().flat_map(|(_, listing)| &listing.streams);
             let Some(start) = streams().map(|s| s.min_ts).min() else { return Ok(Vec::new()) };
             let end = streams().map(|s| s.max_ts).max().unwrap_or(start);
-            let times = TimeRange::inclusive(start, end);
-            return self.table_in(|leaf| leaf.times(self.steps).intersect(&times)).await;
+            let ingester_range = TimeRange::inclusive(start, end);
+            return self
+                .table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&ingester_range))
+                .await;
         }
-        // First with whole blocks: that answer is remembered while the query's range moves on.
-        let tables = self.table_in(|leaf| self.whole_blocks(leaf)).await?;
-        if self.check(held, &tables).is_ok() {
+        // Try block-aligned ranges first: their results stay cached while the query's time range slides.
+        let tables = self.table_streams_in(|leaf| self.block_aligned_range(leaf)).await?;
+        if self.check_limits(listings, &tables).is_ok() {
             return Ok(tables);
         }
-        let tables = self.table_in(|leaf| leaf.times(self.steps)).await?;
-        self.check(held, &tables)?;
+        let tables = self.table_streams_in(|leaf| leaf.time_range(self.steps)).await?;
+        self.check_limits(listings, &tables)?;
         Ok(tables)
     }
 
-    /// Finds the table's streams for each range aggregation, in a range of its own.
-    async fn table_in(&self, range: impl Fn(&RangeLeaf) -> TimeRange) -> Result<Vec<Arc<TableStreams>>> {
-        let asked =
+    /// Lists the table's streams for each range aggregation, in the time range that `range` returns for it.
+    async fn table_streams_in(
+        &self,
+        range: impl Fn(&RangeLeaf) -> TimeRange,
+    ) -> Result<Vec<Arc<TableStreams>>> {
+        let lookups =
             self.query.leaves().iter().map(|leaf| {
                 let task = StreamsTask {
                     tenant: self.task.tenant.clone(),
@@ -345,193 +375,203 @@ impl Attempt<'_> {
                     metadata::table_streams(self.frontend, &task, view, &self.snapshot, &self.rules).await
                 }
             });
-        try_join_all(asked).await
+        try_join_all(lookups).await
     }
 
-    /// Returns the blocks that may have entries for a range aggregation.
-    fn blocks_of(&self, leaf: &RangeLeaf) -> impl Iterator<Item = &Arc<BlockEntry>> {
-        let times = leaf.times(self.steps);
-        self.snapshot.blocks.iter().filter(move |b| b.summary.may_hold(&leaf.selector, times))
+    /// Returns the blocks that may contain entries for a range aggregation.
+    fn candidate_blocks(&self, leaf: &RangeLeaf) -> impl Iterator<Item = &Arc<BlockEntry>> {
+        let range = leaf.time_range(self.steps);
+        self.snapshot.blocks.iter().filter(move |b| b.summary.may_contain(&leaf.selector, range))
     }
 
-    /// Returns the range of a range aggregation, extended to the whole of each block that has a part of it.
-    fn whole_blocks(&self, leaf: &RangeLeaf) -> TimeRange {
-        let times = self.blocks_of(leaf).map(|b| TimeRange::inclusive(b.summary.min_ts, b.summary.max_ts));
-        times.fold(leaf.times(self.steps), |range, block| range.hull(&block))
+    /// Returns the time range of a range aggregation, extended to cover its candidate blocks completely.
+    fn block_aligned_range(&self, leaf: &RangeLeaf) -> TimeRange {
+        let ranges =
+            self.candidate_blocks(leaf).map(|b| TimeRange::inclusive(b.summary.min_ts, b.summary.max_ts));
+        ranges.fold(leaf.time_range(self.steps), |range, block| range.hull(&block))
     }
 
-    /// Returns true if the query keeps to the tenant's limits even if all streams of the blocks match.
-    fn is_within_limits(&self, held: &StreamsByIngester) -> bool {
-        let held = held.iter().flat_map(|(_, held)| &held.streams);
-        let (held_streams, held_bytes) = held.fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
+    /// Returns `true` if the query is within the tenant's limits even if all streams of the candidate blocks
+    /// match.
+    fn is_within_limits(&self, listings: &StreamsByIngester) -> bool {
+        let ingester_streams = listings.iter().flat_map(|(_, listing)| &listing.streams);
+        let (ingester_stream_count, ingester_bytes) =
+            ingester_streams.fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
         let mut bytes = 0;
         self.query.leaves().iter().all(|leaf| {
-            let (mut streams, summaries) = (0, self.blocks_of(leaf).map(|b| &b.summary));
-            for summary in summaries {
+            let mut streams = 0;
+            for summary in self.candidate_blocks(leaf).map(|b| &b.summary) {
                 streams += summary.streams as usize;
                 bytes += summary.raw_bytes;
             }
-            bytes += held_bytes;
-            check_streams(&leaf.selector, streams.max(held_streams), self.limits).is_ok()
+            bytes += ingester_bytes;
+            check_cardinality(&leaf.selector, streams.max(ingester_stream_count), self.limits).is_ok()
                 && check_bytes(bytes, self.limits).is_ok()
         })
     }
 
     /// Checks the streams and bytes that the query would read against the tenant's limits.
-    fn check(&self, held: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Result<()> {
-        let mut memory: HashMap<StreamId, &HeldStream> = HashMap::new();
-        for s in held.iter().flat_map(|(_, held)| &held.streams) {
-            let most = memory.entry(s.id).or_insert(s);
-            if s.entries > most.entries {
-                *most = s;
+    fn check_limits(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Result<()> {
+        let mut by_id: HashMap<StreamId, &StreamStats> = HashMap::new();
+        for s in listings.iter().flat_map(|(_, listing)| &listing.streams) {
+            let largest = by_id.entry(s.id).or_insert(s);
+            if s.entries > largest.entries {
+                *largest = s;
             }
         }
         let mut bytes = 0;
         for (leaf, table) in self.query.leaves().iter().zip(tables) {
-            let times = leaf.times(self.steps);
-            let passes = |s: &&&HeldStream| {
-                times.overlaps(s.min_ts, s.max_ts) && leaf.selector.matches(s.labels.as_ref())
+            let range = leaf.time_range(self.steps);
+            let is_selected = |s: &&&StreamStats| {
+                range.overlaps(s.min_ts, s.max_ts) && leaf.selector.matches(s.labels.as_ref())
             };
-            let (streams, of_memory) =
-                memory.values().filter(passes).fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
-            check_streams(&leaf.selector, table.streams().len().max(streams), self.limits)?;
-            bytes += of_memory + bytes_of(table.streams());
+            let (streams, ingester_bytes) =
+                by_id.values().filter(is_selected).fold((0, 0), |(n, bytes), s| (n + 1, bytes + s.bytes));
+            check_cardinality(&leaf.selector, table.streams().len().max(streams), self.limits)?;
+            bytes += ingester_bytes + total_bytes(table.streams());
             check_bytes(bytes, self.limits)?;
         }
         Ok(())
     }
 
-    /// Asks ingesters for the states of their entries, each entry once and without those that the table has.
+    /// Aggregates the ingesters' entries, deduplicated across replicas and against the table.
     ///
-    /// `first` is the answer of a single ingester to [`Self::at_once`]. It is returned if there is nothing to leave out. Returns
-    /// `None` if an ingester was lost meanwhile.
-    async fn memory(
+    /// `speculative` is the result of [`Self::aggregate_speculatively`]. It is reused if no entry has to be
+    /// excluded. Returns `None` if an ingester became unreachable during the attempt.
+    async fn aggregate_ingesters(
         &self,
-        mut held: StreamsByIngester,
+        mut listings: StreamsByIngester,
         mut tables: Vec<Arc<TableStreams>>,
-        first: Option<Vec<MetricResult>>,
+        speculative: Option<Vec<MetricResult>>,
     ) -> Result<Option<Vec<MetricResult>>> {
-        let mut plan = self.plan(&held, &tables);
-        // Ingesters mostly disagree because a push is on its way.
-        for _ in 0..DISPUTE_ATTEMPTS {
-            if plan.disputed > DISPUTED_MAX {
-                (held, tables) = self.held_and_table().await?;
-                plan = self.plan(&held, &tables);
+        let mut plan = self.plan(&listings, &tables);
+        // Replicas usually diverge only because a push is in flight, so a new listing often agrees.
+        for _ in 0..MAX_DIVERGENCE_RETRIES {
+            if plan.divergent_entries > MAX_DIVERGENT_ENTRIES {
+                (listings, tables) = self.list_streams().await?;
+                plan = self.plan(&listings, &tables);
             }
         }
-        let Some(compared) = self.compare(&held, &plan).await? else { return Ok(None) };
-        let mut exclude = replicas::exclusions(compared, &plan.evaluated.keys().copied().collect::<Vec<_>>());
-        if first.is_some() && exclude.is_empty() {
-            return Ok(first);
+        let Some(compared) = self.fetch_identities(&listings, &plan).await? else { return Ok(None) };
+        let mut exclude =
+            replicas::exclusions(compared, &plan.evaluators.keys().copied().collect::<Vec<_>>());
+        if speculative.is_some() && exclude.is_empty() {
+            return Ok(speculative);
         }
-        let tasks = plan.evaluated.into_iter().map(|(n, skip)| {
-            let (position, held) = &held[n];
+        let tasks = plan.evaluators.into_iter().map(|(n, skip)| {
+            let (position, listing) = &listings[n];
             let source = MemorySource {
                 version: self.snapshot.version,
-                cut: Some(held.cut),
+                read_lsn: Some(listing.read_lsn),
                 skip: Arc::new(skip),
                 exclude: Arc::new(exclude.remove(&n).unwrap_or_default()),
             };
             let ingester = self.replicas.view().ingesters()[*position].service.clone();
             (*position, async move { ingester.query_metric(self.task.clone(), source).await })
         });
-        let results = self.replicas.ask_these(tasks).await?;
+        let results = self.replicas.query_assigned(tasks).await?;
         Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
     }
 
-    fn plan(&self, held: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
+    fn plan(&self, listings: &StreamsByIngester, tables: &[Arc<TableStreams>]) -> Plan {
         let view = self.replicas.view();
-        let streams: Vec<&[HeldStream]> = held.iter().map(|(_, held)| &held.streams[..]).collect();
-        let table = |s: &HeldStream| {
-            let times = tables.iter().filter_map(|t| t.times(s));
-            times.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+        let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
+        let table_bounds = |s: &StreamStats| {
+            let bounds = tables.iter().filter_map(|t| t.time_bounds(s));
+            bounds.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
         };
-        let positions = |numbers: &[usize]| numbers.iter().map(|n| held[*n].0).collect::<Vec<_>>();
-        let sure_without = |numbers: &[usize]| self.replicas.is_sure_without(&positions(numbers));
-        // A hash of the query decides, so that different queries go to different ingesters.
-        let names = held.iter().map(|(position, _)| &*view.ingesters()[*position].name);
+        let positions = |indexes: &[usize]| indexes.iter().map(|n| listings[*n].0).collect::<Vec<_>>();
+        let has_quorum_without =
+            |indexes: &[usize]| self.replicas.has_read_quorum_without(&positions(indexes));
+        // Rendezvous hashing on the query text spreads different queries across the ingesters.
+        let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
         let preference: Vec<usize> = rank(&self.task.query, names).collect();
-        replicas::plan(&streams, table, view.write_quorum(), sure_without, &preference)
+        replicas::plan(&streams, table_bounds, view.write_quorum(), has_quorum_without, &preference)
     }
 
-    /// Collects the identities of the entries that have to be compared. Returns `None` if an ingester was lost meanwhile.
-    async fn compare(&self, held: &StreamsByIngester, plan: &Plan) -> Result<Option<IdentitiesBySide>> {
-        let compared = Mutex::new((IdentitiesBySide::new(), 0));
-        let take = |side, identities: Vec<Identity>| {
+    /// Fetches the entry identities that `plan` needs for deduplication. Returns `None` if an ingester became
+    /// unreachable during the attempt.
+    async fn fetch_identities(
+        &self,
+        listings: &StreamsByIngester,
+        plan: &Plan,
+    ) -> Result<Option<IdentitiesBySource>> {
+        let compared = Mutex::new((IdentitiesBySource::new(), 0));
+        let add = |source, identities: Vec<Identity>| {
             let mut compared = compared.lock();
             compared.1 += identities.len();
-            compared.0.entry(side).or_default().extend(identities);
-            check_identities(compared.1, COMPARED_MAX)
+            compared.0.entry(source).or_default().extend(identities);
+            check_identity_limit(compared.1, MAX_COMPARED_ENTRIES)
         };
-        let of = |side| plan.compared.get(&side).map_or_else(Vec::new, |s| replicas::requests(s));
+        let requests_for =
+            |source| plan.compared.get(&source).map_or_else(Vec::new, |s| replicas::group_requests(s));
         let table = async {
-            for (range, streams) in of(Side::Table) {
-                for identities in self.identities_of_table(range, streams).await? {
-                    take(Side::Table, identities)?;
+            for (range, streams) in requests_for(Source::Table) {
+                for identities in self.table_identities(range, streams).await? {
+                    add(Source::Table, identities)?;
                 }
             }
             Ok(())
         };
-        let memory = held.iter().enumerate().map(|(n, (position, held))| {
+        let ingester_requests = listings.iter().enumerate().map(|(n, (position, listing))| {
             let ingester = self.replicas.view().ingesters()[*position].service.clone();
-            let (take, requests) = (&take, of(Side::Ingester(n)));
-            let ask = async move {
+            let (add, requests) = (&add, requests_for(Source::Ingester(n)));
+            let fetch = async move {
                 for (range, streams) in requests {
                     let (tenant, removals) = (self.task.tenant.clone(), self.task.removals.clone());
                     let task = IdentitiesTask { tenant, range, streams, removals };
-                    let identities = ingester.identities(task, self.snapshot.version, held.cut).await?;
-                    take(Side::Ingester(n), identities)?;
+                    let identities =
+                        ingester.identities(task, self.snapshot.version, listing.read_lsn).await?;
+                    add(Source::Ingester(n), identities)?;
                 }
                 Ok(())
             };
-            (*position, ask)
+            (*position, fetch)
         });
-        let (all, ()) = try_join(self.replicas.ask_these(memory), table).await?;
+        let (all, ()) = try_join(self.replicas.query_assigned(ingester_requests), table).await?;
         Ok(all.map(|_| compared.into_inner().0))
     }
 
-    async fn identities_of_table(
-        &self,
-        range: TimeRange,
-        streams: Vec<StreamId>,
-    ) -> Result<Vec<Vec<Identity>>> {
-        // The query selects these streams, so blocks without selected streams can't have them.
+    async fn table_identities(&self, range: TimeRange, streams: Vec<StreamId>) -> Result<Vec<Vec<Identity>>> {
+        // These streams match the query's selectors, so the selectors can prune blocks here too.
         let selectors = self.selectors();
         let blocks = self.snapshot.select(range, &selectors);
-        let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::of(blocks, &self.rules, range);
+        let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
         let task = IdentitiesTask { tenant: self.task.tenant.clone(), range, streams, removals };
-        let ask = |querier: Arc<dyn Querier>, blocks| {
+        let send = |querier: Arc<dyn Querier>, blocks| {
             let task = task.clone();
             async move { querier.identities(task, blocks).await }
         };
         let view = self.replicas.view();
-        metadata::by_querier(self.frontend, view, &self.task.tenant, blocks, ask).await
+        metadata::fan_out_to_queriers(self.frontend, view, &self.task.tenant, blocks, send).await
     }
 
-    /// Asks queriers for the states of the table's entries. Each task has all blocks, because a querier must see all entries of
-    /// a stream to count each once. If there is much to read and there are several queriers, each gets a share of the streams.
-    async fn blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
+    /// Aggregates the table's entries on the queriers.
+    ///
+    /// Large scans are sharded by stream. Every shard receives all blocks, because deduplication needs all
+    /// entries of a stream on one querier.
+    async fn aggregate_blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
         let leaves = self.query.leaves();
-        let wanted = |b: &&Arc<BlockEntry>| {
-            leaves.iter().any(|l| b.summary.may_hold(&l.selector, l.times(self.steps)))
+        let is_candidate = |b: &&Arc<BlockEntry>| {
+            leaves.iter().any(|l| b.summary.may_contain(&l.selector, l.time_range(self.steps)))
         };
-        let wanted = self.snapshot.blocks.iter().filter(wanted);
-        let RemainingBlocks { blocks: wanted, removals, .. } =
-            RemainingBlocks::of(wanted, &self.rules, hull(self.query, self.steps));
-        stats.blocks_pruned = (self.snapshot.blocks.len() - wanted.len()) as u64;
-        if wanted.is_empty() {
+        let candidates = self.snapshot.blocks.iter().filter(is_candidate);
+        let RemainingBlocks { blocks: candidates, removals, .. } =
+            RemainingBlocks::new(candidates, &self.rules, read_range(self.query, self.steps));
+        stats.blocks_pruned = (self.snapshot.blocks.len() - candidates.len()) as u64;
+        if candidates.is_empty() {
             return Ok(Vec::new());
         }
         let view = self.replicas.view();
-        let bytes = wanted.iter().map(|b| b.summary.raw_bytes).sum();
-        let shards = shards(bytes, view.queriers().len(), self.limits.max_query_parallelism);
-        let blocks: Vec<_> = wanted.into_iter().map(|b| block_ref(b)).collect();
+        let bytes = candidates.iter().map(|b| b.summary.raw_bytes).sum();
+        let shard_count = shard_count(bytes, view.queriers().len(), self.limits.max_query_parallelism);
+        let blocks: Vec<_> = candidates.into_iter().map(|b| block_ref(b)).collect();
         let key = format!("{}/{}", self.task.tenant, self.task.query);
-        let tasks = (0..shards).map(|shard| {
+        let tasks = (0..shard_count).map(|shard| {
             let task = MetricTask { removals: removals.clone(), ..self.task.clone() };
             let blocks = &blocks;
-            let route = Route { tenant: &self.task.tenant, key: &key, part: shard };
-            let shard = Shard { number: shard as u32, count: shards as u32 };
+            let route = Route { tenant: &self.task.tenant, key: &key, shard };
+            let shard = Shard { index: shard as u32, count: shard_count as u32 };
             async move {
                 let run = |querier: Arc<dyn Querier>| {
                     let (task, blocks) = (task.clone(), blocks.clone());
@@ -540,22 +580,22 @@ impl Attempt<'_> {
                 self.frontend.queriers.run(view, route, run).await
             }
         });
-        let mut results = Vec::with_capacity(shards);
-        for (result, waited) in try_join_all(tasks).await? {
-            stats.queue_seconds += waited;
+        let mut results = Vec::with_capacity(shard_count);
+        for (result, queue_seconds) in try_join_all(tasks).await? {
+            stats.queue_seconds += queue_seconds;
             results.push(result);
         }
         Ok(results)
     }
 }
 
-/// Raw bytes of lines for which a task of its own is worthwhile. A querier scans them in some tenths of a second.
-const SHARD_BYTES: u64 = 256 << 20;
+/// Minimum uncompressed bytes per shard. A querier scans this much in a few hundred milliseconds.
+const MIN_SHARD_BYTES: u64 = 256 << 20;
 
-/// Returns the number of tasks for a scan of so many raw bytes.
-fn shards(bytes: u64, queriers: usize, parallelism_max: usize) -> usize {
-    let worth = usize::try_from(bytes / SHARD_BYTES).unwrap_or(usize::MAX);
-    worth.min(queriers).min(parallelism_max).max(1)
+/// Returns the number of shards for a scan of `bytes` uncompressed bytes.
+fn shard_count(bytes: u64, queriers: usize, max_parallelism: usize) -> usize {
+    let by_size = usize::try_from(bytes / MIN_SHARD_BYTES).unwrap_or(usize::MAX);
+    by_size.min(queriers).min(max_parallelism).max(1)
 }
 
 #[cfg(test)]

@@ -1,63 +1,68 @@
-//! Parses queries and selectors. Most take some microseconds. Those with large regular expressions are parsed on a thread for such
-//! work, and the memory that they take is reserved.
+//! Query and selector parsing. Most queries parse inline, in microseconds. Queries with large regular
+//! expressions are parsed on the work pool and reserve memory for the compiled expressions.
 
 use skald_logql::ast::Expr;
-use skald_logql::{ParseError, ParseOptions, parse_selector_within, parse_within};
+use skald_logql::{ParseError, ParseOptions, parse_selector_with_budget, parse_with_budget};
 use skald_model::regex::RegexBudget;
 use skald_model::{Limits, Result, Selector, TenantId};
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_runtime::pool::Cancellation;
 
 use crate::Frontend;
 
-/// A parsed query, with the memory that its regular expressions take.
+/// A parsed query, with the memory reservation for its regular expressions.
 pub(crate) struct ParsedQuery {
     pub(crate) expr: Expr,
-    pub(crate) memory: QueryShare,
+    pub(crate) memory: QueryReservation,
 }
 
 impl Frontend {
-    /// Parses a query as the tenant's limits say.
+    /// Parses a query with the tenant's parser options.
     pub(crate) async fn parse(&self, tenant: &TenantId, query: &str, limits: &Limits) -> Result<ParsedQuery> {
         let options = ParseOptions { loki_strict: limits.loki_strict };
         let text = query.to_owned();
-        let parse = move |expressions: &mut RegexBudget| parse_within(&text, options, expressions);
-        let (expr, memory) = self.compile(tenant, parse).await?;
+        let parse = move |budget: &mut RegexBudget| parse_with_budget(&text, options, budget);
+        let (expr, memory) = self.parse_within_budget(tenant, parse).await?;
         Ok(ParsedQuery { expr, memory })
     }
 
     /// Parses the selectors of a request. Their regular expressions share the budget of one query.
-    pub(crate) async fn selectors(
+    pub(crate) async fn parse_selectors(
         &self,
         tenant: &TenantId,
-        texts: &[String],
+        selectors: &[String],
         options: ParseOptions,
         allow_empty: bool,
-    ) -> Result<(Vec<Selector>, QueryShare)> {
-        let texts = texts.to_vec();
-        let parse = move |expressions: &mut RegexBudget| {
-            texts.iter().map(|text| parse_selector_within(text, options, allow_empty, expressions)).collect()
+    ) -> Result<(Vec<Selector>, QueryReservation)> {
+        let selectors = selectors.to_vec();
+        let parse = move |budget: &mut RegexBudget| {
+            selectors
+                .iter()
+                .map(|selector| parse_selector_with_budget(selector, options, allow_empty, budget))
+                .collect()
         };
-        self.compile(tenant, parse).await
+        self.parse_within_budget(tenant, parse).await
     }
 
-    async fn compile<T: Send + 'static>(
+    /// Runs `parse` inline with a small regex budget. If it exceeds that, runs it again on the work pool with
+    /// the full budget.
+    async fn parse_within_budget<T: Send + 'static>(
         &self,
         tenant: &TenantId,
         parse: impl Fn(&mut RegexBudget) -> std::result::Result<T, ParseError> + Send + 'static,
-    ) -> Result<(T, QueryShare)> {
-        let mut memory = self.memory.share_of(tenant);
-        let mut expressions = RegexBudget::quick();
-        let parsed = parse(&mut expressions);
-        if !expressions.is_exceeded() {
+    ) -> Result<(T, QueryReservation)> {
+        let mut memory = self.memory.new_tenant_reservation(tenant);
+        let mut budget = RegexBudget::quick();
+        let parsed = parse(&mut budget);
+        if !budget.is_exceeded() {
             return Ok((parsed?, memory));
         }
         let bounds = self.memory.bounds();
         let parse = move |_: &Cancellation| {
-            let mut expressions = RegexBudget::new(bounds.expression_bytes);
-            match parse(&mut expressions) {
-                Err(_) if expressions.is_exceeded() => Err(bounds.expressions_error()),
-                parsed => Ok((parsed?, expressions.used())),
+            let mut budget = RegexBudget::new(bounds.expression_bytes);
+            match parse(&mut budget) {
+                Err(_) if budget.is_exceeded() => Err(bounds.regex_memory_error()),
+                parsed => Ok((parsed?, budget.used())),
             }
         };
         let ((parsed, bytes), _) = self.pool.run_for(tenant, parse).await?;

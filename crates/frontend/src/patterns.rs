@@ -1,4 +1,4 @@
-//! Answers requests for patterns. The patterns of a stream come from the replica that has counted most of its lines.
+//! Pattern queries. The patterns of each stream come from the replica that has counted the most lines of it.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use skald_rpc::Ingester;
 use skald_rpc::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 
 use crate::Frontend;
-use crate::replicas::{Replicas, Warnings, counted_elsewhere};
+use crate::replicas::{Replicas, Warnings, streams_to_skip};
 
 pub(crate) async fn run(frontend: &Frontend, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-    let limits = frontend.limits.of(&query.tenant);
+    let limits = frontend.limits.for_tenant(&query.tenant);
     let parsed = frontend.parse(&query.tenant, &query.query, &limits).await?;
     let Expr::Log(log) = parsed.expr else { return Ok(Vec::new()) };
     if query.end < query.start {
@@ -24,35 +24,35 @@ pub(crate) async fn run(frontend: &Frontend, query: PatternsQuery) -> Result<Vec
         step: query.step,
         exclude: Vec::new(),
     };
-    frontend.timed(&limits, collect(frontend, task)).await
+    frontend.with_query_timeout(&limits, execute(frontend, task)).await
 }
 
-async fn collect(frontend: &Frontend, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-    // There is no place for warnings in the answer.
+async fn execute(frontend: &Frontend, task: PatternsTask) -> Result<Vec<PatternSeries>> {
+    // Pattern responses cannot carry warnings, so they are discarded.
     let warnings = Warnings::default();
     let replicas = frontend.replicas(&task.tenant, frontend.topology.view(), &warnings);
-    replicas.until_settled(|| attempt(&replicas, &task)).await
+    replicas.retry_on_ingester_loss(|| attempt(&replicas, &task)).await
 }
 
-/// Asks the ingesters once. Returns `None` if an ingester was lost meanwhile.
+/// Runs one fan-out to the ingesters. Returns `None` if an ingester became unreachable during the attempt.
 async fn attempt(replicas: &Replicas, task: &PatternsTask) -> Result<Option<Vec<PatternSeries>>> {
-    let ask = |i: Arc<dyn Ingester>, exclude| {
+    let send = |ingester: Arc<dyn Ingester>, exclude| {
         let task = PatternsTask { exclude, ..task.clone() };
-        async move { i.patterns(task).await }
+        async move { ingester.patterns(task).await }
     };
-    let answers = if replicas.is_single() {
-        Some(replicas.ask(|i| ask(i, Vec::new())).await?)
+    let responses = if replicas.is_single() {
+        Some(replicas.query_all(|ingester| send(ingester, Vec::new())).await?)
     } else {
-        let count = |i: Arc<dyn Ingester>| {
+        let count = |ingester: Arc<dyn Ingester>| {
             let task = task.clone();
-            async move { i.pattern_streams(task).await }
+            async move { ingester.pattern_streams(task).await }
         };
-        let (positions, counts): (Vec<_>, Vec<_>) = replicas.ask(count).await?.into_iter().unzip();
-        let questions = positions.into_iter().zip(counted_elsewhere(&counts)).map(|(position, elsewhere)| {
+        let (positions, counts): (Vec<_>, Vec<_>) = replicas.query_all(count).await?.into_iter().unzip();
+        let requests = positions.into_iter().zip(streams_to_skip(&counts)).map(|(position, excluded)| {
             let ingester = replicas.view().ingesters()[position].service.clone();
-            (position, ask(ingester, elsewhere.into_iter().collect()))
+            (position, send(ingester, excluded.into_iter().collect()))
         });
-        replicas.ask_these(questions).await?
+        replicas.query_assigned(requests).await?
     };
-    Ok(answers.map(|all| PatternSeries::join(all.into_iter().flat_map(|(_, series)| series))))
+    Ok(responses.map(|all| PatternSeries::merge_all(all.into_iter().flat_map(|(_, series)| series))))
 }

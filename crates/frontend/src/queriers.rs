@@ -1,5 +1,8 @@
-//! Sends tasks to queriers. A task goes to the querier that is likely to have its blocks cached, and to the next one if that is
-//! busy or gone. If all are busy, it waits until it is its tenant's turn.
+//! Task scheduling across queriers, with cache affinity and failover.
+//!
+//! Rendezvous hashing routes a task to the querier that is likely to have its blocks cached. If that querier
+//! is busy or unavailable, the task goes to the next one. If all are busy, the task waits in a per-tenant
+//! [`FairQueue`].
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -12,38 +15,39 @@ use skald_model::{Error, Kind, Result, TenantId};
 use skald_rpc::Querier;
 use skald_runtime::FairQueue;
 
-/// Most queriers that a task is tried at.
-const TRIES: usize = 3;
+/// Maximum number of queriers that one task is sent to.
+const MAX_ATTEMPTS: usize = 3;
 
-/// Sends tasks to queriers. Clones share the queue.
+/// Schedules tasks on queriers. Clones share the fair queue and the task counts.
 #[derive(Clone)]
-pub(crate) struct Queriers {
+pub(crate) struct QuerierPool {
     queue: FairQueue<TenantId>,
-    /// Number of running tasks by querier.
+    /// Number of running tasks by querier name.
     running: Arc<Mutex<HashMap<String, usize>>>,
-    /// Most tasks that a querier gets at a time.
-    tasks_max: usize,
+    /// Maximum number of concurrent tasks per querier.
+    max_tasks: usize,
 }
 
-/// Decides which querier gets a task.
+/// The routing parameters of a task.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route<'a> {
-    /// The tenant of the task.
+    /// The tenant under which the task is queued.
     pub(crate) tenant: &'a TenantId,
-    /// Tasks with the same key go to the same querier.
+    /// Tasks with the same key prefer the same querier.
     pub(crate) key: &'a str,
-    /// Tasks with the same key and different parts go to different queriers.
-    pub(crate) part: usize,
+    /// Different shards of the same key prefer different queriers.
+    pub(crate) shard: usize,
 }
 
-impl Queriers {
-    pub(crate) fn new(queue: FairQueue<TenantId>, tasks_max: usize) -> Self {
-        Self { queue, running: Arc::default(), tasks_max: tasks_max.max(1) }
+impl QuerierPool {
+    pub(crate) fn new(queue: FairQueue<TenantId>, max_tasks: usize) -> Self {
+        Self { queue, running: Arc::default(), max_tasks: max_tasks.max(1) }
     }
 
-    /// Runs a task. Returns the answer and the seconds that the task waited for its turn.
+    /// Runs a task. Returns its result and the seconds it spent in the queue.
     ///
-    /// If a querier can't be reached, another one runs the task. The first may have begun with it, but tasks change nothing.
+    /// If a querier is unavailable, the task is retried on another one. Tasks are read-only, so a retry is
+    /// safe even if the first querier had already started.
     pub(crate) async fn run<T, F>(
         &self,
         view: &View,
@@ -53,55 +57,56 @@ impl Queriers {
     where
         F: Future<Output = Result<T>>,
     {
-        let mut untried = view.queriers_for(route.key);
+        let mut untried = view.ranked_queriers(route.key);
         if untried.is_empty() {
-            return Err(Error::unavailable("no querier is known yet; the query can be repeated"));
+            return Err(Error::unavailable("no querier is available yet; retry the query"));
         }
         let count = untried.len();
-        untried.rotate_left(route.part % count);
-        let (_slot, waited) = self.queue.enter(route.tenant, self.tasks_max.saturating_mul(count)).await?;
-        let mut outcome = Err(Error::internal("a task was not tried"));
-        for _ in 0..TRIES.min(count) {
+        untried.rotate_left(route.shard % count);
+        let (_permit, queue_time) =
+            self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await?;
+        let mut result = Err(Error::internal("task was never attempted"));
+        for _ in 0..MAX_ATTEMPTS.min(count) {
             let member = untried.remove(self.choose(&untried));
             let running = RunningTask::new(self, &member.name);
-            outcome = task(member.service.clone()).await;
+            result = task(member.service.clone()).await;
             drop(running);
-            match &outcome {
+            match &result {
                 Err(error) if error.kind == Kind::Unavailable => {
-                    tracing::debug!(querier = member.name, %error, "a task is tried at another querier");
+                    tracing::debug!(querier = member.name, %error, "querier is unavailable, failing over");
                 }
                 _ => break,
             }
         }
-        outcome.map(|value| (value, waited.as_secs_f64()))
+        result.map(|value| (value, queue_time.as_secs_f64()))
     }
 
-    /// Returns the position of the first member that is not busy, or of the one with the fewest tasks.
+    /// Returns the index of the first member below the task limit, or else of the least loaded one.
     fn choose(&self, members: &[&Member<dyn Querier>]) -> usize {
         let running = self.running.lock();
         let tasks = |m: &&Member<dyn Querier>| running.get(&m.name).copied().unwrap_or(0);
-        let free = members.iter().position(|m| tasks(m) < self.tasks_max);
-        let least = || (0..members.len()).min_by_key(|i| tasks(&members[*i]));
-        free.or_else(least).unwrap_or(0)
+        let available = members.iter().position(|m| tasks(m) < self.max_tasks);
+        let least_loaded = || (0..members.len()).min_by_key(|i| tasks(&members[*i]));
+        available.or_else(least_loaded).unwrap_or(0)
     }
 }
 
-/// Counts a task as running until it is dropped.
+/// Guard that counts a task as running on a querier until it is dropped.
 struct RunningTask {
-    queriers: Queriers,
+    pool: QuerierPool,
     name: String,
 }
 
 impl RunningTask {
-    fn new(queriers: &Queriers, name: &str) -> Self {
-        *queriers.running.lock().entry(name.to_owned()).or_default() += 1;
-        Self { queriers: queriers.clone(), name: name.to_owned() }
+    fn new(pool: &QuerierPool, name: &str) -> Self {
+        *pool.running.lock().entry(name.to_owned()).or_default() += 1;
+        Self { pool: pool.clone(), name: name.to_owned() }
     }
 }
 
 impl Drop for RunningTask {
     fn drop(&mut self) {
-        let mut running = self.queriers.running.lock();
+        let mut running = self.pool.running.lock();
         if let Some(tasks) = running.get_mut(&self.name) {
             *tasks -= 1;
             if *tasks == 0 {
@@ -119,74 +124,75 @@ mod tests {
     use skald_rpc::tasks::StreamsTask;
     use tokio::sync::Semaphore;
 
-    fn queriers(tasks_max: usize) -> Queriers {
-        Queriers::new(FairQueue::new(10, None), tasks_max)
+    fn new_pool(max_tasks: usize) -> QuerierPool {
+        QuerierPool::new(FairQueue::new(10, None), max_tasks)
     }
 
-    async fn ask(querier: Arc<dyn Querier>) -> Result<usize> {
+    async fn list_streams(querier: Arc<dyn Querier>) -> Result<usize> {
         let range = skald_model::TimeRange::ALL;
         let task = StreamsTask { tenant: tenant(), range, selectors: [].into(), removals: None };
         Ok(querier.streams(task, Vec::new()).await?.len())
     }
 
-    fn asked(members: &[Arc<FakeQuerier>]) -> Vec<usize> {
-        members.iter().map(|m| m.asked.lock().len()).collect()
+    fn call_counts(members: &[Arc<FakeQuerier>]) -> Vec<usize> {
+        members.iter().map(|m| m.calls.lock().len()).collect()
     }
 
     #[tokio::test]
-    async fn a_task_of_a_querier_that_is_gone_goes_to_another() {
+    async fn fails_over_to_next_querier() {
         let members = [(); 4].map(|()| Arc::new(FakeQuerier::default()));
         let view = view(&[], &members, 1, &[]);
-        let (queriers, tenant) = (queriers(1), tenant());
-        let route = Route { tenant: &tenant, key: "k", part: 0 };
-        queriers.run(&view, route, ask).await.unwrap();
-        queriers.run(&view, route, ask).await.unwrap();
-        let best = asked(&members).iter().position(|n| *n == 2).expect("always the same");
-        *members[best].is_down.lock() = true;
-        queriers.run(&view, route, ask).await.unwrap();
-        assert_eq!(asked(&members).iter().sum::<usize>(), 4);
+        let (pool, tenant) = (new_pool(1), tenant());
+        let route = Route { tenant: &tenant, key: "k", shard: 0 };
+        pool.run(&view, route, list_streams).await.unwrap();
+        pool.run(&view, route, list_streams).await.unwrap();
+        let preferred =
+            call_counts(&members).iter().position(|n| *n == 2).expect("routing should be deterministic");
+        *members[preferred].is_down.lock() = true;
+        pool.run(&view, route, list_streams).await.unwrap();
+        assert_eq!(call_counts(&members).iter().sum::<usize>(), 4);
         for m in &members {
             *m.is_down.lock() = true;
         }
-        let error = queriers.run(&view, route, ask).await.unwrap_err();
+        let error = pool.run(&view, route, list_streams).await.unwrap_err();
         assert_eq!(error.kind, Kind::Unavailable);
-        assert_eq!(asked(&members).iter().sum::<usize>(), 4 + TRIES);
-        assert!(queriers.running.lock().is_empty());
-        // What is wrong with the question is wrong everywhere.
-        let wrong = |_| async { Err::<(), _>(Error::invalid("no")) };
-        assert_eq!(queriers.run(&view, route, wrong).await.unwrap_err().message, "no");
+        assert_eq!(call_counts(&members).iter().sum::<usize>(), 4 + MAX_ATTEMPTS);
+        assert!(pool.running.lock().is_empty());
+        // An invalid request is not retried, because it would fail on every querier.
+        let invalid = |_| async { Err::<(), _>(Error::invalid("no")) };
+        assert_eq!(pool.run(&view, route, invalid).await.unwrap_err().message, "no");
     }
 
     #[tokio::test]
-    async fn a_busy_querier_passes_to_the_next_and_then_tasks_wait() {
+    async fn spills_to_next_querier_then_queues() {
         let gate = Arc::new(Semaphore::new(0));
         let members =
             [(); 2].map(|()| Arc::new(FakeQuerier { gate: Some(gate.clone()), ..FakeQuerier::default() }));
         let view = view(&[], &members, 1, &[]);
-        let (queriers, tenant) = (queriers(2), tenant());
-        let route = Route { tenant: &tenant, key: "k", part: 0 };
-        let mut tasks: Vec<_> = (0..5).map(|_| queriers.run(&view, route, ask).boxed()).collect();
+        let (pool, tenant) = (new_pool(2), tenant());
+        let route = Route { tenant: &tenant, key: "k", shard: 0 };
+        let mut tasks: Vec<_> = (0..5).map(|_| pool.run(&view, route, list_streams).boxed()).collect();
         for task in &mut tasks {
             assert!(task.now_or_never().is_none());
         }
-        assert_eq!(asked(&members), [2, 2]);
-        // Who goes away makes room.
+        assert_eq!(call_counts(&members), [2, 2]);
+        // Cancelling a task releases its permit.
         drop(tasks.remove(0));
         assert!((&mut tasks[3]).now_or_never().is_none());
-        assert_eq!(asked(&members).iter().sum::<usize>(), 5);
+        assert_eq!(call_counts(&members).iter().sum::<usize>(), 5);
         gate.add_permits(4);
         futures::future::try_join_all(tasks).await.unwrap();
-        assert!(queriers.running.lock().is_empty());
+        assert!(pool.running.lock().is_empty());
     }
 
     #[tokio::test]
-    async fn parts_of_a_task_go_to_different_queriers() {
+    async fn routes_shards_to_different_queriers() {
         let members = [(); 3].map(|()| Arc::new(FakeQuerier::default()));
         let view = view(&[], &members, 1, &[]);
-        let (queriers, tenant) = (queriers(8), tenant());
-        for part in 0..3 {
-            queriers.run(&view, Route { tenant: &tenant, key: "k", part }, ask).await.unwrap();
+        let (pool, tenant) = (new_pool(8), tenant());
+        for shard in 0..3 {
+            pool.run(&view, Route { tenant: &tenant, key: "k", shard }, list_streams).await.unwrap();
         }
-        assert_eq!(asked(&members), [1, 1, 1]);
+        assert_eq!(call_counts(&members), [1, 1, 1]);
     }
 }

@@ -1,10 +1,11 @@
-//! Asks the ingesters for their parts of a query.
+//! Quorum reads: fans a query out to the ingesters and tracks which of them are missing.
 //!
-//! All ingesters are asked, because each may hold entries that nobody else has. Those that do not answer, and those that the
-//! view knows to be absent, are *lacking*. The query goes on without them as long as the answers of the others are sure to
-//! be complete ([`View::is_sure_without`]). Otherwise it fails and names them, unless the tenant accepts partial answers.
+//! Every ingester is queried, because any of them may hold the only reachable copy of an entry. An ingester
+//! is *missing* if it is unreachable or if the view lists it as absent. The query continues as long as the
+//! others form a read quorum ([`View::has_read_quorum_without`]). Otherwise it fails with the names of the
+//! missing ingesters, unless the tenant allows partial results.
 
-mod compare;
+mod dedup;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -20,19 +21,21 @@ use prometheus::IntCounter;
 use skald_cluster::View;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::Ingester;
-use skald_rpc::frontend::PARTIAL_RESULT;
+use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use tokio::time::Instant;
 
-pub(crate) use self::compare::{COMPARED_MAX, IdentitiesBySide, Identity, exclusions, requests};
-pub(crate) use self::plan::{Plan, Side, counted_elsewhere, once, plan};
+pub(crate) use self::dedup::{
+    IdentitiesBySource, Identity, MAX_COMPARED_ENTRIES, exclusions, group_requests,
+};
+pub(crate) use self::plan::{Plan, Source, dedup_streams, plan, streams_to_skip};
 
-/// Once the answers of some ingesters suffice, the others get at least this much more time. They get as much time again as
-/// the first ones took, if that is more.
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
-/// Longest time in which an ingester that works on a task must answer a small question, to show that it is alive.
+/// Minimum time that stragglers get once a read quorum has responded. If the quorum took longer than this,
+/// they get as long as it took.
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// Timeout of the liveness probe for an ingester that is running a long task.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The warnings that go with an answer. Clones share them.
+/// The warnings of a query response. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Warnings(Arc<Mutex<BTreeSet<String>>>);
 
@@ -41,44 +44,45 @@ impl Warnings {
         self.0.lock().insert(warning);
     }
 
-    /// Returns the warnings, each once.
-    pub(crate) fn list(&self) -> Vec<String> {
+    /// Returns the distinct warnings, sorted.
+    pub(crate) fn to_vec(&self) -> Vec<String> {
         self.0.lock().iter().cloned().collect()
     }
 }
 
-/// Options for asking ingesters.
+/// Options for a fan-out to the ingesters.
 #[derive(Clone, Debug)]
-pub(crate) struct AskOptions {
-    /// Longest time that an ingester may take if the query can go on without it.
+pub(crate) struct FanOutOptions {
+    /// Timeout for an ingester that is not needed for the read quorum.
     pub(crate) timeout: Duration,
-    /// True if the tenant accepts partial answers.
+    /// Whether the tenant allows partial results.
     pub(crate) allows_partial: bool,
-    /// Gets a warning if an answer is partial.
+    /// Receives a warning if the result is partial.
     pub(crate) warnings: Warnings,
-    /// Counts the ingesters that were lacking.
-    pub(crate) lacking_total: IntCounter,
+    /// Counts ingesters that were marked as missing.
+    pub(crate) failures_total: IntCounter,
 }
 
-/// The ingesters that one attempt of a query asks.
+/// The ingesters of one query attempt.
 pub(crate) struct Replicas {
     view: Arc<View>,
-    options: AskOptions,
-    /// The ingesters that did not answer, by their position in the view, with the error.
-    lacking: Mutex<BTreeMap<usize, Error>>,
+    options: FanOutOptions,
+    /// The error of each unreachable ingester, by position in the view.
+    missing: Mutex<BTreeMap<usize, Error>>,
 }
 
 impl Replicas {
-    pub(crate) fn new(view: Arc<View>, options: AskOptions) -> Self {
-        Self { view, options, lacking: Mutex::default() }
+    pub(crate) fn new(view: Arc<View>, options: FanOutOptions) -> Self {
+        Self { view, options, missing: Mutex::default() }
     }
 
-    /// Returns the view that the ingesters were taken from.
+    /// Returns the cluster view that ingester positions refer to.
     pub(crate) fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// Returns true if one ingester has all entries that the table lacks.
+    /// Returns `true` if the cluster has one unreplicated ingester, which therefore holds all unflushed
+    /// entries.
     pub(crate) fn is_single(&self) -> bool {
         self.view.ingesters().len() == 1
             && self.view.replication_factor() == 1
@@ -86,209 +90,222 @@ impl Replicas {
             && self.view.is_complete()
     }
 
-    /// Returns true if the others are sure to have every acknowledged entry without these ingesters and the lacking ones.
-    pub(crate) fn is_sure_without(&self, more: &[usize]) -> bool {
-        let lacking = self.lacking.lock();
-        self.is_sure(lacking.keys().chain(more))
+    /// Returns `true` if the ingesters that are neither `excluded` nor missing hold every acknowledged,
+    /// unflushed entry.
+    pub(crate) fn has_read_quorum_without(&self, excluded: &[usize]) -> bool {
+        let missing = self.missing.lock();
+        self.is_quorum_met(missing.keys().chain(excluded))
     }
 
-    fn is_sure<'a>(&self, lacking: impl Iterator<Item = &'a usize>) -> bool {
-        let present = lacking.map(|i| (&*self.view.ingesters()[*i].name, self.view.zone(*i)));
+    fn is_quorum_met<'a>(&self, missing: impl Iterator<Item = &'a usize>) -> bool {
+        let unreachable = missing.map(|i| (&*self.view.ingesters()[*i].name, self.view.zone(*i)));
         let absent = self.view.absent().iter().map(|a| (&*a.name, &*a.zone));
-        self.view.is_sure_without(present.chain(absent))
+        self.view.has_read_quorum_without(unreachable.chain(absent))
     }
 
-    /// Asks all ingesters but those that are lacking. Returns the answers with their ingesters' positions in the view.
-    pub(crate) async fn ask<T, F>(&self, question: impl Fn(Arc<dyn Ingester>) -> F) -> Result<Vec<(usize, T)>>
+    /// Sends a request to all ingesters that are not missing. Returns the responses with their positions in
+    /// the view, in that order.
+    pub(crate) async fn query_all<T, F>(
+        &self,
+        request: impl Fn(Arc<dyn Ingester>) -> F,
+    ) -> Result<Vec<(usize, T)>>
     where
         F: Future<Output = Result<T>>,
     {
-        self.check()?;
-        let asked: Vec<_> = {
-            let lacking = self.lacking.lock();
-            let there = |i: &usize| !lacking.contains_key(i);
-            (0..self.view.ingesters().len()).filter(there).collect()
+        self.check_quorum()?;
+        let targets: Vec<_> = {
+            let missing = self.missing.lock();
+            let is_reachable = |i: &usize| !missing.contains_key(i);
+            (0..self.view.ingesters().len()).filter(is_reachable).collect()
         };
-        let known: Vec<usize> = self.lacking.lock().keys().copied().collect();
-        let questions = asked.into_iter().map(|i| (i, question(self.view.ingesters()[i].service.clone())));
-        let may_leave = |pending: &[usize]| self.is_sure(known.iter().chain(pending));
-        let outcomes = gather(questions, self.options.timeout, may_leave, self.options.allows_partial).await;
-        let (mut answers, mut lost) = (Vec::with_capacity(outcomes.len()), Vec::new());
-        for (position, outcome) in outcomes {
-            match outcome {
-                Ok(answer) => answers.push((position, answer)),
-                Err(error) if is_absence(&error) => lost.push((position, error)),
+        let already_missing: Vec<usize> = self.missing.lock().keys().copied().collect();
+        let requests = targets.into_iter().map(|i| (i, request(self.view.ingesters()[i].service.clone())));
+        let has_quorum_without =
+            |pending: &[usize]| self.is_quorum_met(already_missing.iter().chain(pending));
+        let results =
+            gather_responses(requests, self.options.timeout, has_quorum_without, self.options.allows_partial)
+                .await;
+        let (mut responses, mut failed) = (Vec::with_capacity(results.len()), Vec::new());
+        for (position, result) in results {
+            match result {
+                Ok(response) => responses.push((position, response)),
+                Err(error) if is_unreachable(&error) => failed.push((position, error)),
                 Err(error) => return Err(error),
             }
         }
-        self.lose(lost)?;
-        answers.sort_by_key(|(position, _)| *position);
-        Ok(answers)
+        self.mark_missing(failed)?;
+        responses.sort_by_key(|(position, _)| *position);
+        Ok(responses)
     }
 
-    /// Asks some ingesters, each of which has to answer, however long it works. Returns `None` if one was lost meanwhile and the
-    /// query can go on without it: then the work has to be divided again.
-    pub(crate) async fn ask_these<T, F>(
+    /// Awaits requests that are assigned to specific ingesters, each for as long as its ingester stays
+    /// reachable.
+    ///
+    /// Returns `None` if an ingester becomes unreachable and the query can continue without it. The caller
+    /// must then reassign the work.
+    pub(crate) async fn query_assigned<T, F>(
         &self,
-        questions: impl IntoIterator<Item = (usize, F)>,
+        requests: impl IntoIterator<Item = (usize, F)>,
     ) -> Result<Option<Vec<(usize, T)>>>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut asked: FuturesUnordered<_> = questions
+        let mut in_flight: FuturesUnordered<_> = requests
             .into_iter()
-            .map(|(position, question)| async move {
+            .map(|(position, request)| async move {
                 tokio::select! {
                     biased;
-                    answer = question => (position, answer),
-                    error = self.is_gone(position) => (position, Err(error)),
+                    result = request => (position, result),
+                    error = self.wait_until_unreachable(position) => (position, Err(error)),
                 }
             })
             .collect();
-        let mut answers = Vec::new();
-        while let Some((position, outcome)) = asked.next().await {
-            match outcome {
-                Ok(answer) => answers.push((position, answer)),
-                Err(error) if is_absence(&error) => {
-                    self.lose(vec![(position, error)])?;
+        let mut responses = Vec::new();
+        while let Some((position, result)) = in_flight.next().await {
+            match result {
+                Ok(response) => responses.push((position, response)),
+                Err(error) if is_unreachable(&error) => {
+                    self.mark_missing(vec![(position, error)])?;
                     return Ok(None);
                 }
                 Err(error) => return Err(error),
             }
         }
-        answers.sort_by_key(|(position, _)| *position);
-        Ok(Some(answers))
+        responses.sort_by_key(|(position, _)| *position);
+        Ok(Some(responses))
     }
 
-    /// Runs `attempt` again until it loses no ingester.
-    pub(crate) async fn until_settled<T, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T>
+    /// Retries `attempt` until it completes without losing an ingester, which it signals by returning `Some`.
+    pub(crate) async fn retry_on_ingester_loss<T, F>(&self, mut attempt: impl FnMut() -> F) -> Result<T>
     where
         F: Future<Output = Result<Option<T>>>,
     {
-        // Each further attempt has one ingester less.
+        // Each retry has one ingester fewer, which bounds the number of attempts.
         for _ in 0..=self.view.ingesters().len() {
-            if let Some(outcome) = attempt().await? {
-                return Ok(outcome);
+            if let Some(result) = attempt().await? {
+                return Ok(result);
             }
         }
-        Err(Error::unavailable("ingesters come and go faster than the query can ask them"))
+        Err(Error::unavailable("an ingester became unreachable on every query attempt"))
     }
 
-    /// Waits until an ingester is gone, and returns the reason. An ingester that works for long is asked a small question from
-    /// time to time; if it answers, it is only busy.
-    async fn is_gone(&self, position: usize) -> Error {
+    /// Probes an ingester periodically, and returns the error once a probe fails. An ingester that responds
+    /// to probes is busy, not unreachable.
+    async fn wait_until_unreachable(&self, position: usize) -> Error {
         let member = &self.view.ingesters()[position];
         loop {
             tokio::time::sleep(self.options.timeout).await;
-            // Nobody else could do its work, so it is waited for until the deadline of the query.
-            if !self.options.allows_partial && !self.is_sure_without(&[position]) {
+            // The read quorum needs this ingester, so wait for it until the query times out.
+            if !self.options.allows_partial && !self.has_read_quorum_without(&[position]) {
                 continue;
             }
             match tokio::time::timeout(PROBE_TIMEOUT, member.service.flush_progress()).await {
-                Ok(Err(error)) if is_absence(&error) => return error,
+                Ok(Err(error)) if is_unreachable(&error) => return error,
                 Ok(_) => {}
-                Err(_) => return late(self.options.timeout),
+                Err(_) => return timeout_error(self.options.timeout),
             }
         }
     }
 
-    /// Adds ingesters to the lacking ones. Fails if they are too many.
-    fn lose(&self, lost: Vec<(usize, Error)>) -> Result<()> {
-        for (position, error) in &lost {
+    /// Marks ingesters as missing. Fails if that loses the read quorum, unless partial results are allowed.
+    fn mark_missing(&self, failed: Vec<(usize, Error)>) -> Result<()> {
+        for (position, error) in &failed {
             let ingester = &*self.view.ingesters()[*position].name;
-            tracing::debug!(ingester, %error, "a query goes on without an ingester");
+            tracing::debug!(ingester, %error, "ingester is unreachable, excluding it from the query");
         }
-        self.options.lacking_total.inc_by(lost.len() as u64);
-        self.lacking.lock().extend(lost);
-        self.check()
+        self.options.failures_total.inc_by(failed.len() as u64);
+        self.missing.lock().extend(failed);
+        self.check_quorum()
     }
 
-    fn check(&self) -> Result<()> {
-        if self.is_sure_without(&[]) {
+    fn check_quorum(&self) -> Result<()> {
+        if self.has_read_quorum_without(&[]) {
             return Ok(());
         }
-        let text = self.lacking_text();
+        let missing = self.describe_missing();
         if !self.options.allows_partial {
             return Err(Error::unavailable(format!(
-                "entries may be missing, because too many ingesters do not answer: {text}"
+                "entries may be missing because too many ingesters are unreachable: {missing}"
             )));
         }
         self.options
             .warnings
-            .add(format!("{PARTIAL_RESULT}, because too many ingesters do not answer: {text}"));
+            .add(format!("{PARTIAL_RESULT_WARNING} because too many ingesters are unreachable: {missing}"));
         Ok(())
     }
 
-    fn lacking_text(&self) -> String {
-        let lacking = self.lacking.lock();
-        let named = |(i, error): (&usize, &Error)| format!("{} ({error})", self.view.ingesters()[*i].name);
+    fn describe_missing(&self) -> String {
+        let missing = self.missing.lock();
+        let describe = |(i, error): (&usize, &Error)| format!("{} ({error})", self.view.ingesters()[*i].name);
         let absent = self.view.absent().iter().map(|a| format!("{} (absent)", a.name));
-        let unread = "all that the register names, which has not been read yet".to_owned();
-        let unread = (!self.view.is_complete()).then_some(unread);
-        lacking.iter().map(named).chain(absent).chain(unread).collect::<Vec<_>>().join(", ")
+        let unknown = "unknown ingesters (ingester registry not loaded yet)".to_owned();
+        let unknown = (!self.view.is_complete()).then_some(unknown);
+        missing.iter().map(describe).chain(absent).chain(unknown).collect::<Vec<_>>().join(", ")
     }
 }
 
-/// Returns true if an error says that a member does not answer, and not that the task is wrong.
-pub(crate) fn is_absence(error: &Error) -> bool {
+/// Returns `true` if `error` means that the member is unreachable, as opposed to the task having failed.
+pub(crate) fn is_unreachable(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::Timeout)
 }
 
-fn late(timeout: Duration) -> Error {
-    Error::new(Kind::Timeout, format!("no answer within {timeout:.1?}"))
+fn timeout_error(timeout: Duration) -> Error {
+    Error::new(Kind::Timeout, format!("no response within {timeout:.1?}"))
 }
 
-/// Awaits the answers to `questions`, by position.
+/// Awaits `requests` concurrently and returns each result with its ingester's position. Returns early on any
+/// error other than an unreachable ingester.
 ///
-/// `may_leave` tells whether the query can go on without some ingesters. If it can, their answers become errors after
-/// `timeout`, and sooner once the others have answered (see [`PATIENCE_MIN`]). If it can't, they are waited for, unless
-/// `partial` answers are allowed.
-pub(crate) async fn gather<T, F>(
-    questions: impl IntoIterator<Item = (usize, F)>,
+/// `has_quorum_without` reports whether the query can continue without the given ingesters. If so, their
+/// requests time out after `timeout`, or sooner once the others have responded (see [`MIN_GRACE_PERIOD`]). If
+/// not, they time out only if `allows_partial` is set.
+pub(crate) async fn gather_responses<T, F>(
+    requests: impl IntoIterator<Item = (usize, F)>,
     timeout: Duration,
-    may_leave: impl Fn(&[usize]) -> bool,
-    partial: bool,
+    has_quorum_without: impl Fn(&[usize]) -> bool,
+    allows_partial: bool,
 ) -> Vec<(usize, Result<T>)>
 where
     F: Future<Output = Result<T>>,
 {
-    let begin = Instant::now();
+    let started = Instant::now();
     let mut pending = Vec::new();
-    let mut asked = FuturesUnordered::new();
-    for (position, question) in questions {
+    let mut in_flight = FuturesUnordered::new();
+    for (position, request) in requests {
         pending.push(position);
-        asked.push(async move { (position, question.await) });
+        in_flight.push(async move { (position, request.await) });
     }
-    let (mut out, mut failed) = (Vec::with_capacity(pending.len()), Vec::new());
-    let mut patience: Option<Instant> = None;
+    let (mut results, mut failed) = (Vec::with_capacity(pending.len()), Vec::new());
+    let mut grace_deadline: Option<Instant> = None;
     while !pending.is_empty() {
         let missing: Vec<usize> = pending.iter().chain(&failed).copied().collect();
-        let suffices = may_leave(&missing);
-        if suffices && patience.is_none() && !out.is_empty() {
-            patience = Some(Instant::now() + begin.elapsed().max(PATIENCE_MIN));
+        let has_quorum = has_quorum_without(&missing);
+        if has_quorum && grace_deadline.is_none() && !results.is_empty() {
+            grace_deadline = Some(Instant::now() + started.elapsed().max(MIN_GRACE_PERIOD));
         }
-        let end = begin + timeout;
-        let until = match suffices || partial {
-            true => Some(patience.filter(|_| suffices).map_or(end, |p| p.min(end))),
-            false => None,
+        let timeout_deadline = started + timeout;
+        let deadline = if has_quorum {
+            Some(grace_deadline.map_or(timeout_deadline, |grace| grace.min(timeout_deadline)))
+        } else {
+            allows_partial.then_some(timeout_deadline)
         };
         tokio::select! {
             biased;
-            Some((position, outcome)) = asked.next() => {
+            Some((position, result)) = in_flight.next() => {
                 pending.retain(|p| *p != position);
-                if outcome.as_ref().is_err_and(is_absence) {
+                if result.as_ref().is_err_and(is_unreachable) {
                     failed.push(position);
                 }
-                let end_of_all = outcome.as_ref().is_err_and(|e| !is_absence(e));
-                out.push((position, outcome));
-                if end_of_all {
-                    return out;
+                let is_fatal = result.as_ref().is_err_and(|e| !is_unreachable(e));
+                results.push((position, result));
+                if is_fatal {
+                    return results;
                 }
             }
-            () = tokio::time::sleep_until(until.unwrap_or(begin)), if until.is_some() => {
-                out.extend(pending.drain(..).map(|p| (p, Err(late(begin.elapsed())))));
+            () = tokio::time::sleep_until(deadline.unwrap_or(started)), if deadline.is_some() => {
+                results.extend(pending.drain(..).map(|p| (p, Err(timeout_error(started.elapsed())))));
             }
         }
     }
-    out
+    results
 }

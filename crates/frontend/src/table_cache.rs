@@ -1,4 +1,7 @@
-//! A cache of answers about tables. They stay true, because they belong to blocks, which never change.
+//! Cache of stream and volume results from the table.
+//!
+//! Entries are never invalidated, only evicted by size: blocks are immutable, and each entry records the
+//! blocks and removal rules that it was computed from.
 
 use std::sync::Arc;
 
@@ -8,101 +11,102 @@ use skald_rpc::tasks::StreamsTask;
 use crate::metadata::{DayStreams, TableStreams};
 use crate::removals::RemainingBlocks;
 
-/// The cache, which has a budget of bytes. Clones share it.
+/// A cache with a capacity in bytes. Clones share the same entries.
 #[derive(Clone)]
-pub(crate) struct TableCache(moka::sync::Cache<TableKey, TableAnswer>);
+pub(crate) struct TableCache(moka::sync::Cache<TableKey, TableResult>);
 
-/// The question that an answer belongs to.
+/// The inputs that a cached result depends on.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct TableKey {
     tenant: TenantId,
-    blocks: AskedBlocks,
+    blocks: BlockSet,
     range: TimeRange,
     selectors: Arc<[Selector]>,
-    /// The groups and steps that volumes were counted by; `None` for streams.
-    counted: Option<VolumeSpec>,
-    /// The removals that the querier obeyed.
+    /// The grouping and step of a volume result. `None` for a stream result.
+    volume_spec: Option<VolumeSpec>,
+    /// The removal rules that the queriers applied.
     removals: Option<Arc<RemovalSpec>>,
 }
 
-/// The blocks that an answer is made of.
+/// The blocks that a result was computed from.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum AskedBlocks {
-    /// The blocks with this hash.
-    These(u64),
-    /// Some blocks of this day; the answer tells which.
-    OfDay(i32),
+enum BlockSet {
+    /// Exactly the blocks with this [`RemainingBlocks::fingerprint`].
+    Fingerprint(u64),
+    /// A subset of the blocks of this day. The cached [`DayStreams`] lists them.
+    Day(i32),
 }
 
 impl TableKey {
-    /// Returns the key of an answer about the blocks that are `left`.
+    /// Returns the key for a result over the `remaining` blocks.
     pub(crate) fn new(
         tenant: &TenantId,
         range: TimeRange,
         selectors: &Arc<[Selector]>,
-        counted: Option<&VolumeSpec>,
-        left: &RemainingBlocks<'_>,
+        volume_spec: Option<&VolumeSpec>,
+        remaining: &RemainingBlocks<'_>,
     ) -> Self {
         Self {
             tenant: tenant.clone(),
-            blocks: AskedBlocks::These(left.hash()),
+            blocks: BlockSet::Fingerprint(remaining.fingerprint()),
             range,
             selectors: selectors.clone(),
-            counted: counted.cloned(),
-            removals: left.removals.clone(),
+            volume_spec: volume_spec.cloned(),
+            removals: remaining.removals.clone(),
         }
     }
 
-    /// Returns the key of the streams that `task` finds in blocks of one day that its range covers.
-    pub(crate) fn of_day(task: &StreamsTask, date: i32) -> Self {
+    /// Returns the key for the matching streams in those blocks of `date` that the range of `task` covers
+    /// completely.
+    pub(crate) fn for_day(task: &StreamsTask, date: i32) -> Self {
         Self {
             tenant: task.tenant.clone(),
-            blocks: AskedBlocks::OfDay(date),
+            blocks: BlockSet::Day(date),
             range: TimeRange::ALL,
             selectors: task.selectors.clone(),
-            counted: None,
+            volume_spec: None,
             removals: task.removals.clone(),
         }
     }
 }
 
-/// The table's part of an answer.
+/// A cached result, computed from blocks only.
 #[derive(Clone)]
-pub(crate) enum TableAnswer {
-    /// The streams of the table.
+pub(crate) enum TableResult {
+    /// The matching streams.
     Streams(Arc<TableStreams>),
-    /// The streams of some blocks of a day.
+    /// The matching streams in a subset of one day's blocks.
     Day(Arc<DayStreams>),
-    /// The volumes of its streams.
+    /// The volumes of the matching streams.
     Volumes(Arc<Vec<GroupVolume>>),
 }
 
-impl TableAnswer {
+impl TableResult {
     fn memory_bytes(&self) -> usize {
         match self {
             Self::Streams(table) => table.memory_bytes(),
             Self::Day(day) => day.memory_bytes(),
             Self::Volumes(groups) => {
-                let group = |g: &GroupVolume| {
+                let group_bytes = |g: &GroupVolume| {
                     g.labels.packed().len() + 64 + g.steps.len() * size_of::<skald_model::StepVolume>()
                 };
-                groups.iter().map(group).sum()
+                groups.iter().map(group_bytes).sum()
             }
         }
     }
 }
 
 impl TableCache {
-    pub(crate) fn new(bytes: u64) -> Self {
-        let weigh = |_: &TableKey, v: &TableAnswer| u32::try_from(v.memory_bytes() + 256).unwrap_or(u32::MAX);
-        Self(moka::sync::Cache::builder().max_capacity(bytes).weigher(weigh).build())
+    pub(crate) fn new(capacity_bytes: u64) -> Self {
+        let weigh = |_: &TableKey, v: &TableResult| u32::try_from(v.memory_bytes() + 256).unwrap_or(u32::MAX);
+        Self(moka::sync::Cache::builder().max_capacity(capacity_bytes).weigher(weigh).build())
     }
 
-    pub(crate) fn get(&self, key: &TableKey) -> Option<TableAnswer> {
+    pub(crate) fn get(&self, key: &TableKey) -> Option<TableResult> {
         self.0.get(key)
     }
 
-    pub(crate) fn insert(&self, key: TableKey, answer: TableAnswer) {
-        self.0.insert(key, answer);
+    pub(crate) fn insert(&self, key: TableKey, result: TableResult) {
+        self.0.insert(key, result);
     }
 }

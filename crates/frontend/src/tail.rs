@@ -1,15 +1,18 @@
-//! Live tails over all ingesters. A tail sends first the newest entries that exist, then those that ingesters append, each
-//! entry once.
+//! Live tail across all ingesters. A tail first sends the most recent existing entries, then streams new
+//! entries as ingesters append them.
 //!
-//! A tail first begins to follow the ingesters and then queries the entries that exist already, so that it misses none.
-//! Entries that come twice (from both, or from several replicas) are recognised by their identity. When an ingester joins the
-//! cluster or comes back, the tail follows it as soon as the view has it, and queries the entries that it appended before.
+//! The tail subscribes to the ingesters before it queries the existing entries, so that it misses none.
+//! Duplicates from this overlap and from replicas are removed by entry identity. When an ingester joins or
+//! rejoins the view, the tail subscribes to it and runs a catch-up query for the entries that it appended
+//! earlier.
 //!
-//! The tail works only while its reader asks for the next batch. Otherwise the buffers at the ingesters run full, entries are
-//! dropped there, and the reader is told.
+//! # Backpressure
+//!
+//! The tail makes progress only while the client polls it. If the client is slow, the ingesters' buffers fill
+//! up. The ingesters then drop entries, and the client receives a report of the dropped entries.
 
-mod order;
-mod sent;
+mod dedup;
+mod reorder;
 #[cfg(test)]
 mod tests;
 
@@ -30,48 +33,47 @@ use skald_rpc::{Ingester, QueryFrontend as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
-use self::order::DelayedEntries;
-use self::sent::SentEntries;
+use self::dedup::SentEntries;
+use self::reorder::ReorderBuffer;
 use crate::Frontend;
-use crate::replicas::{Warnings, gather};
+use crate::replicas::{Warnings, gather_responses};
 
-/// Settings of tails.
+/// Live tail settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    pub(crate) duration_max: Duration,
-    pub(crate) held_bytes_max: usize,
+    pub(crate) max_duration: Duration,
+    pub(crate) max_buffered_bytes: usize,
 }
 
-/// Time between two tries to follow an ingester that does not answer.
-const RETRY_PERIOD: Duration = Duration::from_secs(1);
-/// When an ingester is followed later than the others, a query brings the entries that it appended before. The query begins so
-/// much earlier than the first try to follow the ingester.
+/// Interval between attempts to subscribe to an unreachable ingester.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A catch-up query starts this many nanoseconds before the subscription attempt.
 const CATCH_UP_MARGIN: i64 = 2 * SECOND;
-/// Most entries that this query returns.
+/// Maximum number of entries that a catch-up query returns.
 const CATCH_UP_LIMIT: usize = 1000;
 
-/// Begins a tail: checks the query, follows all ingesters, and queries the entries that exist already.
-pub(crate) async fn begin(frontend: Frontend, query: TailQuery) -> Result<TailStream> {
-    let limits = frontend.limits.of(&query.tenant);
+/// Starts a tail: validates the query, subscribes to all ingesters, and queries the existing entries.
+pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailStream> {
+    let limits = frontend.limits.for_tenant(&query.tenant);
     let expr = frontend.parse(&query.tenant, &query.query, &limits).await?.expr;
     if !matches!(expr, Expr::Log(_)) {
         return Err(Error::invalid("only log selector is supported"));
     }
-    let deadline = Instant::now() + frontend.tail.duration_max;
+    let deadline = Instant::now() + frontend.tail.max_duration;
     let task = TailTask { tenant: query.tenant.clone(), query: canonical(&expr).into() };
-    let delayed = DelayedEntries::new(query.delay, frontend.tail.held_bytes_max);
-    let changes = frontend.topology.changes();
-    let count = TailCount::new(&frontend.metrics.tails);
-    let tail = Tail { changes, frontend, query, task, deadline, _count: count };
-    let mut sources = Sources::default();
-    tail.follow_all(&mut sources).await?;
-    let first = tail.query(tail.query.start, tail.query.limit).await?;
+    let reorder_buffer = ReorderBuffer::new(query.delay, frontend.tail.max_buffered_bytes);
+    let view_changes = frontend.topology.subscribe();
+    let guard = ActiveTailGuard::new(&frontend.metrics.active_tails);
+    let context = TailContext { view_changes, frontend, query, task, deadline, _guard: guard };
+    let mut subscriptions = Subscriptions::default();
+    context.subscribe_all(&mut subscriptions).await?;
+    let first = context.query_recent(context.query.start, context.query.limit).await?;
     let mut sent = SentEntries::default();
     let mut first = TailBatch { entries: first, ..TailBatch::default() };
     first.entries.retain(|e| sent.insert(e));
-    let mut retry = interval_at(Instant::now() + RETRY_PERIOD, RETRY_PERIOD);
+    let mut retry = interval_at(Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let running = RunningTail { tail, sources, sent, delayed, retry };
+    let running = RunningTail { context, subscriptions, sent, reorder_buffer, retry };
     let first = (!first.entries.is_empty()).then_some(Ok(first));
     let rest = stream::unfold(Some(running), |running| async {
         let mut running = running?;
@@ -83,112 +85,119 @@ pub(crate) async fn begin(frontend: Frontend, query: TailQuery) -> Result<TailSt
     Ok(stream::iter(first).chain(rest).boxed())
 }
 
-/// The parts of a tail that do not change while it runs.
-struct Tail {
+/// The state of a tail that is fixed when it starts.
+struct TailContext {
     frontend: Frontend,
     query: TailQuery,
     task: TailTask,
     deadline: Instant,
-    changes: watch::Receiver<()>,
-    _count: TailCount,
+    view_changes: watch::Receiver<()>,
+    _guard: ActiveTailGuard,
 }
 
-/// A tail that has begun.
+/// A tail that is streaming new entries.
 struct RunningTail {
-    tail: Tail,
-    sources: Sources,
+    context: TailContext,
+    subscriptions: Subscriptions,
     sent: SentEntries,
-    delayed: DelayedEntries,
+    reorder_buffer: ReorderBuffer,
     retry: tokio::time::Interval,
 }
 
-/// The ingesters that a tail follows or tries to follow.
+/// A tail's active and pending ingester subscriptions.
 #[derive(Default)]
-struct Sources {
+struct Subscriptions {
     names: HashSet<String>,
-    following: SelectAll<BoxStream<'static, FromIngester>>,
-    attempts: FuturesUnordered<BoxFuture<'static, Attempt>>,
-    /// Queries for the entries that ingesters appended before they were followed.
-    missed: FuturesUnordered<BoxFuture<'static, Result<Vec<LogEntry>>>>,
+    streams: SelectAll<BoxStream<'static, IngesterEvent>>,
+    connecting: FuturesUnordered<BoxFuture<'static, SubscribeAttempt>>,
+    /// Queries for entries that ingesters appended before the tail subscribed to them.
+    catch_ups: FuturesUnordered<BoxFuture<'static, Result<Vec<LogEntry>>>>,
 }
 
-/// An item of an ingester's stream, or its end.
-enum FromIngester {
+/// A batch from an ingester, or the end of its stream with the ingester's name and an optional error.
+enum IngesterEvent {
     Batch(TailBatch),
     End(String, Option<Error>),
 }
 
-/// The outcome of an attempt to follow an ingester.
-struct Attempt {
+/// The result of an attempt to subscribe to an ingester.
+struct SubscribeAttempt {
     name: String,
     since: Timestamp,
-    outcome: Result<TailStream>,
+    result: Result<TailStream>,
 }
 
-/// Counts a tail until it is dropped.
-struct TailCount(IntGauge);
+/// Guard that counts a tail as active until it is dropped.
+struct ActiveTailGuard(IntGauge);
 
-impl TailCount {
+impl ActiveTailGuard {
     fn new(gauge: &IntGauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for TailCount {
+impl Drop for ActiveTailGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-impl Tail {
-    /// Follows all ingesters of the view. Those that do not answer are tried again later, as long as one does.
-    async fn follow_all(&self, sources: &mut Sources) -> Result<()> {
+impl TailContext {
+    /// Subscribes to all ingesters in the view. Succeeds if at least one responds. The others are retried
+    /// later.
+    async fn subscribe_all(&self, subscriptions: &mut Subscriptions) -> Result<()> {
         let view = self.frontend.topology.view();
         let replicas = self.frontend.replicas(&self.task.tenant, view.clone(), &Warnings::default());
-        let all = view.ingesters().iter().enumerate().map(|(position, m)| {
+        let requests = view.ingesters().iter().enumerate().map(|(position, m)| {
             let task = self.task.clone();
             (position, async move { m.service.tail(task).await })
         });
-        let may_leave = |missing: &[usize]| replicas.is_sure_without(missing);
+        let has_quorum_without = |missing: &[usize]| replicas.has_read_quorum_without(missing);
         let mut last_error = None;
-        for (position, outcome) in gather(all, self.frontend.ingester_timeout, may_leave, true).await {
-            match outcome {
-                Ok(stream) => sources.add(view.ingesters()[position].name.clone(), stream),
-                // The query is wrong, or there are too many tails: the other ingesters would say the same.
+        for (position, result) in
+            gather_responses(requests, self.frontend.ingester_timeout, has_quorum_without, true).await
+        {
+            match result {
+                Ok(stream) => subscriptions.add(view.ingesters()[position].name.clone(), stream),
+                // The query is invalid or the tail limit is reached. The other ingesters would reject it too.
                 Err(error) if error.kind == Kind::InvalidArgument => return Err(error),
                 Err(error) => last_error = Some(error),
             }
         }
         match last_error {
-            Some(error) if sources.names.is_empty() => Err(error.context("no ingester can be followed")),
+            Some(error) if subscriptions.names.is_empty() => {
+                Err(error.context("failed to tail any ingester"))
+            }
             _ => Ok(()),
         }
     }
 
-    /// Removes entries that have already expired when they come. Delete requests do not matter here, because they do not
-    /// cover entries that come after them.
-    fn without_expired(&self, entries: &mut Vec<LogEntry>) {
+    /// Removes entries that are already past retention on arrival. Delete requests are irrelevant here,
+    /// because they do not apply to entries received after them.
+    fn remove_expired(&self, entries: &mut Vec<LogEntry>) {
         let (tenant, now) = (&self.query.tenant, self.frontend.clock.now());
-        match self.frontend.resolver.expired(tenant, now) {
+        match self.frontend.resolver.expiry_rules(tenant, now) {
             Ok(rules) if rules.is_empty() => {}
             Ok(rules) => {
-                entries.retain(|e| e.timestamp >= rules.cutoff_of(e.labels.stream.as_ref()));
+                entries.retain(|e| e.timestamp >= rules.cutoff_for(e.labels.stream.as_ref()));
             }
-            Err(error) => tracing::warn!(%tenant, %error, "a tail shows what may have expired"),
+            Err(error) => {
+                tracing::warn!(%tenant, %error, "failed to resolve retention rules, tail may return expired entries")
+            }
         }
     }
 
-    /// Returns the newest entries since `start`, the oldest first.
-    async fn query(&self, start: Timestamp, limit: usize) -> Result<Vec<LogEntry>> {
+    /// Returns the `limit` most recent entries since `start`, oldest first.
+    async fn query_recent(&self, start: Timestamp, limit: usize) -> Result<Vec<LogEntry>> {
         let query = self.range_query(start, limit);
-        entries_of(&self.frontend, query).await
+        fetch_entries(&self.frontend, query).await
     }
 
     fn range_query(&self, start: Timestamp, limit: usize) -> RangeQuery {
-        let limits = self.frontend.limits.of(&self.query.tenant);
+        let limits = self.frontend.limits.for_tenant(&self.query.tenant);
         let now = self.frontend.clock.now();
-        // Clients' clocks may be ahead, so entries of the near future may have been acknowledged, too.
+        // Client clocks may run ahead, so acknowledged entries can have timestamps in the near future.
         let mut end = now.saturating_add(limits.creation_grace_period.max(SECOND));
         if limits.max_query_length > 0 {
             end = end.min(start.saturating_add(limits.max_query_length)).max(now);
@@ -208,107 +217,119 @@ impl Tail {
     }
 }
 
-async fn entries_of(frontend: &Frontend, query: RangeQuery) -> Result<Vec<LogEntry>> {
+async fn fetch_entries(frontend: &Frontend, query: RangeQuery) -> Result<Vec<LogEntry>> {
     match frontend.query_range(query).await?.data {
         QueryData::Streams(mut entries) => {
             entries.reverse();
             Ok(entries)
         }
-        _ => Err(Error::internal("a log query was not answered with entries")),
+        _ => Err(Error::internal("unexpected result type for log query: expected streams")),
     }
 }
 
-impl Sources {
+impl Subscriptions {
     fn add(&mut self, name: String, stream: TailStream) {
         self.names.insert(name.clone());
         let items = stream.map(Some).chain(stream::iter([None]));
         let items = items.scan(false, move |ended, item| {
             let item = match item {
                 _ if *ended => None,
-                Some(Ok(batch)) => Some(FromIngester::Batch(batch)),
-                Some(Err(error)) => Some(FromIngester::End(name.clone(), Some(error))),
-                None => Some(FromIngester::End(name.clone(), None)),
+                Some(Ok(batch)) => Some(IngesterEvent::Batch(batch)),
+                Some(Err(error)) => Some(IngesterEvent::End(name.clone(), Some(error))),
+                None => Some(IngesterEvent::End(name.clone(), None)),
             };
-            *ended |= matches!(item, Some(FromIngester::End(..)));
+            *ended |= matches!(item, Some(IngesterEvent::End(..)));
             futures::future::ready(item)
         });
-        self.following.push(items.boxed());
+        self.streams.push(items.boxed());
     }
 
-    fn join(&mut self, name: &str, service: Arc<dyn Ingester>, task: TailTask, since: Timestamp) {
+    fn subscribe(&mut self, name: &str, service: Arc<dyn Ingester>, task: TailTask, since: Timestamp) {
         self.names.insert(name.to_owned());
         let name = name.to_owned();
-        self.attempts.push(async move { Attempt { name, since, outcome: service.tail(task).await } }.boxed());
+        self.connecting
+            .push(async move { SubscribeAttempt { name, since, result: service.tail(task).await } }.boxed());
     }
 }
 
 impl RunningTail {
-    /// Waits for the next batch. Dropping the future loses no entry.
+    /// Waits for the next batch. Cancellation safe: dropping the future loses no entries.
     async fn next(&mut self) -> Result<TailBatch> {
         loop {
-            if let Some(batch) = self.delayed.take_due(Instant::now()) {
+            if let Some(batch) = self.reorder_buffer.take_due(Instant::now()) {
                 let bytes: usize = batch.entries.iter().map(|e| e.line.len()).sum();
-                self.tail.frontend.metrics.tail_bytes.inc_by(bytes as u64);
+                self.context.frontend.metrics.tail_bytes.inc_by(bytes as u64);
                 return Ok(batch);
             }
-            let due = self.delayed.due_at();
-            let Self { tail, sources, retry, .. } = self;
-            let Sources { names, following, attempts, missed } = sources;
+            let due = self.reorder_buffer.due_at();
+            let Self { context, subscriptions, retry, .. } = self;
+            let Subscriptions { names, streams, connecting, catch_ups } = subscriptions;
             tokio::select! {
-                () = sleep_until(tail.deadline) => {
+                () = sleep_until(context.deadline) => {
                     return Err(Error::new(Kind::Timeout, "reached tail max duration limit"));
                 }
-                Some(item) = following.next(), if !following.is_empty() => match item {
-                    FromIngester::Batch(batch) => self.take(batch),
-                    FromIngester::End(name, error) => {
-                        tracing::debug!(ingester = name, ?error, "a followed ingester has ended the tail");
+                Some(item) = streams.next(), if !streams.is_empty() => match item {
+                    IngesterEvent::Batch(batch) => self.enqueue(batch),
+                    IngesterEvent::End(name, error) => {
+                        tracing::debug!(ingester = name, ?error, "ingester closed the tail stream");
                         names.remove(&name);
                     }
                 },
-                Some(attempt) = attempts.next(), if !attempts.is_empty() => self.join(attempt),
-                Some(found) = missed.next(), if !missed.is_empty() => match found {
-                    Ok(entries) => self.take(TailBatch { entries, dropped: DroppedEntries::default() }),
-                    Err(error) => tracing::warn!(%error, "failed to query the entries that an ingester appended before the tail followed it"),
+                Some(attempt) = connecting.next(), if !connecting.is_empty() => self.on_subscribe_result(attempt),
+                Some(result) = catch_ups.next(), if !catch_ups.is_empty() => match result {
+                    Ok(entries) => self.enqueue(TailBatch { entries, dropped: DroppedEntries::default() }),
+                    Err(error) => tracing::warn!(%error, "tail catch-up query failed"),
                 },
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-                Ok(()) = tail.changes.changed() => self.join_missing(),
-                _ = retry.tick() => self.join_missing(),
+                Ok(()) = context.view_changes.changed() => self.subscribe_missing(),
+                _ = retry.tick() => self.subscribe_missing(),
             }
         }
     }
 
-    fn take(&mut self, mut batch: TailBatch) {
+    fn enqueue(&mut self, mut batch: TailBatch) {
         batch.entries.retain(|e| self.sent.insert(e));
-        self.tail.without_expired(&mut batch.entries);
+        self.context.remove_expired(&mut batch.entries);
         if !batch.entries.is_empty() || !batch.dropped.is_empty() {
-            self.delayed.add(batch, Instant::now());
+            self.reorder_buffer.add(batch, Instant::now());
         }
     }
 
-    /// Tries to follow the ingesters of the view that the tail does not follow yet.
-    fn join_missing(&mut self) {
-        let view = self.tail.frontend.topology.view();
-        let since = self.tail.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN);
-        for member in
-            view.ingesters().iter().filter(|m| !self.sources.names.contains(&m.name)).collect::<Vec<_>>()
+    /// Starts subscribing to each ingester in the view that has no active or pending subscription.
+    fn subscribe_missing(&mut self) {
+        let view = self.context.frontend.topology.view();
+        let since = self.context.frontend.clock.now().saturating_sub(CATCH_UP_MARGIN);
+        for member in view
+            .ingesters()
+            .iter()
+            .filter(|m| !self.subscriptions.names.contains(&m.name))
+            .collect::<Vec<_>>()
         {
-            self.sources.join(&member.name, member.service.clone(), self.tail.task.clone(), since);
+            self.subscriptions.subscribe(
+                &member.name,
+                member.service.clone(),
+                self.context.task.clone(),
+                since,
+            );
         }
     }
 
-    /// Adds an ingester that answered, and queries the entries that it appended before.
-    fn join(&mut self, attempt: Attempt) {
-        let Attempt { name, since, outcome } = attempt;
-        match outcome {
+    /// On success, adds the subscription and starts its catch-up query. On failure, leaves the ingester to
+    /// the next retry.
+    fn on_subscribe_result(&mut self, attempt: SubscribeAttempt) {
+        let SubscribeAttempt { name, since, result } = attempt;
+        match result {
             Ok(stream) => {
-                self.sources.add(name, stream);
+                self.subscriptions.add(name, stream);
                 let (frontend, query) =
-                    (self.tail.frontend.clone(), self.tail.range_query(since, CATCH_UP_LIMIT));
-                self.sources.missed.push(async move { entries_of(&frontend, query).await }.boxed());
+                    (self.context.frontend.clone(), self.context.range_query(since, CATCH_UP_LIMIT));
+                self.subscriptions
+                    .catch_ups
+                    .push(async move { fetch_entries(&frontend, query).await }.boxed());
             }
             Err(error) => {
-                tracing::debug!(ingester = name, %error, "an ingester cannot be followed");
-                self.sources.names.remove(&name);
+                tracing::debug!(ingester = name, %error, "failed to tail ingester");
+                self.subscriptions.names.remove(&name);
             }
         }
     }

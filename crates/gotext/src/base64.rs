@@ -2,7 +2,6 @@
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// Encodes bytes.
 pub(crate) fn encode(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
@@ -18,30 +17,30 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
     out
 }
 
-/// Decodes a text; the error has Go's words.
+/// Decodes Base64. The error message matches Go's `encoding/base64`.
 pub(crate) fn decode(text: &[u8]) -> Result<Vec<u8>, String> {
-    let bad = |at: usize| format!("illegal base64 data at input byte {at}");
-    // Go passes over line ends.
-    let kept: Vec<(usize, u8)> =
+    let invalid_at = |offset: usize| format!("illegal base64 data at input byte {offset}");
+    // Go ignores newlines.
+    let symbols: Vec<(usize, u8)> =
         text.iter().copied().enumerate().filter(|(_, b)| !matches!(b, b'\r' | b'\n')).collect();
-    let mut out = Vec::with_capacity(kept.len() / 4 * 3);
-    let mut chunks = kept.chunks(4).peekable();
+    let mut out = Vec::with_capacity(symbols.len() / 4 * 3);
+    let mut chunks = symbols.chunks(4).peekable();
     while let Some(chunk) = chunks.next() {
-        let last = chunks.peek().is_none();
+        let is_last = chunks.peek().is_none();
         let mut word = 0u32;
         let mut digits = 0;
-        for (at, b) in chunk {
+        for (offset, b) in chunk {
             match ALPHABET.iter().position(|a| a == b) {
                 Some(v) if digits < 4 => {
                     word |= (v as u32) << (18 - 6 * digits);
                     digits += 1;
                 }
-                _ if *b == b'=' && last && digits >= 2 => {}
-                _ => return Err(bad(*at)),
+                _ if *b == b'=' && is_last && digits >= 2 => {}
+                _ => return Err(invalid_at(*offset)),
             }
         }
         if chunk.len() < 4 {
-            return Err(bad(text.len()));
+            return Err(invalid_at(text.len()));
         }
         out.extend_from_slice(&word.to_be_bytes()[1..digits]);
     }
@@ -60,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn known_texts() {
+    fn matches_known_vectors() {
         assert_eq!(encode("päss/wörd?".as_bytes()), "cMOkc3Mvd8O2cmQ/");
         assert_eq!(decode(b"eCt5"), Ok(b"x+y".to_vec()));
         assert_eq!(decode(b"e!t5"), Err("illegal base64 data at input byte 1".into()));

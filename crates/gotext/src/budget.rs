@@ -1,44 +1,44 @@
-//! The bounds on what templates may cost.
+//! Resource limits for template execution: steps, nesting depth and bytes.
 
 use std::cell::Cell;
 use std::fmt;
 
 use crate::value::Value;
 
-/// The bounds of templates, which their caller sets. A [`Meter`] holds one or more executions to them.
+/// Resource limits set by the caller. A [`Meter`] enforces them across one or more executions.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Most steps. Each node and each call is a step, and so is every 64 bytes that a function reads.
+    /// Maximum number of steps. Each node, each call and every 64 bytes of function input cost one step.
     pub steps: u64,
-    /// Deepest nesting of blocks and parentheses. When a template runs, calls of other templates count too. More than
-    /// [`Budget::DEPTH_MAX`] has no effect.
+    /// Maximum nesting depth of blocks, parentheses and template calls. Capped at [`Budget::MAX_DEPTH`].
     pub depth: u32,
-    /// Most bytes that are written. Results of functions count as well as the text that comes out.
+    /// Maximum number of bytes produced, counting both the output and intermediate function results.
     pub bytes: usize,
 }
 
 impl Budget {
-    /// The depth that every thread has stack for: the tests run it in a debug build with less than a worker's 2 MiB.
-    pub const DEPTH_MAX: u32 = 100;
+    /// Upper bound on the nesting depth. Tests verify that it fits in 1 MiB of stack in a debug build; worker
+    /// threads have 2 MiB.
+    pub const MAX_DEPTH: u32 = 100;
 }
 
-/// The error of a template that needs more than its budget.
+/// The limit that a template exceeded, with its configured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BudgetExceeded {
-    /// The template takes more than this many steps.
+    /// See [`Budget::steps`].
     Steps(u64),
-    /// The template nests deeper than this.
+    /// See [`Budget::depth`].
     Depth(u32),
-    /// The template writes more than this many bytes.
+    /// See [`Budget::bytes`].
     Bytes(usize),
 }
 
 impl fmt::Display for BudgetExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BudgetExceeded::Steps(most) => write!(f, "the template takes more than {most} steps"),
-            BudgetExceeded::Depth(most) => write!(f, "exceeded maximum template depth ({most})"),
-            BudgetExceeded::Bytes(most) => write!(f, "the template writes more than {most} bytes"),
+            BudgetExceeded::Steps(max) => write!(f, "template exceeds the limit of {max} steps"),
+            BudgetExceeded::Depth(max) => write!(f, "exceeded maximum template depth ({max})"),
+            BudgetExceeded::Bytes(max) => write!(f, "template exceeds the limit of {max} bytes"),
         }
     }
 }
@@ -49,87 +49,87 @@ impl From<BudgetExceeded> for String {
     }
 }
 
-/// Bytes that a function reads for one step.
+/// Bytes of function input that cost one step.
 const BYTES_PER_STEP: usize = 64;
 
-/// Counts what executions take from their budget. Several that share a meter share the budget.
+/// Tracks usage against a [`Budget`]. Executions that share a meter share the budget.
 #[derive(Debug)]
 pub struct Meter {
     budget: Budget,
-    steps: u64,
+    remaining_steps: u64,
     depth: u32,
-    bytes: usize,
+    remaining_bytes: usize,
     exceeded: Cell<Option<BudgetExceeded>>,
 }
 
 impl Meter {
-    /// Returns a meter with the whole budget.
+    /// Creates a meter with the full budget available.
     pub fn new(budget: Budget) -> Self {
-        let depth = budget.depth.min(Budget::DEPTH_MAX);
+        let depth = budget.depth.min(Budget::MAX_DEPTH);
         Self {
             budget: Budget { depth, ..budget },
-            steps: budget.steps,
+            remaining_steps: budget.steps,
             depth: 0,
-            bytes: budget.bytes,
+            remaining_bytes: budget.bytes,
             exceeded: Cell::new(None),
         }
     }
 
-    /// Returns the bound that was met, if an execution has failed because of one and not because of its data.
+    /// Returns the exceeded limit, if any. Distinguishes budget failures from other execution errors.
     pub fn exceeded(&self) -> Option<BudgetExceeded> {
         self.exceeded.get()
     }
 
-    fn exceed(&self, bound: BudgetExceeded) -> BudgetExceeded {
-        self.exceeded.set(Some(bound));
-        bound
+    fn record_exceeded(&self, error: BudgetExceeded) -> BudgetExceeded {
+        self.exceeded.set(Some(error));
+        error
     }
 
-    /// Begins an execution. The last one may have ended anywhere.
-    pub(crate) fn begin(&mut self) {
+    /// Called at the start of each execution, because a failed one does not unwind the depth.
+    pub(crate) fn reset_depth(&mut self) {
         self.depth = 0;
     }
 
-    /// Takes steps from the budget.
-    pub fn take_steps(&mut self, steps: u64) -> Result<(), BudgetExceeded> {
-        match self.steps.checked_sub(steps) {
-            Some(left) => self.steps = left,
-            None => return Err(self.exceed(BudgetExceeded::Steps(self.budget.steps))),
+    /// Deducts `steps` from the budget. Fails if too few remain.
+    pub fn charge_steps(&mut self, steps: u64) -> Result<(), BudgetExceeded> {
+        match self.remaining_steps.checked_sub(steps) {
+            Some(remaining) => self.remaining_steps = remaining,
+            None => return Err(self.record_exceeded(BudgetExceeded::Steps(self.budget.steps))),
         }
         Ok(())
     }
 
-    /// Takes the steps for work over so many bytes.
-    pub fn take_work(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
-        self.take_steps((bytes / BYTES_PER_STEP) as u64)
+    /// Deducts one step per 64 bytes processed. Fails if too few steps remain.
+    pub fn charge_work(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
+        self.charge_steps((bytes / BYTES_PER_STEP) as u64)
     }
 
-    /// Takes bytes from the budget, before they are written.
-    pub fn take_bytes(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
-        match self.bytes.checked_sub(bytes) {
-            Some(left) => self.bytes = left,
-            None => return Err(self.exceed(BudgetExceeded::Bytes(self.budget.bytes))),
+    /// Deducts `bytes` from the budget. Fails if too few remain. Call this before writing or allocating.
+    pub fn charge_bytes(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
+        match self.remaining_bytes.checked_sub(bytes) {
+            Some(remaining) => self.remaining_bytes = remaining,
+            None => return Err(self.record_exceeded(BudgetExceeded::Bytes(self.budget.bytes))),
         }
         Ok(())
     }
 
-    /// Returns an empty text that can grow to what the budget has left. The result of a function is taken from the
-    /// budget when the function returns it.
-    pub fn text(&self) -> BoundedText<'_> {
-        BoundedText { bytes: vec![], room: self.bytes, meter: self }
+    /// Returns an empty buffer limited to the remaining byte budget. Its contents are charged only when a
+    /// function returns them as its result.
+    pub fn buffer(&self) -> BoundedBuffer<'_> {
+        BoundedBuffer { bytes: vec![], remaining: self.remaining_bytes, meter: self }
     }
 
-    /// Begins one more level of nesting. [`Meter::leave`] ends it.
+    /// Enters a nesting level. Pair with [`Meter::leave`].
     pub(crate) fn enter(&mut self) -> Result<(), BudgetExceeded> {
         self.check_depth()?;
         self.depth += 1;
         Ok(())
     }
 
-    /// Checks that there may be one more level of nesting.
+    /// Checks that another nesting level is allowed.
     pub(crate) fn check_depth(&self) -> Result<(), BudgetExceeded> {
         if self.depth >= self.budget.depth {
-            return Err(self.exceed(BudgetExceeded::Depth(self.budget.depth)));
+            return Err(self.record_exceeded(BudgetExceeded::Depth(self.budget.depth)));
         }
         Ok(())
     }
@@ -139,16 +139,16 @@ impl Meter {
     }
 }
 
-/// A text that refuses to grow beyond its budget. Functions whose result may be much longer than their arguments
-/// build it in one.
+/// A byte buffer whose writes fail once it would exceed the byte budget. Used by functions whose result can
+/// be much larger than their arguments.
 #[derive(Debug)]
-pub struct BoundedText<'m> {
+pub struct BoundedBuffer<'m> {
     bytes: Vec<u8>,
-    room: usize,
+    remaining: usize,
     meter: &'m Meter,
 }
 
-impl<'m> BoundedText<'m> {
+impl<'m> BoundedBuffer<'m> {
     /// Appends bytes.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), BudgetExceeded> {
         self.reserve(bytes.len())?;
@@ -169,7 +169,7 @@ impl<'m> BoundedText<'m> {
         self.reserve(len)?;
         let start = self.bytes.len();
         self.bytes.extend_from_slice(if count > 0 { bytes } else { b"" });
-        // What is there already is copied, twice as much each time.
+        // Double the output with each copy.
         while self.bytes.len() - start < len {
             let written = self.bytes.len() - start;
             self.bytes.extend_from_within(start..start + written.min(len - written));
@@ -177,38 +177,38 @@ impl<'m> BoundedText<'m> {
         Ok(())
     }
 
-    /// Returns an empty text that can grow to what this one has left.
-    pub(crate) fn beside(&self) -> BoundedText<'m> {
-        BoundedText { bytes: vec![], room: self.room, meter: self.meter }
+    /// Returns an empty temporary buffer limited to this buffer's remaining capacity.
+    pub(crate) fn scratch(&self) -> BoundedBuffer<'m> {
+        BoundedBuffer { bytes: vec![], remaining: self.remaining, meter: self.meter }
     }
 
-    /// Returns the bytes so far.
+    /// Returns the bytes written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Returns the finished text.
+    /// Consumes the buffer and returns its contents.
     pub fn finish(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// Checks that so many bytes could be appended, before work is done for them.
-    pub fn check_room(&self, bytes: usize) -> Result<(), BudgetExceeded> {
-        if bytes > self.room {
-            return Err(self.meter.exceed(BudgetExceeded::Bytes(self.meter.budget.bytes)));
+    /// Checks that `bytes` more bytes would fit, so that callers can fail before computing them.
+    pub fn check_capacity(&self, bytes: usize) -> Result<(), BudgetExceeded> {
+        if bytes > self.remaining {
+            return Err(self.meter.record_exceeded(BudgetExceeded::Bytes(self.meter.budget.bytes)));
         }
         Ok(())
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
-        self.check_room(bytes)?;
-        self.room -= bytes;
+        self.check_capacity(bytes)?;
+        self.remaining -= bytes;
         Ok(())
     }
 }
 
-impl From<BoundedText<'_>> for Value<'_> {
-    fn from(text: BoundedText<'_>) -> Self {
-        Value::bytes(text.finish())
+impl From<BoundedBuffer<'_>> for Value<'_> {
+    fn from(buffer: BoundedBuffer<'_>) -> Self {
+        Value::bytes(buffer.finish())
     }
 }

@@ -1,9 +1,9 @@
-//! Escaping for HTML, JavaScript and URLs as Go's `text/template` and `net/url` do it.
+//! HTML, JavaScript and URL escaping, compatible with Go's `text/template` and `net/url`.
 
-use crate::budget::{BoundedText, BudgetExceeded};
+use crate::budget::{BoundedBuffer, BudgetExceeded};
 
-/// Escapes a text for HTML.
-pub(crate) fn html(text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+/// Escapes HTML special characters, like Go's `template.HTMLEscape`.
+pub(crate) fn html(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
     text.iter().try_for_each(|b| match b {
         0 => out.push("\u{fffd}".as_bytes()),
         b'"' => out.push(b"&#34;"),
@@ -15,8 +15,8 @@ pub(crate) fn html(text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetE
     })
 }
 
-/// Escapes a text for a string of JavaScript.
-pub(crate) fn js(text: &str, out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+/// Escapes `text` for a JavaScript string literal.
+pub(crate) fn js(text: &str, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
     text.chars().try_for_each(|c| match c {
         '\\' => out.push(b"\\\\"),
         '\'' => out.push(b"\\'"),
@@ -26,8 +26,8 @@ pub(crate) fn js(text: &str, out: &mut BoundedText<'_>) -> Result<(), BudgetExce
     })
 }
 
-/// Escapes a text for the query of a URL.
-pub fn url_query(text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+/// Percent-encodes a URL query component, like Go's `url.QueryEscape`. Fails if `out` is full.
+pub fn url_query(text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
     text.iter().try_for_each(|b| match b {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(&[*b]),
         b' ' => out.push(b"+"),
@@ -35,29 +35,32 @@ pub fn url_query(text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExc
     })
 }
 
-/// Reverses [`url_query`]; the error has Go's words.
+/// Reverses [`url_query`], like Go's `url.QueryUnescape`.
+///
+/// # Errors
+/// Returns Go's error message if a `%` is not followed by two hex digits.
 pub fn url_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
     let mut out = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        match text[at] {
+    let mut offset = 0;
+    while offset < text.len() {
+        match text[offset] {
             b'+' => out.push(b' '),
             b'%' => {
-                let digits = text.get(at + 1..at + 3);
+                let digits = text.get(offset + 1..offset + 3);
                 let byte = digits
                     .filter(|d| d.iter().all(u8::is_ascii_hexdigit))
                     .and_then(|d| std::str::from_utf8(d).ok())
                     .and_then(|d| u8::from_str_radix(d, 16).ok());
                 let Some(byte) = byte else {
-                    let shown = String::from_utf8_lossy(&text[at..(at + 3).min(text.len())]);
-                    return Err(format!("invalid URL escape {}", crate::strings::quote(&shown)));
+                    let sequence = String::from_utf8_lossy(&text[offset..(offset + 3).min(text.len())]);
+                    return Err(format!("invalid URL escape {}", crate::strings::quote(&sequence)));
                 };
                 out.push(byte);
-                at += 2;
+                offset += 2;
             }
             b => out.push(b),
         }
-        at += 1;
+        offset += 1;
     }
     Ok(out)
 }

@@ -1,13 +1,13 @@
-//! The functions of templates: their declaration, and those that more than one caller offers.
+//! Template functions: the types that declare them, and the tables that several callers share.
 //!
-//! A function is one row of a table, and a caller's set is a list of tables:
+//! Each function is a row in a table, and a function set is a list of tables:
 //!
 //! ```
 //! use skald_gotext::{Function, Functions, Parameter, Value, functions};
 //!
-//! const OWN: &[Function] =
+//! const CUSTOM: &[Function] =
 //!     &[Function::new("shout", 1, 1, &[Parameter::Text], |_, a| Ok(Value::text(a.text(0).to_uppercase() + "!")))];
-//! const ALL: Functions = Functions(&[functions::GO, functions::STRINGS, OWN]);
+//! const ALL: Functions = Functions(&[functions::GO, functions::STRINGS, CUSTOM]);
 //! assert!(ALL.find("shout").is_some() && ALL.find("printf").is_some());
 //! ```
 
@@ -23,11 +23,11 @@ pub use sprig::SPRIG;
 pub use strings::STRINGS;
 pub(crate) use time::time_method;
 
-use crate::budget::{BoundedText, BudgetExceeded, Meter};
+use crate::budget::{BoundedBuffer, BudgetExceeded, Meter};
 use crate::number::{to_float, to_int};
 use crate::value::{Time, Value};
 
-/// The functions that a template may call. Of two with one name the first counts.
+/// The functions that a template may call. If a name occurs more than once, the first definition wins.
 #[derive(Clone, Copy, Debug)]
 pub struct Functions(pub &'static [&'static [Function]]);
 
@@ -43,99 +43,100 @@ impl Functions {
     }
 }
 
-/// A function of templates.
+/// A template function: its name, signature and implementation.
 #[derive(Debug)]
 pub struct Function {
     pub(crate) name: &'static str,
     pub(crate) body: Body,
-    /// Fewest and most arguments.
-    count: (usize, usize),
+    /// Minimum and maximum number of arguments.
+    arity: (usize, usize),
     parameters: &'static [Parameter],
 }
 
-/// The number of arguments of a function that takes any number of them.
-pub const MANY: usize = usize::MAX;
+/// The `max_args` of a variadic function.
+pub const VARIADIC: usize = usize::MAX;
 
-/// The type that an argument must have.
+/// The required type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parameter {
     /// Any type.
     Any,
-    /// A text.
+    /// A string.
     Text,
     /// An integer.
     Int,
-    /// A point in time.
+    /// A timestamp (Go's `time.Time`).
     Time,
 }
 
-/// The result of a function. The error is what Go says after `error calling name: `.
-pub type Outcome<'a> = Result<Value<'a>, String>;
+/// The result of a function call. The error is the part of Go's message after `error calling name: `.
+pub type FunctionResult<'a> = Result<Value<'a>, String>;
 
-/// Computes a function from its arguments alone.
-pub type Native = for<'v, 'a> fn(&mut Call<'_>, Arguments<'v, 'a>) -> Outcome<'a>;
+/// The implementation of a function that does not need the host's data.
+pub type NativeFn = for<'v, 'a> fn(&mut Call<'_>, Arguments<'v, 'a>) -> FunctionResult<'a>;
 
-/// The code of a function.
+/// The implementation of a function.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Body {
-    Native(Native),
-    /// The host computes it, because it needs the host's data.
+    Native(NativeFn),
+    /// Implemented by [`Host::call`], because it needs the host's data.
     Host,
-    /// The function is `and` or `or`, which stop at the first argument that is false or true.
-    StopAt(bool),
+    /// `and` (`false`) or `or` (`true`): evaluation stops at the first argument with this truthiness.
+    ShortCircuit(bool),
 }
 
-/// The caller of a template, as functions see it.
+/// The environment that runs a template. Provides the clock, cancellation and host functions.
 pub trait Host {
-    /// Returns the time in nanoseconds since the Unix epoch.
+    /// Returns the current time in nanoseconds since the Unix epoch.
     fn now(&self) -> i64;
-    /// Returns true if nobody waits for the text any more. The template then fails at its next call of a function.
+    /// Returns `true` if the execution is cancelled. The template then fails at its next function call.
     fn is_cancelled(&self) -> bool {
         false
     }
-    /// Computes a function that was declared with [`Function::of_host`].
+    /// Evaluates a function declared with [`Function::from_host`].
     fn call<'a>(
         &'a self,
         function: &'static str,
         call: &mut Call<'_>,
         arguments: Arguments<'_, 'a>,
-    ) -> Outcome<'a>;
+    ) -> FunctionResult<'a>;
 }
 
-/// One call of a function, with what is left of the template's budget.
+/// The context of a function call: the host and the remaining budget.
 pub struct Call<'c> {
     pub(crate) host: &'c dyn Host,
     pub(crate) meter: &'c mut Meter,
 }
 
 impl Call<'_> {
-    /// Returns the time.
+    /// Returns the current time.
     pub fn now(&self) -> Time {
         Time::from_nanos(i128::from(self.host.now()))
     }
 
-    /// Returns an empty text that can grow to what the budget has left.
-    pub fn text(&self) -> BoundedText<'_> {
-        self.meter.text()
+    /// Returns an empty buffer limited to the remaining byte budget.
+    pub fn buffer(&self) -> BoundedBuffer<'_> {
+        self.meter.buffer()
     }
 
-    /// Checks that somebody still waits for the text. Functions whose time their steps do not tell ask again and again.
+    /// Fails if the execution is cancelled. Functions whose run time is not bounded by their step cost must
+    /// poll this.
     pub fn check_cancelled(&self) -> Result<(), String> {
-        if self.host.is_cancelled() { Err("nobody waits for the result".to_owned()) } else { Ok(()) }
+        if self.host.is_cancelled() { Err("template execution cancelled".to_owned()) } else { Ok(()) }
     }
 
-    /// Takes steps for work over so many bytes. The arguments themselves are counted before the call.
-    pub fn take_work(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
-        self.meter.take_work(bytes)
+    /// Charges the steps for processing `bytes` bytes. The arguments were already charged before the call.
+    pub fn charge_work(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
+        self.meter.charge_work(bytes)
     }
 
-    /// Takes memory that the function is about to use, other than for a text.
-    pub fn take_bytes(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
-        self.meter.take_bytes(bytes)
+    /// Charges memory that the function is about to allocate. A string result is charged automatically.
+    pub fn charge_bytes(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
+        self.meter.charge_bytes(bytes)
     }
 }
 
-/// The arguments of a call; their number and types are as declared.
+/// The arguments of a call, already checked against the function's arity and parameter types.
 #[derive(Clone, Copy, Debug)]
 pub struct Arguments<'v, 'a>(pub &'v [Value<'a>]);
 
@@ -147,7 +148,7 @@ impl<'v, 'a> std::ops::Deref for Arguments<'v, 'a> {
 }
 
 impl<'v> Arguments<'v, '_> {
-    /// Returns the bytes of a text.
+    /// Returns the bytes of string argument `i`.
     pub fn bytes(&self, i: usize) -> &'v [u8] {
         match self.0.get(i) {
             Some(Value::Text(text)) => text.bytes(),
@@ -155,7 +156,7 @@ impl<'v> Arguments<'v, '_> {
         }
     }
 
-    /// Returns a text, as far as it is UTF-8.
+    /// Returns the longest valid UTF-8 prefix of string argument `i`.
     pub fn text(&self, i: usize) -> &'v str {
         match self.0.get(i) {
             Some(Value::Text(text)) => text.as_str(),
@@ -163,17 +164,17 @@ impl<'v> Arguments<'v, '_> {
         }
     }
 
-    /// Returns an argument converted to an integer; 0 if it is no number.
+    /// Returns argument `i` converted to an integer, or 0 if it is not numeric.
     pub fn int(&self, i: usize) -> i64 {
         self.0.get(i).map_or(0, to_int)
     }
 
-    /// Returns an argument converted to a float; 0 if it is no number.
+    /// Returns argument `i` converted to a float, or 0 if it is not numeric.
     pub fn float(&self, i: usize) -> f64 {
         self.0.get(i).map_or(0.0, to_float)
     }
 
-    /// Returns a point in time; Go's zero time if the argument is none.
+    /// Returns argument `i` as a timestamp, or Go's zero time if it has another type.
     pub fn time(&self, i: usize) -> Time {
         match self.0.get(i) {
             Some(Value::Time(time)) => *time,
@@ -183,47 +184,51 @@ impl<'v> Arguments<'v, '_> {
 }
 
 impl Function {
-    /// Declares a function that takes from `least` to `most` arguments. The last of the `parameters` holds for all
-    /// arguments that follow.
+    /// Declares a function that takes `min_args..=max_args` arguments. The last type in `parameters` applies
+    /// to all remaining arguments.
     pub const fn new(
         name: &'static str,
-        least: usize,
-        most: usize,
+        min_args: usize,
+        max_args: usize,
         parameters: &'static [Parameter],
-        native: Native,
+        native: NativeFn,
     ) -> Self {
-        Self { name, body: Body::Native(native), count: (least, most), parameters }
+        Self { name, body: Body::Native(native), arity: (min_args, max_args), parameters }
     }
 
-    /// Declares a function that [`Host::call`] computes.
-    pub const fn of_host(
+    /// Declares a function that [`Host::call`] implements.
+    pub const fn from_host(
         name: &'static str,
-        least: usize,
-        most: usize,
+        min_args: usize,
+        max_args: usize,
         parameters: &'static [Parameter],
     ) -> Self {
-        Self { name, body: Body::Host, count: (least, most), parameters }
+        Self { name, body: Body::Host, arity: (min_args, max_args), parameters }
     }
 
-    /// Declares a method, whose first argument is the value that has it.
-    const fn method(name: &'static str, parameters: &'static [Parameter], native: Native) -> Self {
+    /// Declares a method. The first parameter is the receiver.
+    const fn method(name: &'static str, parameters: &'static [Parameter], native: NativeFn) -> Self {
         Self::new(name, parameters.len() - 1, parameters.len() - 1, parameters, native)
     }
 
-    const fn stop_at(name: &'static str, truth: bool) -> Self {
-        Self { name, body: Body::StopAt(truth), count: (1, MANY), parameters: &[Parameter::Any] }
+    const fn short_circuit(name: &'static str, stop_on: bool) -> Self {
+        Self { name, body: Body::ShortCircuit(stop_on), arity: (1, VARIADIC), parameters: &[Parameter::Any] }
     }
 
-    /// Checks the number of arguments. The error says how many the function wants.
-    pub(crate) fn check_count(&self, count: usize) -> Result<(), String> {
-        let (least, most) = self.count;
-        if count < least {
-            return Err(if most == MANY { format!("at least {least}") } else { least.to_string() });
+    /// Checks the argument count. The error is the expected count, such as `2` or `at least 1`.
+    pub(crate) fn check_arity(&self, count: usize) -> Result<(), String> {
+        let (min_args, max_args) = self.arity;
+        if count < min_args {
+            return Err(if max_args == VARIADIC {
+                format!("at least {min_args}")
+            } else {
+                min_args.to_string()
+            });
         }
-        if count > most { Err(most.to_string()) } else { Ok(()) }
+        if count > max_args { Err(max_args.to_string()) } else { Ok(()) }
     }
 
-    /// Checks the type of an argument. `literal` is the argument as written, if it is a literal.
+    /// Checks the type of argument `i`. `literal` is its source text, if it is a literal.
     pub(crate) fn check_argument(
         &self,
         i: usize,
@@ -231,24 +236,25 @@ impl Function {
         literal: Option<&dyn std::fmt::Display>,
     ) -> Result<(), String> {
         let parameter = self.parameters.get(i).or(self.parameters.last()).copied().unwrap_or(Parameter::Any);
-        let (fits, name) = match parameter {
+        let (is_valid, type_name) = match parameter {
             Parameter::Any => return Ok(()),
             Parameter::Text => (matches!(value, Value::Text(_)), "string"),
             Parameter::Int => {
-                let whole = literal.is_some() && matches!(value, Value::Float(f) if f.fract() == 0.0);
-                (whole || matches!(value, Value::Int(_)), "int")
+                let is_integral_literal =
+                    literal.is_some() && matches!(value, Value::Float(f) if f.fract() == 0.0);
+                (is_integral_literal || matches!(value, Value::Int(_)), "int")
             }
             Parameter::Time => (matches!(value, Value::Time(_)), "time.Time"),
         };
-        if fits {
+        if is_valid {
             return Ok(());
         }
         Err(match (literal, parameter, value) {
             (Some(literal), Parameter::Text, _) => format!("expected string; found {literal}"),
             (Some(literal), Parameter::Int, _) => format!("expected integer; found {literal}"),
-            (Some(literal), ..) => format!("can't handle {literal} for arg of type {name}"),
-            (None, _, Value::Nothing) => format!("invalid value; expected {name}"),
-            (None, ..) => format!("wrong type for value; expected {name}; got {}", value.type_name()),
+            (Some(literal), ..) => format!("can't handle {literal} for arg of type {type_name}"),
+            (None, _, Value::Nil) => format!("invalid value; expected {type_name}"),
+            (None, ..) => format!("wrong type for value; expected {type_name}; got {}", value.type_name()),
         })
     }
 }

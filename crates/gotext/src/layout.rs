@@ -1,10 +1,10 @@
-//! Go's time layouts: `2006-01-02T15:04:05.000Z07:00` and so on.
+//! Formats and parses timestamps with Go's time layouts, such as `2006-01-02T15:04:05.000Z07:00`.
 
 use chrono::{DateTime, Datelike, FixedOffset, NaiveDate, NaiveDateTime, Offset, TimeZone, Timelike, Utc};
 
 use crate::value::Time;
 
-/// An element of a layout.
+/// A layout element. The names follow the `std*` constants in Go's `time` package.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Element<'l> {
     Literal(&'l str),
@@ -29,21 +29,22 @@ enum Element<'l> {
     LongYear,
     Year,
     /// `PM` if true, otherwise `pm`.
-    HalfDay(bool),
+    AmPm(bool),
     ZoneName,
-    /// An offset such as `-07:00`: with `Z` for UTC, with colons, with seconds, or with hours only.
+    /// A UTC offset such as `-07:00`. `z` writes UTC as `Z`, and `short` omits the minutes.
     Zone {
         z: bool,
         colon: bool,
         seconds: bool,
         short: bool,
     },
-    /// `.000` or `,999`: the separator, the number of digits, and true if trailing zeros are cut.
+    /// Fractional seconds (`.000`, `,999`): the separator, the number of digits, and whether to trim trailing
+    /// zeros.
     Fraction(char, usize, bool),
 }
 
-/// The texts of the elements, longest first where one begins another.
-const TEXTS: &[(&str, Element<'static>)] = &[
+/// Layout tokens. If one token is a prefix of another, the longer one comes first.
+const TOKENS: &[(&str, Element<'static>)] = &[
     ("January", Element::LongMonth),
     ("Jan", Element::Month),
     ("Monday", Element::LongWeekday),
@@ -65,8 +66,8 @@ const TEXTS: &[(&str, Element<'static>)] = &[
     ("3", Element::Hour12),
     ("4", Element::Minute),
     ("5", Element::Second),
-    ("PM", Element::HalfDay(true)),
-    ("pm", Element::HalfDay(false)),
+    ("PM", Element::AmPm(true)),
+    ("pm", Element::AmPm(false)),
     ("-07:00:00", Element::Zone { z: false, colon: true, seconds: true, short: false }),
     ("-07:00", Element::Zone { z: false, colon: true, seconds: false, short: false }),
     ("-070000", Element::Zone { z: false, colon: false, seconds: true, short: false }),
@@ -79,10 +80,10 @@ const TEXTS: &[(&str, Element<'static>)] = &[
     ("Z07", Element::Zone { z: true, colon: false, seconds: false, short: true }),
 ];
 
-/// Takes a layout apart, one element after the other.
+/// An iterator over the elements of a layout.
 struct Elements<'l> {
     rest: &'l str,
-    /// The element behind the literal that was returned last.
+    /// The element that follows the literal just returned.
     pending: Option<Element<'l>>,
 }
 
@@ -98,15 +99,15 @@ impl<'l> Iterator for Elements<'l> {
             return Some(element);
         }
         let layout = self.rest;
-        let mut places = layout.char_indices().map(|(at, _)| at);
-        match places.find_map(|at| element(&layout[at..]).map(|found| (at, found))) {
-            Some((at, (element, len))) => {
-                self.rest = &layout[at + len..];
-                if at == 0 {
+        let mut offsets = layout.char_indices().map(|(start, _)| start);
+        match offsets.find_map(|start| parse_element(&layout[start..]).map(|found| (start, found))) {
+            Some((start, (element, len))) => {
+                self.rest = &layout[start + len..];
+                if start == 0 {
                     return Some(element);
                 }
                 self.pending = Some(element);
-                Some(Element::Literal(&layout[..at]))
+                Some(Element::Literal(&layout[..start]))
             }
             None => {
                 self.rest = "";
@@ -116,37 +117,41 @@ impl<'l> Iterator for Elements<'l> {
     }
 }
 
-/// Returns the element with which a layout begins, and its length.
-fn element(rest: &str) -> Option<(Element<'static>, usize)> {
-    fraction(rest).or_else(|| {
-        let (text, element) = TEXTS.iter().find(|(text, _)| rest.starts_with(text))?;
-        // "Jan" inside of a word such as "Janet" is no month.
-        let word = matches!(element, Element::Month) && rest[3..].starts_with(|c: char| c.is_lowercase());
+/// Parses the element at the start of `rest`. Returns it with its length in bytes.
+fn parse_element(rest: &str) -> Option<(Element<'static>, usize)> {
+    parse_fraction_element(rest).or_else(|| {
+        let (text, element) = TOKENS.iter().find(|(text, _)| rest.starts_with(text))?;
+        // "Jan" at the start of a longer word, such as "Janet", is not a month.
+        let is_longer_word =
+            matches!(element, Element::Month) && rest[3..].starts_with(|c: char| c.is_lowercase());
         // "_2006" is an underscore and a year.
-        let year = matches!(element, Element::UnderDay) && rest.starts_with("_2006");
-        (!word && !year).then_some((*element, text.len()))
+        let is_year = matches!(element, Element::UnderDay) && rest.starts_with("_2006");
+        (!is_longer_word && !is_year).then_some((*element, text.len()))
     })
 }
 
-/// Returns the fraction with which a layout begins (`.000`, `,999`), and its length. No other digit may follow it.
-fn fraction(rest: &str) -> Option<(Element<'static>, usize)> {
+/// Parses a fractional-seconds element (`.000`, `,999`) at the start of `rest`. Returns it with its length in
+/// bytes. It must not be followed by another digit.
+fn parse_fraction_element(rest: &str) -> Option<(Element<'static>, usize)> {
     let separator = rest.chars().next().filter(|c| matches!(c, '.' | ','))?;
     let digit = rest.as_bytes().get(1).copied().filter(|b| matches!(b, b'0' | b'9'))?;
     let digits = rest.bytes().skip(1).take_while(|b| *b == digit).count();
-    let ends = !rest[1 + digits..].starts_with(|c: char| c.is_ascii_digit());
-    ends.then_some((Element::Fraction(separator, digits, digit == b'9'), 1 + digits))
+    let is_complete = !rest[1 + digits..].starts_with(|c: char| c.is_ascii_digit());
+    is_complete.then_some((Element::Fraction(separator, digits, digit == b'9'), 1 + digits))
 }
 
-pub(crate) fn local(time: &Time) -> Option<(NaiveDateTime, FixedOffset, String)> {
+/// Returns the local date and time, the UTC offset and the zone abbreviation, or `None` if `time` is out of
+/// range.
+pub(crate) fn to_local(time: &Time) -> Option<(NaiveDateTime, FixedOffset, String)> {
     let utc: DateTime<Utc> = DateTime::from_timestamp(time.seconds, time.nanos)?;
     let local = utc.with_timezone(&time.zone);
     let name = local.format("%Z").to_string();
     Some((local.naive_local(), local.offset().fix(), name))
 }
 
-/// Formats a time by a layout. The result is at most twice as long as the layout.
+/// Formats `time` like Go's `Time.Format`. The result is at most twice as long as the layout.
 pub fn format(time: &Time, layout: &str) -> String {
-    let Some((t, offset, zone)) = local(time) else { return String::new() };
+    let Some((t, offset, zone)) = to_local(time) else { return String::new() };
     let mut out = String::with_capacity(layout.len() + 8);
     for element in elements(layout) {
         let hour12 = match t.hour() % 12 {
@@ -175,7 +180,7 @@ pub fn format(time: &Time, layout: &str) -> String {
             Element::ZeroSecond => format!("{:02}", t.second()),
             Element::LongYear => format!("{:04}", t.year()),
             Element::Year => format!("{:02}", t.year().rem_euclid(100)),
-            Element::HalfDay(upper) => {
+            Element::AmPm(upper) => {
                 let text = if t.hour() >= 12 { "PM" } else { "AM" };
                 if upper { text.to_owned() } else { text.to_lowercase() }
             }
@@ -192,10 +197,10 @@ pub fn format(time: &Time, layout: &str) -> String {
                     (_, true) => format!("{sign}{h:02}{colon}{m:02}{colon}{s:02}"),
                 }
             }
-            Element::Fraction(separator, digits, cut) => {
-                let all = format!("{:09}", t.nanosecond() % 1_000_000_000);
-                let digits = &all[..digits.min(9)];
-                let digits = if cut { digits.trim_end_matches('0') } else { digits };
+            Element::Fraction(separator, digits, trim_zeros) => {
+                let nanos = format!("{:09}", t.nanosecond() % 1_000_000_000);
+                let digits = &nanos[..digits.min(9)];
+                let digits = if trim_zeros { digits.trim_end_matches('0') } else { digits };
                 if digits.is_empty() { String::new() } else { format!("{separator}{digits}") }
             }
         };
@@ -204,24 +209,25 @@ pub fn format(time: &Time, layout: &str) -> String {
     out
 }
 
-/// Returns a time as Go's `Time.String` shows it.
-pub fn show(time: &Time) -> String {
+/// Formats `time` like Go's `Time.String`.
+pub fn format_default(time: &Time) -> String {
     format(time, "2006-01-02 15:04:05.999999999 -0700 MST")
 }
 
-/// Returns the time zone of a name as Go's `time.LoadLocation` does. The local zone is UTC.
-pub fn zone(name: &str) -> Option<chrono_tz::Tz> {
+/// Looks up a time zone by name, like Go's `time.LoadLocation`. `Local` is always UTC.
+pub fn load_zone(name: &str) -> Option<chrono_tz::Tz> {
     match name {
         "" | "UTC" | "Local" => Some(chrono_tz::UTC),
         name => name.parse().ok(),
     }
 }
 
-/// Reads a time by a layout. A text that names no offset is in `zone`.
+/// Parses `text` like Go's `time.ParseInLocation`: `zone` applies if `text` has no UTC offset. Returns `None`
+/// if `text` does not match the layout.
 pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
     let (mut year, mut month, mut day, mut year_day) = (0i32, 1u32, 1u32, None);
     let (mut hour, mut minute, mut second, mut nanos) = (0u32, 0u32, 0u32, 0u32);
-    let mut afternoon = None;
+    let mut is_pm = None;
     let mut offset = None;
     let mut rest = text;
     let mut elements = elements(layout).peekable();
@@ -252,42 +258,42 @@ pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
                     .len();
                 rest = &rest[len..];
             }
-            Element::NumMonth => month = number(&mut rest, 1, 2)?,
-            Element::ZeroMonth => month = number(&mut rest, 2, 2)?,
-            Element::Day => day = number(&mut rest, 1, 2)?,
+            Element::NumMonth => month = parse_digits(&mut rest, 1, 2)?,
+            Element::ZeroMonth => month = parse_digits(&mut rest, 2, 2)?,
+            Element::Day => day = parse_digits(&mut rest, 1, 2)?,
             Element::UnderDay => {
                 rest = rest.strip_prefix(' ').unwrap_or(rest);
-                day = number(&mut rest, 1, 2)?;
+                day = parse_digits(&mut rest, 1, 2)?;
             }
-            Element::ZeroDay => day = number(&mut rest, 2, 2)?,
+            Element::ZeroDay => day = parse_digits(&mut rest, 2, 2)?,
             Element::UnderYearDay | Element::ZeroYearDay => {
                 rest = rest.trim_start_matches(' ');
-                year_day = Some(number(&mut rest, 1, 3)?);
+                year_day = Some(parse_digits(&mut rest, 1, 3)?);
             }
-            Element::Hour24 => hour = number(&mut rest, 1, 2)?,
-            Element::Hour12 => hour = number(&mut rest, 1, 2)?,
-            Element::ZeroHour12 => hour = number(&mut rest, 2, 2)?,
-            Element::Minute => minute = number(&mut rest, 1, 2)?,
-            Element::ZeroMinute => minute = number(&mut rest, 2, 2)?,
+            Element::Hour24 => hour = parse_digits(&mut rest, 1, 2)?,
+            Element::Hour12 => hour = parse_digits(&mut rest, 1, 2)?,
+            Element::ZeroHour12 => hour = parse_digits(&mut rest, 2, 2)?,
+            Element::Minute => minute = parse_digits(&mut rest, 1, 2)?,
+            Element::ZeroMinute => minute = parse_digits(&mut rest, 2, 2)?,
             Element::Second | Element::ZeroSecond => {
-                second = number(&mut rest, if matches!(element, Element::Second) { 1 } else { 2 }, 2)?;
-                // A fraction may follow though the layout has none.
-                let follows = matches!(elements.peek(), Some(Element::Fraction(..)));
-                if !follows
+                second = parse_digits(&mut rest, if matches!(element, Element::Second) { 1 } else { 2 }, 2)?;
+                // Go accepts fractional seconds here even if the layout has none.
+                let layout_has_fraction = matches!(elements.peek(), Some(Element::Fraction(..)));
+                if !layout_has_fraction
                     && rest.starts_with(['.', ','])
                     && rest[1..].starts_with(|c: char| c.is_ascii_digit())
                 {
-                    nanos = fraction_of(&mut rest)?;
+                    nanos = parse_fraction_nanos(&mut rest)?;
                 }
             }
-            Element::LongYear => year = i32::try_from(number(&mut rest, 4, 4)?).ok()?,
+            Element::LongYear => year = i32::try_from(parse_digits(&mut rest, 4, 4)?).ok()?,
             Element::Year => {
-                let short = i32::try_from(number(&mut rest, 2, 2)?).ok()?;
+                let short = i32::try_from(parse_digits(&mut rest, 2, 2)?).ok()?;
                 year = if short >= 69 { 1900 + short } else { 2000 + short };
             }
-            Element::HalfDay(_) => {
+            Element::AmPm(_) => {
                 let half = rest.get(..2)?;
-                afternoon = Some(match half {
+                is_pm = Some(match half {
                     "PM" | "pm" => true,
                     "AM" | "am" => false,
                     _ => return None,
@@ -315,27 +321,27 @@ pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
                     _ => return None,
                 };
                 rest = &rest[1..];
-                let mut total = number(&mut rest, 2, 2)? as i32 * 3600;
+                let mut total = parse_digits(&mut rest, 2, 2)? as i32 * 3600;
                 if !short {
                     for unit in if seconds { &[60, 1][..] } else { &[60][..] } {
                         if colon {
                             rest = rest.strip_prefix(':')?;
                         }
-                        total += number(&mut rest, 2, 2)? as i32 * unit;
+                        total += parse_digits(&mut rest, 2, 2)? as i32 * unit;
                     }
                 }
                 offset = Some(sign * total);
             }
-            Element::Fraction(_, digits, cut) => {
+            Element::Fraction(_, digits, trim_zeros) => {
                 if !rest.starts_with(['.', ',']) {
-                    if cut {
+                    if trim_zeros {
                         continue;
                     }
                     return None;
                 }
                 let before = rest.len();
-                nanos = fraction_of(&mut rest)?;
-                if !cut && before - rest.len() != digits + 1 {
+                nanos = parse_fraction_nanos(&mut rest)?;
+                if !trim_zeros && before - rest.len() != digits + 1 {
                     return None;
                 }
             }
@@ -344,7 +350,7 @@ pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
     if !rest.is_empty() {
         return None;
     }
-    match afternoon {
+    match is_pm {
         Some(true) if hour < 12 => hour += 12,
         Some(false) if hour == 12 => hour = 0,
         _ => {}
@@ -356,23 +362,23 @@ pub fn parse(layout: &str, text: &str, zone: chrono_tz::Tz) -> Option<Time> {
     let local = date.and_hms_nano_opt(hour, minute, second, nanos)?;
     let seconds = match offset {
         Some(offset) => local.and_utc().timestamp() - i64::from(offset),
-        None => local.and_utc().timestamp() - i64::from(offset_of(local, zone)),
+        None => local.and_utc().timestamp() - i64::from(utc_offset_seconds(local, zone)),
     };
     let zone = if offset.is_some() { chrono_tz::UTC } else { zone };
     Some(Time { seconds, nanos, zone })
 }
 
-/// Returns the seconds by which a local time is ahead of UTC. When clocks go back, and for times that they leave out when they go
-/// forward, this gives what Go's `time.Date` gives.
-fn offset_of(local: NaiveDateTime, zone: chrono_tz::Tz) -> i32 {
+/// Returns the UTC offset of a local time. Times that are ambiguous or skipped because of a daylight saving
+/// transition resolve as in Go's `time.Date`.
+fn utc_offset_seconds(local: NaiveDateTime, zone: chrono_tz::Tz) -> i32 {
     let offset_at = |utc: NaiveDateTime| zone.offset_from_utc_datetime(&utc).fix();
     let guess = local.checked_sub_offset(offset_at(local)).unwrap_or(local);
     offset_at(guess).local_minus_utc()
 }
 
-fn number(rest: &mut &str, min: usize, max: usize) -> Option<u32> {
-    let len = rest.bytes().take(max).take_while(u8::is_ascii_digit).count();
-    if len < min {
+fn parse_digits(rest: &mut &str, min_digits: usize, max_digits: usize) -> Option<u32> {
+    let len = rest.bytes().take(max_digits).take_while(u8::is_ascii_digit).count();
+    if len < min_digits {
         return None;
     }
     let value = rest[..len].parse().ok()?;
@@ -380,7 +386,7 @@ fn number(rest: &mut &str, min: usize, max: usize) -> Option<u32> {
     Some(value)
 }
 
-fn fraction_of(rest: &mut &str) -> Option<u32> {
+fn parse_fraction_nanos(rest: &mut &str) -> Option<u32> {
     let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
     if digits == 0 {
         return None;
@@ -405,7 +411,7 @@ mod tests {
         ] {
             assert_eq!(format(&time, layout), text);
         }
-        assert_eq!(show(&time), "2026-07-15 10:30:00.005 +0000 UTC");
+        assert_eq!(format_default(&time), "2026-07-15 10:30:00.005 +0000 UTC");
         let rome = parse("2006-01-02 15:04", "2026-07-15 12:30", chrono_tz::Europe::Rome).unwrap();
         assert_eq!(rome.seconds, 1_784_111_400);
         assert_eq!(format(&rome, "15:04 MST -07:00"), "12:30 CEST +02:00");
@@ -418,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn local_times_that_are_missing_or_twice_are_those_of_go() {
+    fn resolves_dst_gaps_and_overlaps_like_go() {
         use chrono_tz::{America::New_York, Europe::Berlin};
         for (zone, text, expected) in [
             (Berlin, "2024-03-31 02:30", 1_711_848_600),

@@ -1,19 +1,35 @@
-//! Go's text formats: templates, `printf`, time layouts, durations and units.
+//! Go-compatible text formatting: `text/template`, `fmt.Sprintf`, time layouts, durations and byte sizes.
 //!
-//! LogQL's `line_format`, Promtail's `template` stage and the annotations of alerts are all written in Go's
-//! `text/template`, each with functions of its own. This crate owns the language: it parses a [`Template`] with the
-//! [`Functions`] that the caller chooses, and runs it over the caller's [`Value`]s. Functions that several callers have
-//! stand in [`functions`], once. Results and errors have Go's words, because users see them.
+//! LogQL's `line_format`, Promtail's `template` stage and alert annotations all use Go's `text/template`,
+//! each with its own function set. [`Template::parse`] takes the caller's [`Functions`], and
+//! [`Template::execute`] renders the caller's [`Value`]s. The [`functions`] module has the function tables
+//! that callers share. Output and error messages match Go's, because users see them.
 //!
-//! Every template has a [`Budget`] of steps, depth and bytes. It is checked before work is done and before memory is
-//! taken, so that no template, however odd, can overflow the stack or fill the memory.
+//! Every execution has a [`Budget`] of steps, nesting depth and bytes. The budget is checked before doing
+//! work and before allocating, so an untrusted template cannot overflow the stack or exhaust memory.
 //!
-//! The crate is pure: no I/O, no clock (a [`Host`] tells the time), and no other crate of ours. Regular expressions are
-//! read by `skald_model`, so functions that need them stand in `skald_logql::template`.
+//! The crate does no I/O, gets the current time from a [`Host`], and depends on no other Skald crate.
+//! Template functions that need regular expressions are in `skald_logql::template`, because `skald_model`
+//! parses those.
+//!
+//! ```
+//! use skald_gotext::{Budget, Functions, Host, Meter, Template, Value, functions};
+//!
+//! const FUNCTIONS: Functions = Functions(&[functions::GO, functions::SPRIG]);
+//!
+//! fn render(host: &dyn Host) -> Result<Vec<u8>, String> {
+//!     let template = Template::parse("line", "{{ .app | upper }}", FUNCTIONS)?;
+//!     let data = Value::map([("app".to_owned(), Value::text("api"))])?;
+//!     let mut meter = Meter::new(Budget { steps: 1_000, depth: 10, bytes: 4_096 });
+//!     let mut out = Vec::new();
+//!     template.execute(&data, host, &mut meter, &mut out)?;
+//!     Ok(out) // "API"
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 mod base64;
@@ -28,7 +44,7 @@ mod template;
 pub mod units;
 mod value;
 
-pub use budget::{BoundedText, Budget, BudgetExceeded, Meter};
-pub use functions::{Arguments, Call, Function, Functions, Host, Outcome, Parameter};
+pub use budget::{BoundedBuffer, Budget, BudgetExceeded, Meter};
+pub use functions::{Arguments, Call, Function, FunctionResult, Functions, Host, Parameter};
 pub use template::Template;
 pub use value::{List, Map, Named, Record, Text, Time, Value};

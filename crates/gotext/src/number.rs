@@ -1,4 +1,4 @@
-//! The numbers of templates: literals, conversions, decimal arithmetic.
+//! Numbers in templates: literals, conversions and decimal arithmetic.
 
 use crate::units;
 use crate::value::Value;
@@ -11,13 +11,13 @@ pub(crate) enum Number {
 }
 
 impl Number {
-    /// Reads a literal in Go's syntax. One with a point or an exponent is a float.
+    /// Parses a Go numeric literal. A literal with a decimal point or an exponent is a float.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some(int) = parse_int_any_base(text) {
             return Some(Number::Int(int));
         }
         let float = units::parse_go_float(&text.replace('_', "")).ok()?;
-        // A whole number in hexadecimal stays an integer, as does one too long for the syntax above.
+        // An integral value below 9e15 stays an integer if it is hexadecimal or has no point or exponent.
         let hexadecimal = text.to_ascii_lowercase().starts_with("0x");
         let is_int = (hexadecimal || !text.contains(['.', 'e', 'E', 'p', 'P']))
             && float.fract() == 0.0
@@ -26,7 +26,7 @@ impl Number {
     }
 }
 
-/// Reads an integer with an optional prefix (`0x`, `0b`, `0o`, `0`), as Go's `ParseInt` with base 0 does.
+/// Parses an integer with an optional base prefix (`0x`, `0b`, `0o`, `0`), like Go's `ParseInt` with base 0.
 pub(crate) fn parse_int_any_base(text: &str) -> Option<i64> {
     let (negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -52,7 +52,7 @@ pub(crate) fn parse_int_any_base(text: &str) -> Option<i64> {
     i64::try_from(if negative { -value } else { value }).ok()
 }
 
-/// Converts any value as the `int` function does: what is no number is 0.
+/// Converts a value like Sprig's `int`. Non-numeric values become 0.
 pub(crate) fn to_int(value: &Value<'_>) -> i64 {
     match value {
         Value::Int(i) => *i,
@@ -62,16 +62,13 @@ pub(crate) fn to_int(value: &Value<'_>) -> i64 {
             let text = trim_zero_decimal(t.as_str());
             parse_int_any_base(text).unwrap_or(0)
         }
-        Value::Nothing
-        | Value::Time(_)
-        | Value::Named(_)
-        | Value::List(_)
-        | Value::Map(_)
-        | Value::Record(_) => 0,
+        Value::Nil | Value::Time(_) | Value::Named(_) | Value::List(_) | Value::Map(_) | Value::Record(_) => {
+            0
+        }
     }
 }
 
-/// Leaves out a fraction of zeros: `12.00` counts as `12`.
+/// Strips an all-zero fraction: `12.00` becomes `12`.
 fn trim_zero_decimal(text: &str) -> &str {
     match text.split_once('.') {
         Some((whole, fraction)) if !fraction.is_empty() && fraction.bytes().all(|b| b == b'0') => whole,
@@ -79,19 +76,16 @@ fn trim_zero_decimal(text: &str) -> &str {
     }
 }
 
-/// Converts any value as the `float64` function does: what is no number is 0.
+/// Converts a value like Sprig's `float64`. Non-numeric values become 0.
 pub(crate) fn to_float(value: &Value<'_>) -> f64 {
     match value {
         Value::Int(i) => *i as f64,
         Value::Float(f) => *f,
         Value::Bool(b) => f64::from(u8::from(*b)),
         Value::Text(t) => units::parse_go_float(t.as_str()).unwrap_or(0.0),
-        Value::Nothing
-        | Value::Time(_)
-        | Value::Named(_)
-        | Value::List(_)
-        | Value::Map(_)
-        | Value::Record(_) => 0.0,
+        Value::Nil | Value::Time(_) | Value::Named(_) | Value::List(_) | Value::Map(_) | Value::Record(_) => {
+            0.0
+        }
     }
 }
 
@@ -102,11 +96,11 @@ struct Decimal {
     scale: u32,
 }
 
-/// Digits after the point of a quotient.
+/// Number of decimal places in a quotient.
 const DIVISION_SCALE: u32 = 16;
 
 impl Decimal {
-    /// Returns the shortest decimal that stands for `value`.
+    /// Returns the shortest decimal that round-trips to `value`, or `None` if it is not finite or overflows.
     fn new(value: f64) -> Option<Self> {
         if !value.is_finite() {
             return None;
@@ -120,7 +114,7 @@ impl Decimal {
         self.digits.checked_mul(10i128.checked_pow(scale.checked_sub(self.scale)?)?)
     }
 
-    fn float(self) -> f64 {
+    fn to_float(self) -> f64 {
         format!("{}e-{}", self.digits, self.scale).parse().unwrap_or(f64::NAN)
     }
 
@@ -133,16 +127,17 @@ impl Decimal {
             '*' => Self { digits: self.digits.checked_mul(other.digits)?, scale: self.scale + other.scale },
             _ => {
                 let (a, b) = (a.checked_mul(10i128.pow(DIVISION_SCALE))?, b);
-                let (quotient, rest) = (a.checked_div(b)?, a % b);
-                let up = rest.unsigned_abs() * 2 >= b.unsigned_abs();
+                let (quotient, remainder) = (a.checked_div(b)?, a % b);
+                let round_up = remainder.unsigned_abs() * 2 >= b.unsigned_abs();
                 let sign = if (a < 0) == (b < 0) { 1 } else { -1 };
-                Self { digits: quotient + if up { sign } else { 0 }, scale: DIVISION_SCALE }
+                Self { digits: quotient + if round_up { sign } else { 0 }, scale: DIVISION_SCALE }
             }
         })
     }
 }
 
-/// Computes as `addf` and its relatives do: in decimals as far as they go, so that `0.1 + 0.2` is `0.3`.
+/// Implements `addf`, `subf`, `mulf` and `divf`. Uses decimal arithmetic, so that `0.1 + 0.2` is `0.3`, and
+/// falls back to floating point on overflow.
 pub(crate) fn decimal_operation(operator: char, values: &[f64]) -> Result<f64, String> {
     let mut values = values.iter().copied();
     let Some(first) = values.next() else { return Ok(0.0) };
@@ -153,7 +148,7 @@ pub(crate) fn decimal_operation(operator: char, values: &[f64]) -> Result<f64, S
         }
         let exact = Decimal::new(total).zip(Decimal::new(value)).and_then(|(a, b)| a.apply(operator, b));
         total = match exact {
-            Some(d) => d.float(),
+            Some(d) => d.to_float(),
             None => match operator {
                 '+' => total + value,
                 '-' => total - value,

@@ -1,11 +1,11 @@
-//! Go's `fmt.Sprintf`, as far as templates have values for it.
+//! Go's `fmt.Sprintf`, for the value types that templates support.
 
-use crate::budget::{BoundedText, BudgetExceeded};
+use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::strings::quote;
 use crate::units::format_float_short;
 use crate::value::Value;
 
-/// The part between `%` and the verb.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Default)]
 struct Spec {
     minus: bool,
@@ -17,32 +17,33 @@ struct Spec {
     precision: Option<usize>,
 }
 
-/// Widths and precisions beyond this are cut, as Go refuses them.
-const WIDTH_MAX: usize = 1_000_000;
-/// Digits after the point that a float can have; more are zeros.
-const FRACTION_MAX: usize = 1_074;
+/// Larger widths and precisions are clamped to this value. Go rejects them.
+const MAX_WIDTH: usize = 1_000_000;
+/// Maximum number of decimal places in an `f64`. Any further digits are zeros.
+const MAX_FRACTION_DIGITS: usize = 1_074;
 
-/// Formats values. Mistakes show in the text, as in Go.
+/// Formats `values` according to `format`. As in Go, format errors appear in the output, such as
+/// `%!d(MISSING)`.
 pub(crate) fn sprintf(
     format: &[u8],
     values: &[Value<'_>],
-    out: &mut BoundedText<'_>,
+    out: &mut BoundedBuffer<'_>,
 ) -> Result<(), BudgetExceeded> {
     let format = String::from_utf8_lossy(format);
     let mut rest = &format[..];
-    let mut next = 0;
+    let mut next_arg = 0;
     let mut reordered = false;
-    while let Some(at) = rest.find('%') {
-        out.push(&rest.as_bytes()[..at])?;
-        rest = &rest[at + 1..];
-        let mut spec = flags(&mut rest);
-        reordered |= argument_index(&mut rest, &mut next);
-        spec.width = count(&mut rest, values, &mut next);
+    while let Some(offset) = rest.find('%') {
+        out.push(&rest.as_bytes()[..offset])?;
+        rest = &rest[offset + 1..];
+        let mut spec = parse_flags(&mut rest);
+        reordered |= parse_argument_index(&mut rest, &mut next_arg);
+        spec.width = parse_count(&mut rest, values, &mut next_arg);
         if let Some(after) = rest.strip_prefix('.') {
             rest = after;
-            spec.precision = Some(count(&mut rest, values, &mut next).unwrap_or(0));
+            spec.precision = Some(parse_count(&mut rest, values, &mut next_arg).unwrap_or(0));
         }
-        reordered |= argument_index(&mut rest, &mut next);
+        reordered |= parse_argument_index(&mut rest, &mut next_arg);
         let Some(verb) = rest.chars().next() else {
             out.push(b"%!(NOVERB)")?;
             break;
@@ -52,26 +53,26 @@ pub(crate) fn sprintf(
             out.push(b"%")?;
             continue;
         }
-        let Some(value) = values.get(next) else {
+        let Some(value) = values.get(next_arg) else {
             out.push(format!("%!{verb}(MISSING)").as_bytes())?;
             continue;
         };
-        next += 1;
-        operand(&spec, verb, value, out)?;
+        next_arg += 1;
+        write_operand(&spec, verb, value, out)?;
     }
     out.push(rest.as_bytes())?;
-    if !reordered && next < values.len() {
+    if !reordered && next_arg < values.len() {
         out.push(b"%!(EXTRA ")?;
-        for (i, value) in values[next..].iter().enumerate() {
+        for (i, value) in values[next_arg..].iter().enumerate() {
             out.push(if i > 0 { b", " } else { b"" })?;
-            typed(value, out)?;
+            write_typed(value, out)?;
         }
         out.push(b")")?;
     }
     Ok(())
 }
 
-fn flags(rest: &mut &str) -> Spec {
+fn parse_flags(rest: &mut &str) -> Spec {
     let mut spec = Spec::default();
     loop {
         match rest.bytes().next() {
@@ -89,109 +90,108 @@ fn flags(rest: &mut &str) -> Spec {
     }
 }
 
-/// Reads `[2]`, which says which operand is next.
-fn argument_index(rest: &mut &str, next: &mut usize) -> bool {
+/// Parses an explicit argument index such as `[2]` into `next_arg`. Returns `true` if there was one.
+fn parse_argument_index(rest: &mut &str, next_arg: &mut usize) -> bool {
     let Some((digits, after)) = rest.strip_prefix('[').and_then(|r| r.split_once(']')) else { return false };
     let Some(index) = digits.parse::<usize>().ok().and_then(|i| i.checked_sub(1)) else { return false };
-    (*rest, *next) = (after, index);
+    (*rest, *next_arg) = (after, index);
     true
 }
 
-/// Reads a width or a precision; `*` takes it from the operands.
-fn count(rest: &mut &str, values: &[Value<'_>], next: &mut usize) -> Option<usize> {
+/// Parses a width or a precision. `*` takes it from the next argument.
+fn parse_count(rest: &mut &str, values: &[Value<'_>], next_arg: &mut usize) -> Option<usize> {
     if let Some(after) = rest.strip_prefix('*') {
         *rest = after;
-        let value = values.get(*next);
-        *next = next.saturating_add(1);
+        let value = values.get(*next_arg);
+        *next_arg = next_arg.saturating_add(1);
         return match value {
-            Some(Value::Int(i)) => usize::try_from(*i).ok().map(|w| w.min(WIDTH_MAX)),
+            Some(Value::Int(i)) => usize::try_from(*i).ok().map(|w| w.min(MAX_WIDTH)),
             _ => None,
         };
     }
     let len = rest.bytes().take_while(u8::is_ascii_digit).count();
-    let value = rest[..len].parse::<usize>().ok().map(|w| w.min(WIDTH_MAX));
+    let value = rest[..len].parse::<usize>().ok().map(|w| w.min(MAX_WIDTH));
     *rest = &rest[len..];
     value
 }
 
-/// Writes `int=5`, as mistakes show an operand.
-fn typed(value: &Value<'_>, out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+/// Writes an operand with its type, as in format errors: `int=5`.
+fn write_typed(value: &Value<'_>, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
     out.push(value.type_name().as_bytes())?;
     out.push(b"=")?;
     value.print(out)
 }
 
-/// Writes one operand.
-fn operand(
+fn write_operand(
     spec: &Spec,
     verb: char,
     value: &Value<'_>,
-    out: &mut BoundedText<'_>,
+    out: &mut BoundedBuffer<'_>,
 ) -> Result<(), BudgetExceeded> {
     match (verb, value) {
         ('T', value) => pad(spec, value.type_name().as_bytes(), out),
-        ('d' | 'v', Value::Int(i)) => integer(spec, *i, 10, false, out),
-        ('b', Value::Int(i)) => integer(spec, *i, 2, false, out),
-        ('o' | 'O', Value::Int(i)) => integer(spec, *i, 8, false, out),
-        ('x' | 'X', Value::Int(i)) => integer(spec, *i, 16, verb == 'X', out),
-        ('c', Value::Int(i)) => pad(spec, character(*i).to_string().as_bytes(), out),
-        ('q', Value::Int(i)) => pad(spec, format!("'{}'", character(*i)).as_bytes(), out),
+        ('d' | 'v', Value::Int(i)) => write_integer(spec, *i, 10, false, out),
+        ('b', Value::Int(i)) => write_integer(spec, *i, 2, false, out),
+        ('o' | 'O', Value::Int(i)) => write_integer(spec, *i, 8, false, out),
+        ('x' | 'X', Value::Int(i)) => write_integer(spec, *i, 16, verb == 'X', out),
+        ('c', Value::Int(i)) => pad(spec, to_char(*i).to_string().as_bytes(), out),
+        ('q', Value::Int(i)) => pad(spec, format!("'{}'", to_char(*i)).as_bytes(), out),
         ('U', Value::Int(i)) => pad(spec, format!("U+{i:04X}").as_bytes(), out),
-        ('e' | 'E' | 'f' | 'F' | 'g' | 'G' | 'v', Value::Float(f)) => float(spec, verb, *f, out),
+        ('e' | 'E' | 'f' | 'F' | 'g' | 'G' | 'v', Value::Float(f)) => write_float(spec, verb, *f, out),
         ('t', Value::Bool(b)) => pad(spec, b.to_string().as_bytes(), out),
-        ('v', Value::Nothing) => pad(spec, b"<nil>", out),
-        ('s', Value::Text(text)) => pad(spec, cut(spec, text.bytes()), out),
+        ('v', Value::Nil) => pad(spec, b"<nil>", out),
+        ('s', Value::Text(text)) => pad(spec, truncate(spec, text.bytes()), out),
         ('v', Value::Text(text)) if !spec.sharp => pad(spec, text.bytes(), out),
         ('q' | 'v', Value::Text(text)) => {
-            out.check_room(text.bytes().len())?;
+            out.check_capacity(text.bytes().len())?;
             pad(spec, quote(text.as_str()).as_bytes(), out)
         }
         ('x' | 'X', Value::Text(text)) => {
-            out.check_room(2 * text.bytes().len())?;
+            out.check_capacity(2 * text.bytes().len())?;
             let digits = if verb == 'x' { b"0123456789abcdef" } else { b"0123456789ABCDEF" };
             let hex = |b: &u8| [digits[usize::from(b >> 4)], digits[usize::from(b & 15)]];
             pad(spec, &text.bytes().iter().flat_map(hex).collect::<Vec<u8>>(), out)
         }
         ('d' | 'b' | 'o' | 'x' | 'X', Value::Named(named)) => {
-            operand(spec, verb, &Value::Int(named.number), out)
+            write_operand(spec, verb, &Value::Int(named.number), out)
         }
         ('v', _)
         | ('s', Value::Time(_) | Value::Named(_) | Value::List(_) | Value::Map(_) | Value::Record(_)) => {
-            let mut shown = out.beside();
-            value.print(&mut shown)?;
-            pad(spec, shown.as_bytes(), out)
+            let mut printed = out.scratch();
+            value.print(&mut printed)?;
+            pad(spec, printed.as_bytes(), out)
         }
         _ => {
             out.push(format!("%!{verb}(").as_bytes())?;
             match value {
-                Value::Nothing => out.push(b"<nil>")?,
-                value => typed(value, out)?,
+                Value::Nil => out.push(b"<nil>")?,
+                value => write_typed(value, out)?,
             }
             out.push(b")")
         }
     }
 }
 
-fn character(code: i64) -> char {
+fn to_char(code: i64) -> char {
     u32::try_from(code).ok().and_then(char::from_u32).unwrap_or(char::REPLACEMENT_CHARACTER)
 }
 
-/// Returns as many characters of the text as the precision allows.
-fn cut<'t>(spec: &Spec, text: &'t [u8]) -> &'t [u8] {
+/// Truncates `text` to `spec.precision` characters.
+fn truncate<'t>(spec: &Spec, text: &'t [u8]) -> &'t [u8] {
     let Some(precision) = spec.precision else { return text };
     let len = match std::str::from_utf8(text) {
-        Ok(text) => text.char_indices().nth(precision).map_or(text.len(), |(at, _)| at),
+        Ok(text) => text.char_indices().nth(precision).map_or(text.len(), |(offset, _)| offset),
         Err(_) => precision.min(text.len()),
     };
     &text[..len]
 }
 
-fn integer(
+fn write_integer(
     spec: &Spec,
     value: i64,
     base: u32,
     upper: bool,
-    out: &mut BoundedText<'_>,
+    out: &mut BoundedBuffer<'_>,
 ) -> Result<(), BudgetExceeded> {
     let magnitude = value.unsigned_abs();
     let digits = match (base, upper) {
@@ -207,7 +207,7 @@ fn integer(
         2 if spec.sharp => "0b",
         _ => "",
     };
-    let mut text = out.beside();
+    let mut text = out.scratch();
     text.push(sign(spec, value < 0).as_bytes())?;
     text.push(prefix.as_bytes())?;
     text.fill(b'0', spec.precision.unwrap_or(0).saturating_sub(digits.len()))?;
@@ -227,14 +227,19 @@ fn sign(spec: &Spec, negative: bool) -> &'static str {
     }
 }
 
-fn float(spec: &Spec, verb: char, value: f64, out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+fn write_float(
+    spec: &Spec,
+    verb: char,
+    value: f64,
+    out: &mut BoundedBuffer<'_>,
+) -> Result<(), BudgetExceeded> {
     if value.is_infinite() {
         return pad_number(spec, if value < 0.0 { b"-Inf" } else { b"+Inf" }, out);
     }
     let magnitude = value.abs();
     let precision = spec.precision.unwrap_or(6);
-    let digits = precision.min(FRACTION_MAX);
-    // Zeros that the precision asks for beyond the last digit that a float has.
+    let digits = precision.min(MAX_FRACTION_DIGITS);
+    // Trailing zeros for a precision above `MAX_FRACTION_DIGITS`.
     let mut zeros = 0;
     let body = match verb {
         _ if value.is_nan() => "NaN".to_owned(),
@@ -242,28 +247,28 @@ fn float(spec: &Spec, verb: char, value: f64, out: &mut BoundedText<'_>) -> Resu
             zeros = precision - digits;
             format!("{magnitude:.digits$}")
         }
-        'e' | 'E' => exponent(&format!("{magnitude:.digits$e}"), verb == 'E'),
+        'e' | 'E' => format_exponent(&format!("{magnitude:.digits$e}"), verb == 'E'),
         _ => match spec.precision {
             None => format_float_short(magnitude),
-            Some(_) => general(magnitude, digits.max(1), verb == 'G'),
+            Some(_) => format_general(magnitude, digits.max(1), verb == 'G'),
         },
     };
-    let mut text = out.beside();
+    let mut text = out.scratch();
     text.push(sign(spec, value.is_sign_negative() && !value.is_nan()).as_bytes())?;
     text.push(body.as_bytes())?;
     text.fill(b'0', zeros)?;
     pad_number(spec, text.as_bytes(), out)
 }
 
-/// Writes an exponent as Go does, with a sign and two digits; Rust's have neither.
-fn exponent(text: &str, upper: bool) -> String {
+/// Converts Rust's exponent notation (`1e5`) to Go's, which has a sign and at least two digits (`1e+05`).
+fn format_exponent(text: &str, upper: bool) -> String {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let (sign, digits) = exponent.strip_prefix('-').map_or(('+', exponent), |d| ('-', d));
     format!("{mantissa}{}{sign}{digits:0>2}", if upper { 'E' } else { 'e' })
 }
 
-/// Writes `%g` with a precision: significant digits without trailing zeros.
-fn general(value: f64, precision: usize, upper: bool) -> String {
+/// Formats `%g` with `precision` significant digits, without trailing zeros.
+fn format_general(value: f64, precision: usize, upper: bool) -> String {
     let scientific = format!("{value:.*e}", precision - 1);
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let power: i32 = power.parse().unwrap_or(0);
@@ -271,32 +276,37 @@ fn general(value: f64, precision: usize, upper: bool) -> String {
         if t.contains('.') { t.trim_end_matches('0').trim_end_matches('.').to_owned() } else { t.to_owned() }
     };
     if power < -4 || power >= precision as i32 {
-        return exponent(&format!("{}e{power}", strip(mantissa)), upper);
+        return format_exponent(&format!("{}e{power}", strip(mantissa)), upper);
     }
     let decimals = (precision as i32 - 1 - power).max(0) as usize;
     strip(&format!("{value:.decimals$}"))
 }
 
-fn pad(spec: &Spec, text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
-    padded(spec, b"", text, out)
+fn pad(spec: &Spec, text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
+    write_padded(spec, b"", text, out)
 }
 
 /// Pads a number: zeros go between its sign and its digits.
-fn pad_number(spec: &Spec, text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+fn pad_number(spec: &Spec, text: &[u8], out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
     let signed = matches!(text.first(), Some(b'-' | b'+' | b' '));
     let (sign, digits) = text.split_at(usize::from(signed));
-    padded(spec, sign, digits, out)
+    write_padded(spec, sign, digits, out)
 }
 
-fn padded(spec: &Spec, sign: &[u8], text: &[u8], out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
-    let missing = match spec.width {
+fn write_padded(
+    spec: &Spec,
+    sign: &[u8],
+    text: &[u8],
+    out: &mut BoundedBuffer<'_>,
+) -> Result<(), BudgetExceeded> {
+    let padding = match spec.width {
         None => 0,
-        Some(width) => width.saturating_sub(sign.len() + characters(text)),
+        Some(width) => width.saturating_sub(sign.len() + char_count(text)),
     };
     let (before, zeros, after) = match (spec.minus, spec.zero) {
-        (true, _) => (0, 0, missing),
-        (false, true) => (0, missing, 0),
-        (false, false) => (missing, 0, 0),
+        (true, _) => (0, 0, padding),
+        (false, true) => (0, padding, 0),
+        (false, false) => (padding, 0, 0),
     };
     out.fill(b' ', before)?;
     out.push(sign)?;
@@ -305,7 +315,7 @@ fn padded(spec: &Spec, sign: &[u8], text: &[u8], out: &mut BoundedText<'_>) -> R
     out.fill(b' ', after)
 }
 
-/// Counts characters as Go does: each byte that is not UTF-8 is one.
-fn characters(text: &[u8]) -> usize {
+/// Counts characters like Go: each invalid UTF-8 byte counts as one.
+fn char_count(text: &[u8]) -> usize {
     text.utf8_chunks().map(|c| c.valid().chars().count() + c.invalid().len()).sum()
 }

@@ -1,17 +1,18 @@
-//! String literals as Go reads and writes them.
+//! Quoting and unquoting of Go string literals.
 //!
-//! Go's strings may hold bytes that are not UTF-8 (`"\xff"`), and Rust's may not. So such a byte is kept as a
-//! private-use character far outside of what anyone writes, U+10FF00 plus the byte. [`to_bytes`] turns it back.
+//! Unlike Rust strings, Go strings may contain invalid UTF-8 (`"\xff"`). Each such byte is represented by the
+//! private-use character U+10FF00 plus the byte, which does not occur in practice. [`to_bytes`] restores the
+//! original bytes.
 
 use std::fmt::{self, Write as _};
 
-const STRAY: u32 = 0x10_FF00;
+const RAW_BYTE_BASE: u32 = 0x10_FF00;
 
-/// Returns the bytes that a text stands for.
+/// Converts a string to bytes, restoring the invalid UTF-8 bytes that [`unquote`] encoded.
 pub fn to_bytes(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for c in text.chars() {
-        match stray(c) {
+        match raw_byte(c) {
             Some(byte) => out.push(byte),
             None => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -19,33 +20,33 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
     out
 }
 
-fn stray(c: char) -> Option<u8> {
-    (c as u32).checked_sub(STRAY).and_then(|b| u8::try_from(b).ok()).filter(|b| *b >= 0x80)
+fn raw_byte(c: char) -> Option<u8> {
+    (c as u32).checked_sub(RAW_BYTE_BASE).and_then(|b| u8::try_from(b).ok()).filter(|b| *b >= 0x80)
 }
 
 fn from_bytes(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         out.push_str(chunk.valid());
-        out.extend(chunk.invalid().iter().filter_map(|b| char::from_u32(STRAY + u32::from(*b))));
+        out.extend(chunk.invalid().iter().filter_map(|b| char::from_u32(RAW_BYTE_BASE + u32::from(*b))));
     }
     out
 }
 
-/// Quotes a text as Go's `strconv.Quote`.
+/// Quotes a string like Go's `strconv.Quote`.
 pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
     for c in text.chars() {
-        // Writing into a String does not fail.
+        // Writing to a `String` cannot fail.
         let _ = escape(&mut out, c);
     }
     out.push('"');
     out
 }
 
-/// Writes a character as it stands between quotes. `skald_model` writes labels in the same way. Neither crate uses the
-/// other, so a test of `skald_logql` compares them.
+/// Writes `c` escaped for a quoted string. `skald_model` has the same logic for label values. Neither crate
+/// depends on the other, so a test in `skald_logql` checks that they agree.
 fn escape(out: &mut String, c: char) -> fmt::Result {
     match c {
         '"' => out.write_str("\\\""),
@@ -58,7 +59,7 @@ fn escape(out: &mut String, c: char) -> fmt::Result {
         '\u{b}' => out.write_str("\\v"),
         '\u{c}' => out.write_str("\\f"),
         '\0'..' ' | '\u{7f}' => write!(out, "\\x{:02x}", c as u32),
-        // Go prints graphic characters as they are and escapes the rest. These are the ones met in practice.
+        // Go escapes all non-printable characters. These are the ones that occur in practice.
         '\u{80}'..='\u{a0}'
         | '\u{ad}'
         | '\u{2000}'..='\u{200f}'
@@ -67,14 +68,14 @@ fn escape(out: &mut String, c: char) -> fmt::Result {
         | '\u{3000}'
         | '\u{feff}'
         | '\u{fff9}'..='\u{fffb}' => write!(out, "\\u{:04x}", c as u32),
-        c => match stray(c) {
+        c => match raw_byte(c) {
             Some(byte) => write!(out, "\\x{byte:02x}"),
             None => out.write_char(c),
         },
     }
 }
 
-/// Reads a Go string literal, quotes included. Returns `None` if the text is not one.
+/// Parses a Go string literal, including its quotes. Returns `None` if it is invalid.
 pub fn unquote(literal: &str) -> Option<String> {
     let mut chars = literal.chars();
     let quote = chars.next()?;
@@ -90,15 +91,15 @@ pub fn unquote(literal: &str) -> Option<String> {
     }
     let mut out = Vec::with_capacity(body.len());
     let mut rest = body;
-    while let Some(at) = rest.find('\\') {
-        out.extend_from_slice(&rest.as_bytes()[..at]);
-        let kind = rest[at + 1..].chars().next()?;
-        let after = &rest[at + 1 + kind.len_utf8()..];
-        let number = |text: &str, digits: usize, base: u32| {
+    while let Some(offset) = rest.find('\\') {
+        out.extend_from_slice(&rest.as_bytes()[..offset]);
+        let kind = rest[offset + 1..].chars().next()?;
+        let after = &rest[offset + 1 + kind.len_utf8()..];
+        let parse_digits = |text: &str, digits: usize, base: u32| {
             let text = text.get(..digits).filter(|t| t.bytes().all(|b| b.is_ascii_hexdigit()))?;
             u32::from_str_radix(text, base).ok()
         };
-        let mut used = 0;
+        let mut consumed = 0;
         match kind {
             'a' => out.push(7),
             'b' => out.push(8),
@@ -110,22 +111,22 @@ pub fn unquote(literal: &str) -> Option<String> {
             '\\' => out.push(b'\\'),
             c if c == quote => out.push(c as u8),
             'x' => {
-                out.push(number(after, 2, 16)? as u8);
-                used = 2;
+                out.push(parse_digits(after, 2, 16)? as u8);
+                consumed = 2;
             }
             '0'..='7' => {
-                let value = number(&rest[at + 1..], 3, 8)?;
+                let value = parse_digits(&rest[offset + 1..], 3, 8)?;
                 out.push(u8::try_from(value).ok()?);
-                used = 2;
+                consumed = 2;
             }
             'u' | 'U' => {
-                used = if kind == 'u' { 4 } else { 8 };
-                let c = char::from_u32(number(after, used, 16)?)?;
+                consumed = if kind == 'u' { 4 } else { 8 };
+                let c = char::from_u32(parse_digits(after, consumed, 16)?)?;
                 out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
             }
             _ => return None,
         }
-        rest = &after[used..];
+        rest = &after[consumed..];
     }
     out.extend_from_slice(rest.as_bytes());
     Some(from_bytes(&out))

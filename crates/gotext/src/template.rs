@@ -1,8 +1,8 @@
 //! Go's `text/template` language.
 
+mod ast;
 mod execute;
 mod parse;
-mod tree;
 
 use crate::budget::Meter;
 use crate::functions::{Functions, Host};
@@ -12,30 +12,36 @@ use crate::value::Value;
 #[derive(Clone, Debug)]
 pub struct Template {
     name: String,
-    text: String,
-    root: Vec<tree::Node>,
-    defined: tree::Definitions,
+    source: String,
+    root: Vec<ast::Node>,
+    definitions: ast::Definitions,
     fields: Option<Vec<String>>,
 }
 
 impl Template {
-    /// Parses `text`, which may nest as deep as [`Budget::DEPTH_MAX`](crate::Budget::DEPTH_MAX). Errors, also those of
-    /// executions, call the template `name` and have the words of Go's package.
-    pub fn parse(name: &str, text: &str, functions: Functions) -> Result<Self, String> {
-        let (root, defined) = parse::parse(name, text, functions)?;
-        let mut fields = tree::FieldReads::default();
-        std::iter::once(&root).chain(defined.values()).for_each(|nodes| fields.add(nodes));
+    /// Parses a template. `name` identifies it in parse and execution errors.
+    ///
+    /// # Errors
+    /// Returns Go's error message for invalid syntax or an undefined function or variable. Also fails if the
+    /// template nests deeper than [`Budget::MAX_DEPTH`](crate::Budget::MAX_DEPTH).
+    pub fn parse(name: &str, source: &str, functions: Functions) -> Result<Self, String> {
+        let (root, definitions) = parse::parse(name, source, functions)?;
+        let mut fields = ast::FieldReads::default();
+        std::iter::once(&root).chain(definitions.values()).for_each(|nodes| fields.add(nodes));
         let fields = fields.finish();
-        Ok(Self { name: name.to_owned(), text: text.to_owned(), root, defined, fields })
+        Ok(Self { name: name.to_owned(), source: source.to_owned(), root, definitions, fields })
     }
 
-    /// Returns the fields of its data that the template reads; `None` if it may read any.
+    /// Returns the top-level data fields that the template reads, or `None` if it may read any field.
     pub fn fields(&self) -> Option<&[String]> {
         self.fields.as_deref()
     }
 
-    /// Runs the template over `data` and appends the result to `out`, which holds a part of it after an error. The cost
-    /// is counted by `meter`.
+    /// Renders the template with `data`, appends the output to `out`, and charges the cost to `meter`.
+    ///
+    /// # Errors
+    /// Fails on an evaluation error (with Go's message), on cancellation, or if the budget is exceeded. `out`
+    /// may then contain partial output.
     pub fn execute<'a>(
         &'a self,
         data: &Value<'a>,

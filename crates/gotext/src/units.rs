@@ -1,4 +1,4 @@
-//! Durations, byte sizes and numbers as Go and Prometheus read and write them.
+//! Parsing and formatting of durations, byte sizes and floats, compatible with Go and Prometheus.
 
 use crate::strings::quote;
 
@@ -7,7 +7,7 @@ const MILLISECOND: i64 = 1_000_000;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 
-/// Units of Prometheus durations in the order they must have.
+/// Prometheus duration units and their length in nanoseconds, in the required order.
 const PROMETHEUS_UNITS: [(&str, i64); 7] = [
     ("y", 365 * 24 * HOUR),
     ("w", 7 * 24 * HOUR),
@@ -18,7 +18,10 @@ const PROMETHEUS_UNITS: [(&str, i64); 7] = [
     ("ms", MILLISECOND),
 ];
 
-/// Reads a Prometheus duration (`1h30m`, `5d`) into nanoseconds; the error has Prometheus' words.
+/// Parses a Prometheus duration (`1h30m`, `5d`) into nanoseconds.
+///
+/// # Errors
+/// Returns Prometheus' error message if the duration is invalid or out of range.
 pub fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
     if text == "0" {
         return Ok(0);
@@ -40,23 +43,23 @@ pub fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
         }
         let (unit, after) = rest.split_at(len);
         rest = after;
-        let Some(place) = PROMETHEUS_UNITS.iter().position(|(name, _)| *name == unit) else {
+        let Some(unit_index) = PROMETHEUS_UNITS.iter().position(|(name, _)| *name == unit) else {
             return Err(format!("unknown unit {} in duration {}", quote(unit), quote(text)));
         };
-        if place < next_unit {
+        if unit_index < next_unit {
             return Err(invalid());
         }
-        next_unit = place + 1;
+        next_unit = unit_index + 1;
         total = i64::try_from(value)
             .ok()
-            .and_then(|v| v.checked_mul(PROMETHEUS_UNITS[place].1))
+            .and_then(|v| v.checked_mul(PROMETHEUS_UNITS[unit_index].1))
             .and_then(|v| total.checked_add(v))
             .ok_or("duration out of range")?;
     }
     Ok(total)
 }
 
-/// Writes a duration as Prometheus does: `1h30m`, whole milliseconds only.
+/// Formats a duration like Prometheus (`1h30m`), truncated to milliseconds.
 pub fn format_prometheus_duration(nanos: i64) -> String {
     let mut ms = nanos / MILLISECOND;
     if ms == 0 {
@@ -76,7 +79,10 @@ pub fn format_prometheus_duration(nanos: i64) -> String {
     out
 }
 
-/// Reads a duration with Go's `time.ParseDuration`; the error has Go's words.
+/// Parses a duration into nanoseconds, like Go's `time.ParseDuration`.
+///
+/// # Errors
+/// Returns Go's error message if the duration is invalid or out of range.
 pub fn parse_go_duration(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let (negative, mut rest) = match text.as_bytes().first() {
@@ -92,20 +98,20 @@ pub fn parse_go_duration(text: &str) -> Result<i64, String> {
     }
     let mut total: u64 = 0;
     while !rest.is_empty() {
-        let whole = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let mut nanos: u64 = if whole == 0 {
+        let integer_digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        let mut nanos: u64 = if integer_digits == 0 {
             0
         } else {
-            rest[..whole].parse().ok().filter(|v| *v <= 1 << 63).ok_or_else(invalid)?
+            rest[..integer_digits].parse().ok().filter(|v| *v <= 1 << 63).ok_or_else(invalid)?
         };
-        rest = &rest[whole..];
+        rest = &rest[integer_digits..];
         let mut fraction = "";
         if let Some(after) = rest.strip_prefix('.') {
             let digits = after.bytes().take_while(u8::is_ascii_digit).count();
             fraction = &after[..digits];
             rest = &after[digits..];
         }
-        if whole == 0 && fraction.is_empty() {
+        if integer_digits == 0 && fraction.is_empty() {
             return Err(invalid());
         }
         let len = rest.bytes().take_while(|b| *b != b'.' && !b.is_ascii_digit()).count();
@@ -139,12 +145,13 @@ pub fn parse_go_duration(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Returns a duration in seconds, rounded as Go's `Duration.Seconds` does: 3.611 s are 3.6109999999999998.
-pub fn seconds(nanos: i64) -> f64 {
+/// Converts nanoseconds to seconds with the rounding of Go's `Duration.Seconds`: 3.611 s becomes
+/// 3.6109999999999998.
+pub fn duration_seconds(nanos: i64) -> f64 {
     (nanos / SECOND) as f64 + (nanos % SECOND) as f64 / 1e9
 }
 
-/// Writes a duration as Go's `time.Duration` shows itself: `1h30m0s`, `250ms`, `1.5µs`.
+/// Formats a duration like Go's `Duration.String`: `1h30m0s`, `250ms`, `1.5µs`.
 pub fn format_go_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let n = nanos.unsigned_abs();
@@ -174,7 +181,10 @@ pub fn format_go_duration(nanos: i64) -> String {
     format!("{sign}{text}")
 }
 
-/// Reads a byte size (`5MB`, `1.5 KiB`) as Loki's library does; the error has its words.
+/// Parses a byte size (`5MB`, `1.5 KiB`) like `go-humanize`, the library that Loki uses.
+///
+/// # Errors
+/// Returns that library's error message for an invalid number, an unknown unit or an overflow.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let end = text.find(|c: char| !(c.is_numeric() || c == '.' || c == ',')).unwrap_or(text.len());
     let number = text[..end].replace(',', "");
@@ -203,33 +213,37 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     Ok(bytes as u64)
 }
 
-/// Writes a byte size as Loki's `format_query` does, rounded to a short text: `5.2MB`.
+/// Formats a byte size like Loki's `format_query` endpoint, rounded and with SI units: `5.2MB`.
 pub fn format_bytes(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes}B");
     }
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let place = ((bytes as f64).ln() / 1000f64.ln()).floor();
-    let value = (bytes as f64 / 1000f64.powf(place) * 10.0 + 0.5).floor() / 10.0;
-    let unit = units[(place as usize).min(units.len() - 1)];
+    let exponent = ((bytes as f64).ln() / 1000f64.ln()).floor();
+    let value = (bytes as f64 / 1000f64.powf(exponent) * 10.0 + 0.5).floor() / 10.0;
+    let unit = units[(exponent as usize).min(units.len() - 1)];
     if value < 10.0 { format!("{value:.1}{unit}") } else { format!("{value:.0}{unit}") }
 }
 
-/// Reads a number as Go's `strconv.ParseFloat`; the error has Go's words.
+/// Parses a float like Go's `strconv.ParseFloat`.
+///
+/// # Errors
+/// Returns Go's error message if the number is invalid or out of range.
 pub fn parse_go_float(text: &str) -> Result<f64, String> {
-    let invalid = |why: &str| format!("strconv.ParseFloat: parsing {}: {why}", quote(text));
-    let bare = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let lower = bare.to_ascii_lowercase();
+    let invalid = |reason: &str| format!("strconv.ParseFloat: parsing {}: {reason}", quote(text));
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let lower = unsigned.to_ascii_lowercase();
     let value = match lower.as_str() {
         "inf" | "infinity" => f64::INFINITY,
-        "nan" if bare.len() == text.len() => return Ok(f64::NAN),
+        "nan" if unsigned.len() == text.len() => return Ok(f64::NAN),
         _ if lower.starts_with("0x") => {
             parse_hex_float(&lower[2..]).ok_or_else(|| invalid("invalid syntax"))?
         }
         _ => {
-            let plain = lower.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'+' | b'-'));
-            let value: f64 =
-                if plain { lower.parse().ok() } else { None }.ok_or_else(|| invalid("invalid syntax"))?;
+            let is_decimal =
+                lower.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'+' | b'-'));
+            let value: f64 = if is_decimal { lower.parse().ok() } else { None }
+                .ok_or_else(|| invalid("invalid syntax"))?;
             if value.is_infinite() {
                 return Err(invalid("value out of range"));
             }
@@ -253,7 +267,7 @@ fn parse_hex_float(text: &str) -> Option<f64> {
     Some(value * 2f64.powi(exponent.checked_sub(4 * fraction.len() as i32)?))
 }
 
-/// Writes a number as samples show it: Go's `strconv.FormatFloat(v, 'f', -1, 64)`.
+/// Formats a sample value like Go's `strconv.FormatFloat(v, 'f', -1, 64)`.
 pub fn format_float(value: f64) -> String {
     if value.is_nan() {
         "NaN".into()
@@ -264,7 +278,7 @@ pub fn format_float(value: f64) -> String {
     }
 }
 
-/// Writes a number as Go's `fmt.Sprint` does: shortest, with an exponent below 1e-4 and from 1e6.
+/// Formats a float like Go's `fmt.Sprint`: the shortest representation, with an exponent outside `1e-4..1e6`.
 pub fn format_float_short(value: f64) -> String {
     let magnitude = value.abs();
     if !value.is_finite() || value == 0.0 || (1e-4..1e6).contains(&magnitude) {
@@ -284,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prometheus_durations() {
+    fn parses_and_formats_prometheus_durations() {
         assert_eq!(parse_prometheus_duration("1h30m"), Ok(90 * MINUTE));
         assert_eq!(parse_prometheus_duration("100s500ms"), Ok(100_500 * MILLISECOND));
         assert_eq!(parse_prometheus_duration("").unwrap_err(), "empty duration string");
@@ -297,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn go_durations() {
+    fn parses_and_formats_go_durations() {
         assert_eq!(parse_go_duration("1.5h"), Ok(90 * MINUTE));
         assert_eq!(parse_go_duration("-250ms"), Ok(-250 * MILLISECOND));
         assert_eq!(parse_go_duration("5").unwrap_err(), "time: missing unit in duration \"5\"");
@@ -316,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_sizes_and_numbers() {
+    fn parses_and_formats_byte_sizes_and_floats() {
         assert_eq!(parse_bytes("5MB"), Ok(5_000_000));
         assert_eq!(parse_bytes("1.5 KiB"), Ok(1536));
         assert_eq!(parse_bytes("5XB").unwrap_err(), "unhandled size name: xb");

@@ -1,61 +1,61 @@
-//! The values that templates work with.
+//! Dynamically typed template values.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use crate::budget::{BoundedText, BudgetExceeded};
+use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::layout;
 use crate::units::format_float_short;
 
-/// A value. Cloning one is cheap, except for an owned text.
+/// A template value. Cloning is cheap, except for [`Text::Owned`].
 #[derive(Clone, Debug)]
 pub enum Value<'a> {
-    /// Go's `nil`, which shows as `<no value>`.
-    Nothing,
-    /// A truth value.
+    /// Go's `nil`, which prints as `<no value>`.
+    Nil,
+    /// A boolean.
     Bool(bool),
     /// An integer.
     Int(i64),
     /// A floating-point number.
     Float(f64),
-    /// A text.
+    /// A string.
     Text(Text<'a>),
-    /// A point in time.
+    /// A timestamp.
     Time(Time),
     /// A month or a day of the week.
     Named(Named),
-    /// Values in order.
+    /// A list of values.
     List(Rc<List<'a>>),
-    /// Values by name.
+    /// A map with string keys.
     Map(Rc<Map<'a>>),
-    /// Data of the caller, whose fields are looked up when the template asks for them.
+    /// Caller-provided data whose fields are looked up lazily.
     Record(&'a dyn Record),
 }
 
-/// Data of the caller that has fields: the labels of an entry, the extracted map of a pipeline, an alert.
+/// Caller-provided data with named fields, such as an entry's labels, a pipeline's extracted map or an alert.
 pub trait Record: fmt::Debug {
-    /// Returns a field; `None` if asking for it is an error. A map answers for every name.
+    /// Returns a field, or `None` to fail the execution. Map-like records return a value for every name.
     fn field(&self, name: &str) -> Option<Value<'_>>;
-    /// Returns all fields. Only templates that use the record as a whole need them.
+    /// Returns all fields. Only needed if a template uses the entire record as a value.
     fn fields(&self) -> BTreeMap<String, Value<'_>>;
-    /// Returns true if there is no field.
+    /// Returns `true` if the record has no fields.
     fn is_empty(&self) -> bool {
         self.fields().is_empty()
     }
-    /// Returns the name of the record's type in Go, for errors.
+    /// Returns the record's Go type name, for error messages.
     fn type_name(&self) -> &'static str;
 }
 
-/// A text: bytes, as Go's strings are.
+/// A Go string: arbitrary bytes, not necessarily UTF-8.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// A part of the caller's data or of the template.
+    /// Borrowed from the caller's data or from the template.
     Borrowed(&'a [u8]),
     /// The result of a function.
     Owned(Vec<u8>),
-    /// The result of a function that a variable or a list holds.
+    /// A function result stored in a variable, list or map. Reference-counted to make cloning cheap.
     Shared(Rc<Vec<u8>>),
 }
 
@@ -69,7 +69,7 @@ impl Text<'_> {
         }
     }
 
-    /// Returns the text up to the first byte that is not UTF-8, for functions that work on characters.
+    /// Returns the longest valid UTF-8 prefix, for functions that operate on characters.
     pub fn as_str(&self) -> &str {
         match std::str::from_utf8(self.bytes()) {
             Ok(text) => text,
@@ -78,7 +78,7 @@ impl Text<'_> {
     }
 }
 
-/// The values of a list.
+/// The elements of a [`Value::List`].
 #[derive(Clone, Debug)]
 pub struct List<'a> {
     items: Vec<Value<'a>>,
@@ -92,7 +92,7 @@ impl<'a> std::ops::Deref for List<'a> {
     }
 }
 
-/// The values of a map.
+/// The entries of a [`Value::Map`].
 #[derive(Clone, Debug)]
 pub struct Map<'a> {
     items: BTreeMap<String, Value<'a>>,
@@ -106,25 +106,26 @@ impl<'a> std::ops::Deref for Map<'a> {
     }
 }
 
-/// Lists and maps nest no deeper than this, since printing and dropping them takes stack. JSON stops at 128.
-const DEPTH_MAX: u8 = 130;
+/// Maximum nesting depth of lists and maps, because printing and dropping them is recursive. The JSON
+/// parser's own limit is 128.
+const MAX_DEPTH: u8 = 130;
 
-/// A point in time, and the zone in which it is shown.
+/// A timestamp with a time zone, like Go's `time.Time`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Time {
     /// Seconds since the Unix epoch.
     pub seconds: i64,
-    /// Nanoseconds of the second.
+    /// Nanoseconds within the second.
     pub nanos: u32,
-    /// The zone in which the time is shown.
+    /// The time zone used for formatting.
     pub zone: chrono_tz::Tz,
 }
 
 impl Time {
-    /// Go's zero time, the first of January of year 1.
+    /// Go's zero time: January 1 of year 1.
     pub const ZERO: Time = Time { seconds: -62_135_596_800, nanos: 0, zone: chrono_tz::UTC };
 
-    /// Returns the time that is so many nanoseconds after the Unix epoch, in UTC.
+    /// Creates a UTC timestamp from nanoseconds since the Unix epoch.
     pub fn from_nanos(nanos: i128) -> Self {
         Self {
             seconds: nanos.div_euclid(1_000_000_000) as i64,
@@ -139,19 +140,19 @@ impl Time {
     }
 }
 
-/// A number that shows as a name, such as Go's `time.Month`.
+/// An integer that prints as a name, such as Go's `time.Month`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named {
-    /// The number, which `printf "%d"` and comparisons see.
+    /// The numeric value, used by `printf "%d"` and comparisons.
     pub number: i64,
-    /// The name.
+    /// The printed name, such as `January`.
     pub name: &'static str,
-    /// The name of the type in Go.
+    /// The Go type name.
     pub type_name: &'static str,
 }
 
 impl<'a> Value<'a> {
-    /// Returns a text.
+    /// Creates a string value.
     pub fn text(text: impl Into<Cow<'a, str>>) -> Self {
         Value::Text(match text.into() {
             Cow::Borrowed(text) => Text::Borrowed(text.as_bytes()),
@@ -159,7 +160,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Returns a text that may hold bytes that are not UTF-8.
+    /// Creates a string value from bytes, which need not be UTF-8.
     pub fn bytes(bytes: impl Into<Cow<'a, [u8]>>) -> Self {
         Value::Text(match bytes.into() {
             Cow::Borrowed(bytes) => Text::Borrowed(bytes),
@@ -167,24 +168,26 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Returns a list. Fails if it would nest too deeply.
+    /// Creates a list. Fails if it would nest more than 130 levels deep.
     pub fn list(items: impl IntoIterator<Item = Value<'a>>) -> Result<Self, String> {
-        let items: Vec<Value<'a>> = items.into_iter().map(Value::shared).collect();
-        let depth = depth_over(items.iter())?;
+        let items: Vec<Value<'a>> = items.into_iter().map(Value::into_shared).collect();
+        let depth = container_depth(items.iter())?;
         Ok(Value::List(Rc::new(List { items, depth })))
     }
 
-    /// Returns a map. Fails if it would nest too deeply.
+    /// Creates a map. Fails if it would nest more than 130 levels deep.
     pub fn map(items: impl IntoIterator<Item = (String, Value<'a>)>) -> Result<Self, String> {
-        let items: BTreeMap<String, Value<'a>> = items.into_iter().map(|(k, v)| (k, v.shared())).collect();
-        let depth = depth_over(items.values())?;
+        let items: BTreeMap<String, Value<'a>> =
+            items.into_iter().map(|(k, v)| (k, v.into_shared())).collect();
+        let depth = container_depth(items.values())?;
         Ok(Value::Map(Rc::new(Map { items, depth })))
     }
 
-    /// Returns a value of JSON.
+    /// Converts a JSON value. All numbers become floats, as in Go. Fails if it nests more than 130 levels
+    /// deep.
     pub fn from_json(json: serde_json::Value) -> Result<Self, String> {
         Ok(match json {
-            serde_json::Value::Null => Value::Nothing,
+            serde_json::Value::Null => Value::Nil,
             serde_json::Value::Bool(b) => Value::Bool(b),
             serde_json::Value::Number(n) => Value::Float(n.as_f64().unwrap_or(f64::NAN)),
             serde_json::Value::String(s) => Value::text(s),
@@ -198,18 +201,18 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Returns the value in the form that is cheap to clone.
-    pub(crate) fn shared(self) -> Self {
+    /// Makes an owned string reference-counted, so that cloning is cheap.
+    pub(crate) fn into_shared(self) -> Self {
         match self {
             Value::Text(Text::Owned(bytes)) => Value::Text(Text::Shared(Rc::new(bytes))),
             other => other,
         }
     }
 
-    /// Returns true if `if` and its relatives take the value for true.
-    pub fn is_true(&self) -> bool {
+    /// Returns the value's truthiness, as used by `if`, `with`, `and`, `or` and `not`.
+    pub fn is_truthy(&self) -> bool {
         match self {
-            Value::Nothing => false,
+            Value::Nil => false,
             Value::Bool(b) => *b,
             Value::Int(i) => *i != 0,
             Value::Named(named) => named.number != 0,
@@ -222,10 +225,10 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Returns the name of the value's type in Go, for errors.
+    /// Returns the value's Go type name, for error messages.
     pub fn type_name(&self) -> &'static str {
         match self {
-            Value::Nothing => "nil",
+            Value::Nil => "nil",
             Value::Bool(_) => "bool",
             Value::Int(_) => "int",
             Value::Float(_) => "float64",
@@ -238,15 +241,16 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Appends the value as Go's `fmt.Print` shows it.
-    pub fn print(&self, out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+    /// Appends the value like Go's `fmt.Print`, except that nil prints as `<no value>`. Fails if `out` is
+    /// full.
+    pub fn print(&self, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
         match self {
-            Value::Nothing => out.push(b"<no value>"),
+            Value::Nil => out.push(b"<no value>"),
             Value::Bool(b) => out.push(if *b { b"true" } else { b"false" }),
             Value::Int(i) => out.push(itoa::Buffer::new().format(*i).as_bytes()),
             Value::Float(f) => out.push(format_float_short(*f).as_bytes()),
             Value::Text(text) => out.push(text.bytes()),
-            Value::Time(time) => out.push(layout::show(time).as_bytes()),
+            Value::Time(time) => out.push(layout::format_default(time).as_bytes()),
             Value::Named(named) => out.push(named.name.as_bytes()),
             Value::List(list) => {
                 out.push(b"[")?;
@@ -261,10 +265,11 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Appends the value as it shows in lists, in maps and among the operands of `print`: nothing is `<nil>` there.
-    pub(crate) fn print_operand(&self, out: &mut BoundedText<'_>) -> Result<(), BudgetExceeded> {
+    /// Like [`Self::print`], but prints nil as `<nil>`. Used in lists, in maps and for the operands of
+    /// `print`.
+    pub(crate) fn print_operand(&self, out: &mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded> {
         match self {
-            Value::Nothing => out.push(b"<nil>"),
+            Value::Nil => out.push(b"<nil>"),
             other => other.print(out),
         }
     }
@@ -272,7 +277,7 @@ impl<'a> Value<'a> {
 
 fn print_pairs<'v, 'a: 'v>(
     pairs: impl Iterator<Item = (&'v String, &'v Value<'a>)>,
-    out: &mut BoundedText<'_>,
+    out: &mut BoundedBuffer<'_>,
 ) -> Result<(), BudgetExceeded> {
     out.push(b"map[")?;
     for (i, (name, value)) in pairs.enumerate() {
@@ -284,12 +289,12 @@ fn print_pairs<'v, 'a: 'v>(
     out.push(b"]")
 }
 
-/// Returns how deep a list or map of these values nests.
-fn depth_over<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> Result<u8, String> {
+/// Returns the nesting depth of a list or map that contains `values`.
+fn container_depth<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> Result<u8, String> {
     let inner = values.map(|value| match value {
         Value::List(list) => list.depth,
         Value::Map(map) => map.depth,
-        Value::Nothing
+        Value::Nil
         | Value::Bool(_)
         | Value::Int(_)
         | Value::Float(_)
@@ -299,7 +304,7 @@ fn depth_over<'v, 'a: 'v>(values: impl Iterator<Item = &'v Value<'a>>) -> Result
         | Value::Record(_) => 0,
     });
     match inner.max().unwrap_or(0) + 1 {
-        depth @ ..=DEPTH_MAX => Ok(depth),
-        _ => Err(format!("values nest deeper than {DEPTH_MAX} levels")),
+        depth @ ..=MAX_DEPTH => Ok(depth),
+        _ => Err(format!("value exceeds the maximum nesting depth of {MAX_DEPTH}")),
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster of real processes on one machine, whose network and disks can fail.
+//! A local cluster of real processes, with network and disk fault injection.
 
 pub mod disk;
 pub mod members;

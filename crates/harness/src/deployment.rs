@@ -1,23 +1,24 @@
-//! Skald as one process or as a small cluster, for commands that compare the two.
+//! Runs Skald as a single process or as a small cluster, for commands that compare the two.
 
 use std::path::Path;
 
 use anyhow::{Result, bail};
 
-use crate::cluster::members::{Members, Plan};
+use crate::cluster::members::{ClusterSpec, Members};
 use crate::process::Process;
 use crate::server::{Client, Setup};
 
-/// Running processes of Skald.
+/// A running Skald deployment.
 pub enum Deployment {
-    /// One process with all roles.
+    /// A single process that runs all roles.
     Process(Setup, Process),
-    /// A cluster with a door, two queriers, a compactor and three ingesters.
+    /// A cluster of one endpoint, two queriers, one compactor and three ingesters.
     Cluster(Members),
 }
 
 impl Deployment {
-    /// Starts one process, or a cluster if there is a replication factor. `settings` are sections of the configuration.
+    /// Starts a cluster if `replication_factor` is set, and otherwise a single process. `settings` holds
+    /// additional YAML configuration sections.
     pub fn start(
         binary: &Path,
         directory: &Path,
@@ -29,7 +30,7 @@ impl Deployment {
             let server = setup.start()?;
             return Ok(Self::Process(setup, server));
         };
-        let mut members = Members::new(&Plan::small(binary, directory, replication_factor, settings))?;
+        let mut members = Members::new(&ClusterSpec::small(binary, directory, replication_factor, settings))?;
         members.start_all()?;
         Ok(Self::Cluster(members))
     }
@@ -38,30 +39,30 @@ impl Deployment {
     pub fn client(&self) -> Client {
         match self {
             Self::Process(setup, _) => setup.client(),
-            Self::Cluster(members) => members.doors().remove(0),
+            Self::Cluster(members) => members.endpoint_clients().remove(0),
         }
     }
 
-    /// Returns the process ids by component.
+    /// Returns the PIDs by component.
     pub fn components(&self) -> Vec<(&'static str, Vec<u32>)> {
         match self {
-            Self::Process(_, server) => vec![("everything", vec![server.id()])],
+            Self::Process(_, server) => vec![("all", vec![server.id()])],
             Self::Cluster(members) => members.components(),
         }
     }
 
-    /// Fails if a process has ended by itself.
-    pub fn check(&mut self) -> Result<()> {
+    /// Fails if a process has exited unexpectedly.
+    pub fn check_alive(&mut self) -> Result<()> {
         match self {
-            Self::Process(_, server) => match server.ended()? {
-                Some(status) => bail!("the server ended by itself: {status}\n{}", server.log_tail()),
+            Self::Process(_, server) => match server.try_wait()? {
+                Some(status) => bail!("server exited unexpectedly: {status}\n{}", server.log_tail()),
                 None => Ok(()),
             },
-            Self::Cluster(members) => members.check(),
+            Self::Cluster(members) => members.check_alive(),
         }
     }
 
-    /// Stops all processes and starts them again.
+    /// Restarts all processes.
     pub fn restart(self) -> Result<Self> {
         match self {
             Self::Process(setup, server) => {

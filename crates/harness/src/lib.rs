@@ -1,10 +1,27 @@
-//! Starts, stops and calls the real programs, for integration tests, system tests and benchmarks.
+//! Black-box test harness for integration tests, system tests and benchmarks.
 //!
-//! It uses no other crate of Skald: tests see what a client sees. It ends only processes that it started.
+//! [`server::Setup`] starts a real Skald process, [`server::Client`] sends it HTTP requests, and
+//! [`cluster::members::Members`] runs a local cluster with fault injection.
+//!
+//! The harness depends on no other Skald crate, so tests observe only what a client can. It kills only
+//! processes that it started.
+//!
+//! ```no_run
+//! use std::path::Path;
+//!
+//! use skald_harness::server::Setup;
+//!
+//! # fn main() -> anyhow::Result<()> {
+//! let setup = Setup::new(Path::new("target/debug/skald"), Path::new("target/example"), "auth_enabled: false")?;
+//! let server = setup.start()?;
+//! assert_eq!(setup.client().get("/ready", &[])?.status, 200);
+//! server.stop()?;
+//! # Ok(())
+//! # }
+//! ```
 
 #![expect(clippy::disallowed_methods, reason = "tests use real threads and the real clock")]
 
-pub mod answer;
 pub mod clock;
 pub mod cluster;
 pub mod deployment;
@@ -13,6 +30,7 @@ pub mod push;
 pub mod pusher;
 pub mod python;
 pub mod random;
+pub mod response;
 pub mod seaweed;
 pub mod server;
 pub mod usage;

@@ -10,11 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::workspace;
 
-/// Longer than any start, stop or request of a healthy process.
+/// Default timeout. A healthy process starts, stops or serves a request well within it.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A running process; killed when dropped.
+/// A child process, killed on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -22,7 +22,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command` and appends both its outputs to the file `log`.
+    /// Starts `command` and appends its stdout and stderr to the file `log`.
     pub fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
         Self::spawn_with_logs(command, log, log)
     }
@@ -38,25 +38,28 @@ impl Process {
         Ok(Self { child, log: log.to_owned() })
     }
 
-    /// Polls `condition` until it returns a value. Fails, with the end of the log, on a timeout or if the process exits.
+    /// Polls `condition` until it returns a value.
+    ///
+    /// # Errors
+    /// Fails on timeout or if the process exits. The error includes `description` and the log tail.
     pub fn wait_for<T>(
         &mut self,
-        what: &str,
+        description: &str,
         timeout: Duration,
         mut condition: impl FnMut(&Self) -> Option<T>,
     ) -> Result<T> {
         let start = Instant::now();
         loop {
-            let status = self.ended()?;
+            let status = self.try_wait()?;
             if let Some(value) = condition(self) {
                 return Ok(value);
             }
             if let Some(status) = status {
-                bail!("the process ended with {status} while waiting for {what}\n{}", self.log_tail());
+                bail!("process exited with {status} while waiting for {description}\n{}", self.log_tail());
             }
             ensure!(
                 start.elapsed() < timeout,
-                "timed out after {timeout:?} waiting for {what}\n{}",
+                "timed out after {timeout:?} waiting for {description}\n{}",
                 self.log_tail()
             );
             sleep(POLL_INTERVAL);
@@ -67,19 +70,19 @@ impl Process {
     pub fn wait(&mut self, timeout: Duration) -> Result<ExitStatus> {
         let start = Instant::now();
         loop {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.try_wait()? {
                 return Ok(status);
             }
             ensure!(
                 start.elapsed() < timeout,
-                "the process did not end within {timeout:?}\n{}",
+                "process did not exit within {timeout:?}\n{}",
                 self.log_tail()
             );
             sleep(POLL_INTERVAL);
         }
     }
 
-    /// Sends SIGKILL and waits.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) -> Result<()> {
         self.child.kill().context("failed to kill the process")?;
         self.wait(TIMEOUT).map(drop)
@@ -90,40 +93,40 @@ impl Process {
         self.signal("TERM")
     }
 
-    /// Sends a signal, whose name has no `SIG`.
+    /// Sends a signal. `name` omits the `SIG` prefix, as in `"TERM"`.
     pub fn signal(&self, name: &str) -> Result<()> {
         workspace::run(Command::new("kill").arg(format!("-{name}")).arg(self.id().to_string()))
     }
 
-    /// Sends SIGTERM and waits until the process ends. Fails if its status is not 0.
+    /// Sends SIGTERM and waits for the process to exit. Fails if the exit status is not 0.
     pub fn stop(self) -> Result<()> {
         self.stop_within(TIMEOUT)
     }
 
-    /// Like [`Self::stop`], with another timeout.
+    /// Like [`Self::stop`], with a custom timeout.
     pub fn stop_within(mut self, timeout: Duration) -> Result<()> {
         self.terminate()?;
         let status = self.wait(timeout)?;
-        ensure!(status.success(), "the process ended with {status} after SIGTERM\n{}", self.log_tail());
+        ensure!(status.success(), "process exited with {status} after SIGTERM\n{}", self.log_tail());
         Ok(())
     }
 
-    /// Returns the process id.
+    /// Returns the PID.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Returns the exit status, or `None` while the process runs.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+    /// Returns the exit status, or `None` if the process is still running.
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
         self.child.try_wait().context("failed to poll the process")
     }
 
-    /// Returns its log, including that of earlier processes with the same file.
+    /// Returns the log, including the output of earlier processes that used the same file.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// Returns the last 30 lines of its log.
+    /// Returns the last 30 lines of the log.
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -133,7 +136,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only if the process has ended already.
+        // These fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

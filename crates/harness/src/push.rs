@@ -1,42 +1,42 @@
-//! Makes the bodies of pushes, in both encodings of Loki's API.
+//! Encodes request bodies for Loki's push API, as JSON or protobuf.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Pairs of names and values.
+/// Name-value pairs: labels or structured metadata.
 pub type Pairs = Vec<(String, String)>;
 
-/// One entry.
+/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// The line.
+    /// The log line.
     pub line: String,
     /// Structured metadata.
     pub metadata: Pairs,
 }
 
-/// Some entries of one stream.
+/// A batch of entries for one stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// Its labels.
+    /// The stream labels.
     pub labels: Pairs,
-    /// Its entries.
+    /// The entries to push.
     pub entries: Vec<Entry>,
 }
 
-/// A body and its media type.
+/// A request body and its media type.
 #[derive(Clone, Debug)]
 pub struct Body {
     /// The media type for the `Content-Type` header.
     pub media_type: &'static str,
-    /// The bytes.
+    /// The encoded body.
     pub bytes: Vec<u8>,
 }
 
-/// Encodes a push as JSON.
-pub fn as_json(streams: &[Stream]) -> Result<Body> {
+/// Encodes a push request as JSON.
+pub fn encode_json(streams: &[Stream]) -> Result<Body> {
     let object =
         |pairs: &Pairs| -> Value { pairs.iter().map(|(name, value)| (name.clone(), json!(value))).collect() };
     let streams: Vec<Value> = streams
@@ -45,9 +45,12 @@ pub fn as_json(streams: &[Stream]) -> Result<Body> {
             let values: Vec<Value> = stream
                 .entries
                 .iter()
-                .map(|entry| match entry.metadata.is_empty() {
-                    true => json!([entry.timestamp.to_string(), entry.line]),
-                    false => json!([entry.timestamp.to_string(), entry.line, object(&entry.metadata)]),
+                .map(|entry| {
+                    if entry.metadata.is_empty() {
+                        json!([entry.timestamp.to_string(), entry.line])
+                    } else {
+                        json!([entry.timestamp.to_string(), entry.line, object(&entry.metadata)])
+                    }
                 })
                 .collect();
             json!({"stream": object(&stream.labels), "values": values})
@@ -57,55 +60,55 @@ pub fn as_json(streams: &[Stream]) -> Result<Body> {
     Ok(Body { media_type: "application/json", bytes })
 }
 
-/// Encodes a push as protobuf (`logproto.PushRequest`) in a snappy block.
-pub fn as_protobuf(streams: &[Stream]) -> Result<Body> {
+/// Encodes a push request as protobuf (`logproto.PushRequest`), compressed in Snappy's block format.
+pub fn encode_protobuf(streams: &[Stream]) -> Result<Body> {
     let mut request = Vec::new();
     for stream in streams {
         let mut message = Vec::new();
-        field(&mut message, 1, selector(&stream.labels).as_bytes());
+        put_bytes_field(&mut message, 1, selector(&stream.labels).as_bytes());
         for entry in &stream.entries {
-            field(&mut message, 2, &protobuf_entry(entry));
+            put_bytes_field(&mut message, 2, &encode_entry(entry));
         }
-        field(&mut request, 1, &message);
+        put_bytes_field(&mut request, 1, &message);
     }
     let bytes = snap::raw::Encoder::new().compress_vec(&request).context("failed to compress")?;
     Ok(Body { media_type: "application/x-protobuf", bytes })
 }
 
-/// Writes labels as a selector, `{name="value",…}`.
+/// Formats labels as a selector: `{name="value",…}`.
 pub fn selector(labels: &Pairs) -> String {
     let matchers: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
     format!("{{{}}}", matchers.join(","))
 }
 
-fn protobuf_entry(entry: &Entry) -> Vec<u8> {
+fn encode_entry(entry: &Entry) -> Vec<u8> {
     let mut timestamp = Vec::new();
-    number(&mut timestamp, 1, entry.timestamp.div_euclid(1_000_000_000).cast_unsigned());
-    number(&mut timestamp, 2, entry.timestamp.rem_euclid(1_000_000_000).cast_unsigned());
+    put_varint_field(&mut timestamp, 1, entry.timestamp.div_euclid(1_000_000_000).cast_unsigned());
+    put_varint_field(&mut timestamp, 2, entry.timestamp.rem_euclid(1_000_000_000).cast_unsigned());
     let mut message = Vec::new();
-    field(&mut message, 1, &timestamp);
-    field(&mut message, 2, entry.line.as_bytes());
+    put_bytes_field(&mut message, 1, &timestamp);
+    put_bytes_field(&mut message, 2, entry.line.as_bytes());
     for (name, value) in &entry.metadata {
         let mut pair = Vec::new();
-        field(&mut pair, 1, name.as_bytes());
-        field(&mut pair, 2, value.as_bytes());
-        field(&mut message, 3, &pair);
+        put_bytes_field(&mut pair, 1, name.as_bytes());
+        put_bytes_field(&mut pair, 2, value.as_bytes());
+        put_bytes_field(&mut message, 3, &pair);
     }
     message
 }
 
-fn field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
-    varint(out, tag << 3 | 2);
-    varint(out, bytes.len() as u64);
+fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
+    put_varint(out, tag << 3 | 2);
+    put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-fn number(out: &mut Vec<u8>, tag: u64, value: u64) {
-    varint(out, tag << 3);
-    varint(out, value);
+fn put_varint_field(out: &mut Vec<u8>, tag: u64, value: u64) {
+    put_varint(out, tag << 3);
+    put_varint(out, value);
 }
 
-fn varint(out: &mut Vec<u8>, mut value: u64) {
+fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -129,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_shape_that_loki_documents() {
-        let body = as_json(&example()).unwrap();
+    fn json_matches_loki_format() {
+        let body = encode_json(&example()).unwrap();
         let expected = r#"{"streams":[{"stream":{"app":"a\"b"},"values":[["1000000300","x",{"k":"v"}]]}]}"#;
         assert_eq!(String::from_utf8(body.bytes).unwrap(), expected);
     }
 
     #[test]
-    fn protobuf_has_the_bytes_of_the_wire_format() {
-        let body = as_protobuf(&example()).unwrap();
+    fn protobuf_matches_wire_format() {
+        let body = encode_protobuf(&example()).unwrap();
         let bytes = snap::raw::Decoder::new().decompress_vec(&body.bytes).unwrap();
         let entry = b"\x0a\x05\x08\x01\x10\xac\x02\x12\x01x\x1a\x06\x0a\x01k\x12\x01v";
         let mut stream = b"\x0a\x0c{app=\"a\\\"b\"}\x12".to_vec();

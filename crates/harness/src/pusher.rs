@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use crate::push::{Stream, as_json, as_protobuf};
+use crate::push::{Stream, encode_json, encode_protobuf};
 use crate::random::Random;
 use crate::server::Client;
 
-/// Pushes in a random encoding, and moves on to the next server after a failure, as a load balancer does.
+/// Pushes with a randomly chosen encoding. After a failure, fails over to the next server like a load
+/// balancer.
 #[derive(Debug)]
 pub struct Pusher {
     servers: Vec<Client>,
@@ -19,47 +20,49 @@ pub struct Pusher {
     backoff_ms: Range<u64>,
 }
 
-/// An attempt that may be retried. Its entries may or may not be stored.
+/// A retryable push failure. The entries may or may not have been stored.
 #[derive(Debug)]
 pub struct Failure {
     /// 429 or 5xx; `None` if there was no response.
     pub status: Option<u16>,
-    /// The status with the response, or the transport error.
+    /// The status and response body, or the transport error.
     pub message: String,
     /// The time since the first attempt.
     pub elapsed: Duration,
 }
 
 impl Pusher {
-    /// Creates a pusher that waits a random number of milliseconds from `backoff_ms` between attempts.
+    /// Creates a pusher whose backoff delay is drawn uniformly from `backoff_ms`.
     pub fn new(servers: &[Client], mut random: Random, backoff_ms: Range<u64>) -> Self {
         let current = random.within(0..servers.len() as u64) as usize;
         Self { servers: servers.to_vec(), current, random, backoff_ms }
     }
 
-    /// Pushes until the entries are acknowledged, and returns the latency of that attempt. Returns `None` as soon as `retry`
-    /// returns false.
+    /// Pushes until the entries are acknowledged, and returns the latency of the successful attempt. Returns
+    /// `None` if `should_retry` returns `false`.
     ///
     /// # Errors
-    /// Fails if the server rejects the push for good, or if `retry` fails.
+    /// Fails if the server rejects the push with a non-retryable status, or if `should_retry` fails.
     pub fn push(
         &mut self,
         streams: &[Stream],
-        mut retry: impl FnMut(Failure) -> Result<bool>,
+        mut should_retry: impl FnMut(Failure) -> Result<bool>,
     ) -> Result<Option<Duration>> {
-        let body = if self.random.percent(40) { as_json(streams)? } else { as_protobuf(streams)? };
+        let body = if self.random.percent(40) { encode_json(streams)? } else { encode_protobuf(streams)? };
         let first_attempt = Instant::now();
         loop {
-            let attempt = Instant::now();
+            let attempt_start = Instant::now();
             let (status, message) = match self.servers[self.current].push(&body) {
-                Ok(answer) if answer.status == 204 => return Ok(Some(attempt.elapsed())),
-                Ok(answer) => (Some(answer.status), format!("status {}: {}", answer.status, answer.text())),
+                Ok(response) if response.status == 204 => return Ok(Some(attempt_start.elapsed())),
+                Ok(response) => {
+                    (Some(response.status), format!("status {}: {}", response.status, response.text()))
+                }
                 Err(error) => (None, format!("{error:#}")),
             };
             if status.is_some_and(|status| status != 429 && status < 500) {
                 bail!("push rejected with {message}");
             }
-            if !retry(Failure { status, message, elapsed: first_attempt.elapsed() })? {
+            if !should_retry(Failure { status, message, elapsed: first_attempt.elapsed() })? {
                 return Ok(None);
             }
             self.current = (self.current + 1) % self.servers.len();

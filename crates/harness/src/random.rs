@@ -1,43 +1,43 @@
-//! Random numbers from a seed. The same seed gives the same numbers on every machine, so they are not for secrets.
+//! Seeded RNG. A seed produces the same sequence on every machine. Not cryptographically secure.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
 
-/// A generator of numbers.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Random(Rng);
 
 impl Random {
-    /// Makes a generator. Generators with one seed and different purposes are independent.
-    pub fn new(seed: u64, purpose: u64) -> Self {
-        Self(Rng::with_seed(seed ^ mix(purpose)))
+    /// Creates a generator. The same seed with different salts gives independent sequences.
+    pub fn new(seed: u64, salt: u64) -> Self {
+        Self(Rng::with_seed(seed ^ mix(salt)))
     }
 
-    /// Returns the next 64 bits.
-    #[expect(clippy::should_implement_trait, reason = "the sequence has no end")]
+    /// Returns the next 64 random bits.
+    #[expect(clippy::should_implement_trait, reason = "the sequence is infinite")]
     pub fn next(&mut self) -> u64 {
         self.0.u64(..)
     }
 
-    /// Returns a number from `range`, which must not be empty.
+    /// Returns a uniformly distributed number in `range`, which must not be empty.
     pub fn within(&mut self, range: Range<u64>) -> u64 {
         self.0.u64(range)
     }
 
-    /// Returns true in about `percent` of a hundred calls.
+    /// Returns `true` with a probability of `percent` / 100.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.within(0..100) < percent
     }
 
-    /// Returns a number of milliseconds from `range`.
+    /// Returns a random duration in `range`, given in milliseconds.
     pub fn millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.within(range))
     }
 }
 
-/// Returns a number that belongs to `x`, and looks unlike those of its neighbours.
+/// Hashes `x`, so that adjacent inputs give unrelated outputs.
 pub fn mix(x: u64) -> u64 {
     Rng::with_seed(x).u64(..)
 }
@@ -47,9 +47,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_numbers_and_another_purpose_others() {
-        let numbers = |seed, purpose| {
-            let mut random = Random::new(seed, purpose);
+    fn sequence_is_determined_by_seed_and_salt() {
+        let numbers = |seed, salt| {
+            let mut random = Random::new(seed, salt);
             (0..100).map(|_| random.within(10..20)).collect::<Vec<_>>()
         };
         assert_eq!(numbers(7, 1), numbers(7, 1));

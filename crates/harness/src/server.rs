@@ -1,4 +1,4 @@
-//! A Skald process under test, and the HTTP calls to it.
+//! Starts a Skald server under test and sends HTTP requests to it.
 
 use std::net::TcpListener;
 use std::ops::Range;
@@ -15,25 +15,26 @@ use crate::process::{Process, TIMEOUT};
 use crate::push::Body;
 use crate::workspace;
 
-/// Everything that is needed to start a server. The port stays the same over restarts.
+/// The launch configuration of a server. The port stays the same across restarts.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The program.
+    /// Path of the `skald` binary.
     pub binary: PathBuf,
-    /// The address that it listens on.
+    /// The HTTP listen address.
     pub host: String,
-    /// The port that it listens on.
+    /// The HTTP listen port.
     pub port: u16,
-    /// A program that starts the server, with its arguments. If this is empty, the server is started directly.
-    pub entrance: Vec<String>,
-    /// The directory of this server, with `data/`, `config.yaml` and `server.log`.
+    /// A command prefix for starting the server, such as `ip netns exec NAME`. If empty, the binary runs
+    /// directly.
+    pub launcher: Vec<String>,
+    /// The directory that holds `data/`, `config.yaml` and `server.log`.
     pub directory: PathBuf,
-    /// Further environment variables.
+    /// Additional environment variables.
     pub environment: Vec<(String, String)>,
 }
 
 impl Setup {
-    /// Prepares a server with `config` (YAML) in `directory`, on a free port.
+    /// Writes `config` (YAML) to `directory` and picks a free port. Does not start the server.
     pub fn new(binary: &Path, directory: &Path, config: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("failed to create {}", directory.display()))?;
@@ -42,43 +43,43 @@ impl Setup {
             binary: binary.to_owned(),
             host: "127.0.0.1".to_owned(),
             port: free_port()?,
-            entrance: Vec::new(),
+            launcher: Vec::new(),
             directory: directory.to_owned(),
             environment: Vec::new(),
         })
     }
 
     /// Returns the server's data directory.
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// Runs a command that works on the tables without a server, and returns its output.
-    pub fn command(&self, arguments: &[&str]) -> Result<String> {
+    /// Runs a CLI command that accesses the tables without a server, and returns its stdout.
+    pub fn run_command(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.binary);
-        command.args(arguments).arg("--data").arg(self.data());
+        command.args(arguments).arg("--data").arg(self.data_dir());
         workspace::output(command.arg("--config.file").arg(self.directory.join("config.yaml")))
     }
 
-    /// Checks the table. Fails if a block is missing or damaged, or if its rows differ from what the table log
-    /// says.
+    /// Runs `skald table check --rows`. Fails if a block is missing or corrupt, or if its rows do not match
+    /// the Delta log.
     pub fn check_table(&self) -> Result<String> {
-        self.command(&["table", "check", "--rows"]).context("the table is not in good order")
+        self.run_command(&["table", "check", "--rows"]).context("table check failed")
     }
 
-    /// Returns the address of its API.
-    pub fn base(&self) -> String {
+    /// Returns the base URL of the HTTP API.
+    pub fn base_url(&self) -> String {
         format!("http://{}:{}", self.host, self.port)
     }
 
-    /// Returns a client, which keeps working over restarts.
+    /// Returns a client that remains valid across restarts.
     pub fn client(&self) -> Client {
-        Client::new(self.base())
+        Client::new(self.base_url())
     }
 
     /// Starts the process and returns without waiting for it to be ready.
     pub fn spawn(&self) -> Result<Process> {
-        let mut command = match self.entrance.split_first() {
+        let mut command = match self.launcher.split_first() {
             Some((program, arguments)) => {
                 let mut command = Command::new(program);
                 command.args(arguments).arg(&self.binary);
@@ -91,7 +92,7 @@ impl Setup {
             .arg("--listen")
             .arg(format!("{}:{}", self.host, self.port))
             .arg("--data")
-            .arg(self.data())
+            .arg(self.data_dir())
             .arg("--config.file")
             .arg(self.directory.join("config.yaml"))
             .envs(self.environment.iter().map(|(name, value)| (name, value)));
@@ -105,18 +106,19 @@ impl Setup {
         Ok(server)
     }
 
-    /// Waits until `/ready` answers 200.
+    /// Waits until `/ready` returns 200.
     pub fn wait_ready(&self, server: &mut Process, timeout: Duration) -> Result<()> {
         let client = self.client();
         server
-            .wait_for("readiness", timeout, |_| client.get("/ready", &[]).ok().filter(|a| a.status == 200))
+            .wait_for("readiness", timeout, |_| {
+                client.get("/ready", &[]).ok().filter(|response| response.status == 200)
+            })
             .map(drop)
     }
 }
 
-/// Returns a port that nobody listens on. It lies below the range from which Linux takes the ports of outgoing
-/// connections. Otherwise a client that tries to reach a stopped server could be given this very port and occupy
-/// it.
+/// Returns an unused port below Linux's ephemeral port range. Inside that range, a client connecting to a
+/// stopped server could be assigned the server's port as its source port and block the restart.
 pub fn free_port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     const PORTS: Range<u16> = 12_000..32_000;
@@ -131,9 +133,9 @@ pub fn free_port() -> Result<u16> {
     bail!("no free port in {PORTS:?}")
 }
 
-/// An HTTP answer, whatever its status.
+/// An HTTP response with any status.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: u16,
     /// The body.
@@ -142,61 +144,62 @@ pub struct Answer {
     pub headers: ureq::http::HeaderMap,
 }
 
-impl Answer {
-    /// Returns the beginning of the body, for messages.
+impl Response {
+    /// Returns the first 400 bytes of the body, for error messages.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body[..self.body.len().min(400)]).trim_end().to_owned()
     }
 
-    /// Returns the body as JSON. Fails if the status is not 200.
+    /// Parses the body as JSON. Fails if the status is not 200.
     pub fn json(&self) -> Result<Value> {
         if self.status != 200 {
             bail!("status {}: {}", self.status, self.text());
         }
-        serde_json::from_slice(&self.body).with_context(|| format!("not JSON: {}", self.text()))
+        serde_json::from_slice(&self.body).with_context(|| format!("invalid JSON: {}", self.text()))
     }
 }
 
-/// Calls a server. Its methods fail only if there was no complete answer; a status like 500 is not an error.
+/// A blocking HTTP client. Methods that return a [`Response`] fail only on transport errors, not on error
+/// statuses.
 #[derive(Clone, Debug)]
 pub struct Client {
-    base: String,
+    base_url: String,
     agent: ureq::Agent,
 }
 
 impl Client {
-    /// Creates a client for the server at an address.
-    pub fn new(base: String) -> Self {
+    /// Creates a client for the server at `base_url`.
+    pub fn new(base_url: String) -> Self {
         let agent = ureq::Agent::config_builder()
             .timeout_global(Some(TIMEOUT))
             .http_status_as_error(false)
             .build()
             .into();
-        Self { base, agent }
+        Self { base_url, agent }
     }
 
-    /// Returns the address of the server.
-    pub fn base(&self) -> &str {
-        &self.base
+    /// Returns the server's base URL.
+    pub fn base_url(&self) -> &str {
+        &self.base_url
     }
 
     /// Sends a GET with query parameters.
-    pub fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Answer> {
+    pub fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
         let request = self
             .agent
-            .get(format!("{}{path}", self.base))
+            .get(format!("{}{path}", self.base_url))
             .header("X-Loki-Response-Encoding-Flags", "categorize-labels")
             .query_pairs(parameters.iter().copied());
-        read(path, request.call())
+        read_response(path, request.call())
     }
 
-    /// Sends a GET and returns the answer as JSON.
+    /// Sends a GET and parses the response as JSON.
     pub fn get_json(&self, path: &str) -> Result<Value> {
-        let request = self.agent.get(format!("{}{path}", self.base)).header("Accept", "application/json");
-        read(path, request.call())?.json()
+        let request = self.agent.get(format!("{}{path}", self.base_url)).header("Accept", "application/json");
+        read_response(path, request.call())?.json()
     }
 
-    /// Returns the value of a metric, summed over its labels; 0 if the server does not have it.
+    /// Returns the sum of all series of a metric, or 0 if the server does not export it.
     pub fn metric(&self, name: &str) -> Result<f64> {
         let body = self.get("/metrics", &[])?.body;
         let text = String::from_utf8_lossy(&body);
@@ -205,91 +208,95 @@ impl Client {
         values.sum::<Result<f64, _>>().with_context(|| format!("{name} is not a number"))
     }
 
-    /// Sends a GET for a tenant.
-    pub fn get_as(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Answer> {
+    /// Sends a GET as `tenant`.
+    pub fn get_as(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
         let request = self
             .agent
-            .get(format!("{}{path}", self.base))
+            .get(format!("{}{path}", self.base_url))
             .header("X-Scope-OrgID", tenant)
             .query_pairs(parameters.iter().copied());
-        read(path, request.call())
+        read_response(path, request.call())
     }
 
-    /// Sends a GET as a user with a password.
-    pub fn get_with_password(&self, user: &str, password: &str, path: &str) -> Result<Answer> {
+    /// Sends a GET with HTTP basic authentication.
+    pub fn get_with_basic_auth(&self, user: &str, password: &str, path: &str) -> Result<Response> {
         let credentials = base64::prelude::BASE64_STANDARD.encode(format!("{user}:{password}"));
         let request = self
             .agent
-            .get(format!("{}{path}", self.base))
+            .get(format!("{}{path}", self.base_url))
             .header("Authorization", format!("Basic {credentials}"));
-        read(path, request.call())
+        read_response(path, request.call())
     }
 
-    /// Sends a POST for a tenant.
-    pub fn post_as(&self, tenant: &str, path: &str, media_type: &str, body: &[u8]) -> Result<Answer> {
+    /// Sends a POST with a body as `tenant`.
+    pub fn post_as(&self, tenant: &str, path: &str, media_type: &str, body: &[u8]) -> Result<Response> {
         let request = self
             .agent
-            .post(format!("{}{path}", self.base))
+            .post(format!("{}{path}", self.base_url))
             .header("X-Scope-OrgID", tenant)
             .header("Content-Type", media_type);
-        read(path, request.send(body))
+        read_response(path, request.send(body))
     }
 
-    /// Sends a POST with query parameters and without a body, for a tenant.
-    pub fn post_to(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Answer> {
+    /// Sends a POST with query parameters and no body as `tenant`.
+    pub fn post_params_as(&self, tenant: &str, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
         let request = self
             .agent
-            .post(format!("{}{path}", self.base))
+            .post(format!("{}{path}", self.base_url))
             .header("X-Scope-OrgID", tenant)
             .query_pairs(parameters.iter().copied());
-        read(path, request.send_empty())
+        read_response(path, request.send_empty())
     }
 
-    /// Sends a POST with query parameters and without a body.
-    pub fn post_with(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Answer> {
-        let request = self.agent.post(format!("{}{path}", self.base)).query_pairs(parameters.iter().copied());
-        read(path, request.send_empty())
+    /// Sends a POST with query parameters and no body.
+    pub fn post_params(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response> {
+        let request =
+            self.agent.post(format!("{}{path}", self.base_url)).query_pairs(parameters.iter().copied());
+        read_response(path, request.send_empty())
     }
 
     /// Sends a POST with a body.
-    pub fn post(&self, path: &str, media_type: &str, body: &[u8]) -> Result<Answer> {
-        let request = self.agent.post(format!("{}{path}", self.base)).header("Content-Type", media_type);
-        read(path, request.send(body))
+    pub fn post(&self, path: &str, media_type: &str, body: &[u8]) -> Result<Response> {
+        let request = self.agent.post(format!("{}{path}", self.base_url)).header("Content-Type", media_type);
+        read_response(path, request.send(body))
     }
 
-    /// Sends any request. `path` may have a query string.
+    /// Sends an arbitrary request. `path` may include a query string.
     pub fn request(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: Option<&str>,
-    ) -> Result<Answer> {
-        let request = ureq::http::Request::builder().method(method).uri(format!("{}{path}", self.base));
+    ) -> Result<Response> {
+        let request = ureq::http::Request::builder().method(method).uri(format!("{}{path}", self.base_url));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         match body {
-            Some(body) => read(path, self.agent.run(request.body(body)?)),
-            None => read(path, self.agent.run(request.body(())?)),
+            Some(body) => read_response(path, self.agent.run(request.body(body)?)),
+            None => read_response(path, self.agent.run(request.body(())?)),
         }
     }
 
-    /// Sends one push. [`Pusher`](crate::pusher::Pusher) also retries.
-    pub fn push(&self, body: &Body) -> Result<Answer> {
+    /// Sends a push request without retries. See [`Pusher`](crate::pusher::Pusher) for a retrying client.
+    pub fn push(&self, body: &Body) -> Result<Response> {
         self.post("/loki/api/v1/push", body.media_type, &body.bytes)
     }
 
-    /// Flushes, so that everything acknowledged before is in the table. Fails if the server refuses.
+    /// Flushes all acknowledged entries to the table. Fails if the status is not 2xx.
     pub fn flush(&self) -> Result<()> {
-        let answer = self.post("/flush", "text/plain", b"")?;
-        match answer.status {
+        let response = self.post("/flush", "text/plain", b"")?;
+        match response.status {
             200..300 => Ok(()),
-            status => Err(anyhow!("POST /flush: status {status}: {}", answer.text())),
+            status => Err(anyhow!("POST /flush: status {status}: {}", response.text())),
         }
     }
 }
 
-fn read(path: &str, result: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Result<Answer> {
-    let mut response = result.with_context(|| format!("no answer to {path}"))?;
+fn read_response(
+    path: &str,
+    result: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+) -> Result<Response> {
+    let mut response = result.with_context(|| format!("request to {path} failed"))?;
     let status = response.status().as_u16();
     let headers = response.headers().clone();
     let body = response
@@ -297,6 +304,6 @@ fn read(path: &str, result: Result<ureq::http::Response<ureq::Body>, ureq::Error
         .with_config()
         .limit(1 << 30)
         .read_to_vec()
-        .with_context(|| format!("no complete answer to {path}"))?;
-    Ok(Answer { status, body, headers })
+        .with_context(|| format!("failed to read response from {path}"))?;
+    Ok(Response { status, body, headers })
 }

@@ -1,26 +1,26 @@
-//! Finds files of the checkout and runs programs in it.
+//! Locates files in the Cargo workspace and runs commands in it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// Returns the root of the checkout.
+/// Returns the workspace root.
 pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies in crates/")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("crate is located in crates/")
 }
 
-/// Makes a path from the command line absolute, from the current directory.
+/// Resolves a command-line path against the current directory.
 pub fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("failed to make {} absolute", path.display()))
 }
 
-/// Returns a command that runs cargo, if possible the one that started this program.
+/// Returns a Cargo command for the workspace root. Prefers the Cargo binary that started this process.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // What `cargo run` tells this program about its package is not meant for other builds: build scripts watch some of
-    // it (that of ring does), and everything above them would be built anew each time.
+    // Do not leak the package variables set by `cargo run` into nested builds. Some build scripts (such as
+    // ring's) watch them, which would rebuild all their dependents every time.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -30,24 +30,25 @@ pub fn cargo() -> Command {
     command
 }
 
-/// Returns cargo's target directory.
-pub fn target() -> PathBuf {
+/// Returns Cargo's target directory.
+pub fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(directory) => root().join(directory),
         None => root().join("target"),
     }
 }
 
-/// Returns the path of the binary to test: the given one, or the release binary, which is built first.
-pub fn release_binary(given: Option<&Path>) -> Result<PathBuf> {
-    if let Some(binary) = given {
+/// Returns the path of the binary under test: `explicit` if set, and otherwise the release binary, which is
+/// built first.
+pub fn release_binary(explicit: Option<&Path>) -> Result<PathBuf> {
+    if let Some(binary) = explicit {
         return absolute(binary);
     }
     run(cargo().args(["build", "--release", "--package", "skald"]))?;
-    Ok(target().join("release").join("skald"))
+    Ok(target_dir().join("release").join("skald"))
 }
 
-/// Runs a program to its end. Fails if its exit status is not 0.
+/// Runs a command to completion. Fails if its exit status is not 0.
 pub fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("failed to start {command:?}"))?;
     if !status.success() {
@@ -56,13 +57,13 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a program to its end and returns its output. Fails if its exit status is not 0.
+/// Runs a command to completion and returns its stdout. Fails if its exit status is not 0.
 pub fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("failed to start {command:?}"))?;
     if !output.status.success() {
-        // What a check has found stands in its output.
+        // Include stdout, because check commands print their findings there.
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
         bail!("{command:?}: {}\n{}\n{}", output.status, text(&output.stderr), text(&output.stdout));
     }
-    String::from_utf8(output.stdout).with_context(|| format!("{command:?} did not print UTF-8"))
+    String::from_utf8(output.stdout).with_context(|| format!("output of {command:?} is not UTF-8"))
 }

@@ -1,6 +1,8 @@
-//! Measures the cost of taking pushes in and of searching memory, in bytes of raw lines per second of CPU time. That is
-//! the time of the whole process, the thread of the log included, with the allocator of the binary.
-#![allow(missing_docs, reason = "the macros of criterion make undocumented items")]
+//! Benchmarks ingestion and in-memory search, in uncompressed line bytes per CPU second.
+//!
+//! CPU time covers the whole process, including the WAL writer thread. The allocator is the one that the
+//! `skald` binary uses.
+#![allow(missing_docs, reason = "criterion's macros generate undocumented items")]
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -9,9 +11,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use async_trait::async_trait;
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use skald_ingester::push_lists::PushLists;
-use skald_ingester::segment::{HeldBatch, Segment, memory_cost};
-use skald_ingester::table::{FlushPart, Table, TableCoverage};
+use skald_ingester::push_lists::PushListCache;
+use skald_ingester::segment::{BufferedBatch, Segment, memory_cost};
+use skald_ingester::table::{FlushPart, Table, TableWatermark};
 use skald_ingester::wal::{EncodedRecord, WalConfig};
 use skald_ingester::{Config, Ingester};
 use skald_model::{
@@ -26,7 +28,7 @@ use skald_runtime::memory::MemoryBudget;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of pushes in one iteration.
+/// Pushes per iteration.
 const PUSHES: u64 = 32;
 
 /// Measures the CPU time of this process on all cores.
@@ -62,17 +64,17 @@ impl Measurement for CpuTime {
     }
 }
 
-/// A table that forgets everything.
+/// A table that discards all commits.
 #[derive(Default)]
-struct NoTable(AtomicI64);
+struct NullTable(AtomicI64);
 
 #[async_trait]
-impl Table for NoTable {
-    async fn coverage(&self, _: &TenantId) -> Result<TableCoverage> {
-        Ok(TableCoverage { version: self.0.load(Ordering::SeqCst), covered: None })
+impl Table for NullTable {
+    async fn watermark(&self, _: &TenantId) -> Result<TableWatermark> {
+        Ok(TableWatermark { version: self.0.load(Ordering::SeqCst), flushed_lsn: None })
     }
-    async fn read_lists(&self, id: &TenantId, _: &mut PushLists, _: i64) -> Result<TableCoverage> {
-        self.coverage(id).await
+    async fn read_push_lists(&self, id: &TenantId, _: &mut PushListCache, _: i64) -> Result<TableWatermark> {
+        self.watermark(id).await
     }
     async fn commit(&self, _: &TenantId, _: &FlushPart) -> Result<i64> {
         Ok(self.0.fetch_add(1, Ordering::SeqCst) + 1)
@@ -80,22 +82,23 @@ impl Table for NoTable {
 }
 
 fn tenant() -> TenantId {
-    TenantId::new("fake").expect("a valid id")
+    TenantId::new("fake").expect("valid tenant ID")
 }
 
-/// About 1 MB of lines in 50 streams, as the distributor hands them over; `number` makes its times and ids.
-fn push(number: u64) -> (Batch, u64) {
-    let mut seed = number + 7;
+/// Generates about 1 MB of lines in 50 streams, laid out as the distributor sends them. `index` seeds the
+/// timestamps and IDs. Returns the batch and its total line bytes.
+fn generate_batch(index: u64) -> (Batch, u64) {
+    let mut seed = index + 7;
     let mut random = move || {
         seed ^= seed << 13;
         seed ^= seed >> 7;
         seed ^= seed << 17;
         seed
     };
-    let (mut out, mut body) = (Batch::default(), String::new());
-    let mut raw = 0;
+    let (mut batch, mut body) = (Batch::default(), String::new());
+    let mut line_bytes = 0;
     for stream in 0..50 {
-        let start = out.entries.refs.len() as u32;
+        let start = batch.entries.refs.len() as u32;
         for i in 0..140 {
             // Framing between lines, as in a decoded request.
             body.push_str("\x12\x34\x0a\x0c");
@@ -110,9 +113,9 @@ fn push(number: u64) -> (Batch, u64) {
                 random() % 900
             );
             let line_len = body.len() as u32 - line_start;
-            raw += u64::from(line_len);
-            let timestamp = (number * 1000 + i) as i64 * 1_000_000;
-            out.entries.refs.push(EntryRef {
+            line_bytes += u64::from(line_len);
+            let timestamp = (index * 1000 + i) as i64 * 1_000_000;
+            batch.entries.refs.push(EntryRef {
                 timestamp,
                 line_start,
                 line_len,
@@ -122,16 +125,16 @@ fn push(number: u64) -> (Batch, u64) {
         }
         let pod = format!("shop-{stream}");
         let labels = Labels::from_pairs([("app", "shop"), ("namespace", "production"), ("pod", &pod)]);
-        let id = StreamId::of(&tenant(), labels.as_ref());
-        out.streams.push(BatchStream { id, labels, entries: start..out.entries.refs.len() as u32 });
+        let id = StreamId::new(&tenant(), labels.as_ref());
+        batch.streams.push(BatchStream { id, labels, entries: start..batch.entries.refs.len() as u32 });
     }
-    let block = snap::raw::Encoder::new().compress_vec(body.as_bytes()).expect("fits");
-    out.entries.compressed = Some(block.into());
-    out.entries.body = body.into();
-    (out, raw)
+    let block = snap::raw::Encoder::new().compress_vec(body.as_bytes()).expect("body fits a snappy block");
+    batch.entries.compressed = Some(block.into());
+    batch.entries.body = body.into();
+    (batch, line_bytes)
 }
 
-async fn ingester(dir: &std::path::Path, fsync: bool) -> Arc<Ingester> {
+async fn start_ingester(dir: &std::path::Path, fsync: bool) -> Arc<Ingester> {
     let config = Config {
         wal: WalConfig { dir: dir.to_owned(), fsync, ..WalConfig::default() },
         memory_budget: 1 << 30,
@@ -140,54 +143,57 @@ async fn ingester(dir: &std::path::Path, fsync: bool) -> Arc<Ingester> {
     };
     let limits = Arc::new(Arc::new(Limits::default()));
     let registry = prometheus::Registry::new();
-    let table = Arc::new(NoTable::default());
+    let table = Arc::new(NullTable::default());
     let memory = skald_rpc::memory::QueryMemory::default();
     let clock = Arc::new(ManualClock::new(0));
-    Ingester::start(config, memory, clock, limits, &registry, |_| table, |_| None).await.expect("starts")
+    Ingester::start(config, memory, clock, limits, &registry, |_| table, |_| None)
+        .await
+        .expect("failed to start ingester")
 }
 
 fn benches(c: &mut Criterion<CpuTime>) {
-    let pushes: Vec<(Batch, u64)> = (0..PUSHES).map(push).collect();
-    let raw: u64 = pushes.iter().map(|p| p.1).sum();
+    let pushes: Vec<(Batch, u64)> = (0..PUSHES).map(generate_batch).collect();
+    let line_bytes: u64 = pushes.iter().map(|p| p.1).sum();
     let mut group = c.benchmark_group("append");
     group.sample_size(20);
-    group.throughput(Throughput::Bytes(raw));
+    group.throughput(Throughput::Bytes(line_bytes));
     group.bench_function("encode and checksum", |b| {
         b.iter(|| {
             for (batch, _) in &pushes {
                 std::hint::black_box(
-                    EncodedRecord::new(&tenant(), &PushStamp::default(), batch).expect("fits"),
+                    EncodedRecord::new(&tenant(), &PushStamp::default(), batch)
+                        .expect("batch fits a WAL record"),
                 );
             }
         });
     });
     group.bench_function("segment", |b| {
         let memory = MemoryBudget::new(1 << 40);
-        let held = || {
-            let hold = |(lsn, (batch, _)): (usize, &(Batch, u64))| {
-                let share = memory.try_reserve(memory_cost(batch)).expect("room");
-                HeldBatch::new(batch.clone(), lsn as u64, PushStamp::default(), share)
+        let make_batches = || {
+            let reserve = |(lsn, (batch, _)): (usize, &(Batch, u64))| {
+                let reservation = memory.try_reserve(memory_cost(batch)).expect("budget has capacity");
+                BufferedBatch::new(batch.clone(), lsn as u64, PushStamp::default(), reservation)
             };
-            pushes.iter().enumerate().map(hold).collect::<Vec<_>>()
+            pushes.iter().enumerate().map(reserve).collect::<Vec<_>>()
         };
-        let insert = |held: Vec<HeldBatch>| {
+        let insert = |batches: Vec<BufferedBatch>| {
             let mut segment = Segment::default();
-            for batch in held {
+            for batch in batches {
                 segment.insert(batch);
             }
             segment
         };
-        b.iter_batched(held, insert, BatchSize::PerIteration);
+        b.iter_batched(make_batches, insert, BatchSize::PerIteration);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
-        .expect("a runtime");
-    for (name, fsync) in [("push to release, log synced", true), ("push to release, log not synced", false)] {
+        .expect("failed to build runtime");
+    for (name, fsync) in [("push and flush, fsync on", true), ("push and flush, fsync off", false)] {
         group.bench_function(name, |b| {
-            let dir = tempfile::tempdir().expect("a directory");
-            let ingester = runtime.block_on(ingester(dir.path(), fsync));
+            let dir = tempfile::tempdir().expect("failed to create temp dir");
+            let ingester = runtime.block_on(start_ingester(dir.path(), fsync));
             let batches = || pushes.iter().map(|(b, _)| Arc::new(b.clone())).collect::<Vec<_>>();
             let send = |batches: Vec<Arc<Batch>>| {
                 runtime.block_on(async {
@@ -198,18 +204,18 @@ fn benches(c: &mut Criterion<CpuTime>) {
                             batch,
                             write_through: false,
                         };
-                        ingester.push(push).await.expect("taken in");
+                        ingester.push(push).await.expect("push failed");
                     }
-                    ingester.flush(None).await.expect("flushed");
+                    ingester.flush(None).await.expect("flush failed");
                 });
             };
             b.iter_batched(batches, send, BatchSize::PerIteration);
             runtime.block_on(ingester.shutdown());
         });
     }
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
     let ingester = runtime.block_on(async {
-        let ingester = ingester(dir.path(), false).await;
+        let ingester = start_ingester(dir.path(), false).await;
         for (batch, _) in &pushes {
             let push = IngesterPush {
                 tenant: tenant(),
@@ -217,7 +223,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                 batch: Arc::new(batch.clone()),
                 write_through: false,
             };
-            ingester.push(push).await.expect("taken in");
+            ingester.push(push).await.expect("push failed");
         }
         ingester
     });
@@ -231,22 +237,22 @@ fn benches(c: &mut Criterion<CpuTime>) {
             max_bytes: u64::MAX,
             removals: None,
         };
-        runtime.block_on(ingester.query_logs(task, 0)).expect("answered").entries.len()
+        runtime.block_on(ingester.query_logs(task, 0)).expect("query failed").entries.len()
     };
     group.bench_function("search memory for an id", |b| {
         b.iter(|| search(r#"{app="shop"} |= "00000000deadbeef""#, 100));
     });
-    group.bench_function("search memory for a rare text", |b| {
+    group.bench_function("search memory for a rare regex match", |b| {
         b.iter(|| search(r#"{app="shop"} |~ "items/9{4} .*duration=77ms""#, 100));
     });
-    group.bench_function("newest 100 of memory", |b| b.iter(|| search(r#"{app="shop"}"#, 100)));
+    group.bench_function("newest 100 entries in memory", |b| b.iter(|| search(r#"{app="shop"}"#, 100)));
     group.finish();
     runtime.block_on(ingester.shutdown());
 }
 
 criterion_group! {
-    name = appending;
+    name = append_benches;
     config = Criterion::default().with_measurement(CpuTime);
     targets = benches
 }
-criterion_main!(appending);
+criterion_main!(append_benches);

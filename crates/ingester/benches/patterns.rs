@@ -1,4 +1,4 @@
-//! Measures the cost of finding the pattern of a line.
+//! Benchmarks pattern mining throughput, in lines per second.
 
 use std::hint::black_box;
 
@@ -8,7 +8,7 @@ use skald_ingester::patterns::{Config, bench::Bench};
 #[global_allocator]
 static GLOBAL: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Lines of several kinds whose variable parts differ.
+/// Generates 10,000 lines in the format `kind` that differ only in their variable parts.
 fn lines(kind: &str) -> Vec<String> {
     let users = ["alice", "bob", "carol", "dave"];
     let line = |i: usize| {

@@ -1,4 +1,4 @@
-//! Settings of the ingester.
+//! Ingester configuration.
 
 use std::time::Duration;
 
@@ -7,98 +7,102 @@ use skald_cluster::LifecyclerConfig;
 
 use crate::wal::WalConfig;
 
-/// The memory that a flush takes besides the compressed block: for the columns of a row group, the line index and the
-/// compressor.
-const FLUSH_BYTES: u64 = 2 << 20;
+/// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index
+/// and the compressor.
+const FLUSH_OVERHEAD_BYTES: u64 = 2 << 20;
 
-/// Settings of the ingester (`ingester`). Names are Loki's where the thing is the same.
+/// The `ingester` configuration section. Settings with a Loki equivalent use Loki's name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// The name of this instance in commits and file names, `0-9A-Za-z._-`. Empty means a random one, kept beside the log.
+    /// Instance ID used in commits and block names (characters `0-9A-Za-z._-`). If empty, a random ID is
+    /// generated and stored in the WAL directory.
     pub instance_id: String,
-    /// The way in which it joins and leaves a cluster.
+    /// How the ingester joins and leaves a cluster.
     pub lifecycler: LifecyclerConfig,
-    /// The write-ahead log.
+    /// Write-ahead log settings.
     pub wal: WalConfig,
-    /// Length of an epoch: how long entries are gathered before they are written to the table. More gives fewer, larger
-    /// blocks and needs more memory and log; less makes more of both commits and blocks.
+    /// Epoch length: how long entries are buffered before a flush. Higher values produce fewer commits and
+    /// larger blocks, and need more memory and WAL space.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_interval: Duration,
-    /// The time after the end of an epoch in which its last pushes may come.
+    /// Grace period for late pushes after an epoch ends.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_grace: Duration,
-    /// A tenant with fewer bytes in memory than this is not worth a file yet and waits for further epochs, up to
-    /// `max_flush_delay`.
+    /// A tenant with fewer buffered bytes is carried over to later epochs, up to `max_flush_delay`, to avoid
+    /// tiny blocks.
     #[serde(with = "skald_runtime::units::bytes")]
     pub min_flush_bytes: u64,
-    /// The longest that entries of a small tenant stay out of the table. More keeps more of the log on disk.
+    /// Maximum time that a tenant below `min_flush_bytes` stays unflushed. Higher values retain more WAL on
+    /// disk.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_flush_delay: Duration,
-    /// A tenant's entries are written before the epoch ends once they take this much memory; at most a third of
-    /// `memory_budget`. More gives larger blocks.
+    /// Segment size that triggers a flush before the epoch ends. Capped at a third of `memory_budget`, or a
+    /// sixth with replication. Higher values produce larger blocks.
     #[serde(with = "skald_runtime::units::bytes")]
     pub segment_target_bytes: u64,
-    /// Memory for all entries that the table does not hold yet, pushes on their way included, and for the blocks that
-    /// are being written from them, which get a part of it (see `concurrent_flushes`). When it is full, pushes wait and
-    /// are then refused with 429.
+    /// Memory for unflushed entries, in-flight pushes, and blocks being built (see `concurrent_flushes`).
+    /// When it is exhausted, pushes wait for `memory_wait` and are then rejected with 429.
     #[serde(with = "skald_runtime::units::bytes")]
     pub memory_budget: u64,
-    /// The time that a push waits for memory before it is refused.
+    /// How long a push waits for memory before it is rejected.
     #[serde(with = "skald_runtime::units::duration")]
     pub memory_wait: Duration,
-    /// Large flushes at a time. Each takes a core, and a quarter of `segment_target_bytes` and 2 MB of `memory_budget` for the
-    /// block that it writes. In the place of each there may be eight flushes of small tenants.
+    /// Maximum number of concurrent large flushes. Each uses one core and reserves a quarter of
+    /// `segment_target_bytes` plus 2 MiB from `memory_budget`. Eight small flushes count as one large flush.
     pub concurrent_flushes: usize,
-    /// The time after which `POST /flush` answers with what is not written yet. The flushes go on.
+    /// Timeout of `POST /flush`. The response then lists the unflushed tenants, and their flushes continue in
+    /// the background.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_wait: Duration,
-    /// The longest pause before a failed flush is tried again; pauses grow up to it.
+    /// Maximum backoff delay between retries of a failed flush.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_op_backoff_max: Duration,
-    /// True if flushed blocks get columns for fields of lines and a count index, too, and not only compacted ones. Then questions
-    /// about fields of the newest hours read no lines, either, and flushes take more CPU time.
+    /// Whether flushed blocks get field columns and a count index, as compacted blocks do. Field queries over
+    /// recent data then avoid reading lines, but flushes use more CPU.
     pub field_columns: bool,
-    /// A flush that could not be committed for this long is written anew under another file name, because the vacuum
-    /// might later take the first file for garbage. At most a quarter of `compactor.retention_delete_delay`.
+    /// A flush that fails to commit for this long is rewritten under a new block name, because vacuum could
+    /// otherwise delete the first file as an orphan. At most a quarter of `compactor.retention_delete_delay`.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_abandon_after: Duration,
-    /// The time that the second replica of a stream waits, after it sealed a segment, for the first one to write it;
-    /// the third waits twice as long. Less makes up for failures sooner, and writes more copies when others are slow.
-    /// Has no effect where each entry is kept once.
+    /// How long the second replica of a stream waits, after sealing a segment, for the first replica to flush
+    /// the stream. The third replica waits twice as long. Lower values recover from failures sooner, but
+    /// write more duplicates when replicas are slow. No effect without replication.
     #[serde(with = "skald_runtime::units::duration")]
     pub takeover_after: Duration,
-    /// The least time between two flushes of pushes that no quorum of ingesters can keep, and that are therefore acknowledged
-    /// when the table has them. Each writes two objects, a block and a commit, for one tenant; tenants take turns. Less
-    /// acknowledges such pushes sooner, and makes more requests and more small blocks.
+    /// Minimum interval between write-through flushes, which acknowledge pushes that lack a quorum. Each
+    /// flush writes one block and one commit for one tenant; tenants are served round-robin. Lower values
+    /// reduce push latency, but cause more object store requests and more small blocks.
     #[serde(with = "skald_runtime::units::duration")]
     pub write_through_interval: Duration,
-    /// The longest that such a push waits for the table before it is refused with 503. It should be shorter than
-    /// `ingester_client.remote_timeout`.
+    /// How long a write-through push waits for its commit before it is rejected with 503. Should be shorter
+    /// than `ingester_client.remote_timeout`.
     #[serde(with = "skald_runtime::units::duration")]
     pub write_through_wait: Duration,
-    /// Loki's age of a chunk; entries may be up to half of it older than the newest of their stream.
+    /// Sets the out-of-order window, as in Loki: an entry may be up to half this duration older than the
+    /// newest entry of its stream.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_chunk_age: Duration,
-    /// A stream without pushes for this long no longer counts as live, and its newest time is forgotten.
+    /// A stream without pushes for this long is no longer counted as active, and its out-of-order window is
+    /// reset.
     #[serde(with = "skald_runtime::units::duration")]
     pub chunk_idle_period: Duration,
-    /// Most refused entries of a stream that an error lists one by one.
+    /// Maximum number of rejected entries per stream that an error lists individually.
     pub max_returned_stream_errors: usize,
-    /// Queries over memory at a time; further ones wait. Each may take a core.
+    /// Maximum number of concurrent in-memory queries; further queries wait. Each may use one core.
     pub concurrent_queries: usize,
-    /// Entries that wait for one live tail, before and after the query was applied to them. What a slow reader has no
-    /// room for is lost to it, and it is told so. More spares slow readers more.
+    /// Size of each of a live tail's two buffers: one before and one after its query is applied. When a slow
+    /// client fills a buffer, entries are dropped and the client is notified.
     #[serde(with = "skald_runtime::units::bytes")]
     pub tail_buffer_bytes: u64,
-    /// Pattern mining, which has a section of its own, as in Loki.
+    /// Pattern mining settings. Configured in the separate `pattern_ingester` section, as in Loki.
     #[serde(skip)]
     pub patterns: crate::patterns::Config,
 }
 
 impl Config {
-    /// Returns true if everything is flushed when the process ends.
-    pub fn flushes_at_end(&self) -> bool {
+    /// Returns `true` if shutdown must flush all buffered entries.
+    pub fn should_flush_on_shutdown(&self) -> bool {
         self.wal.flush_on_shutdown || !self.wal.enabled
     }
 }
@@ -136,24 +140,25 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the bytes at which a tenant's segment is sealed early. With replicas a segment stays in memory until the
-    /// others have sealed theirs and one more, as segments do not end with the same push on each. So segments are
-    /// smaller there.
-    pub(crate) fn seal_bytes(&self, replicated: bool) -> usize {
-        let share = if replicated { 6 } else { 3 };
-        self.segment_target_bytes.min(self.memory_budget / share) as usize
+    /// Returns the size at which an active segment is sealed early.
+    ///
+    /// The threshold is lower with replication. Segment boundaries differ between replicas, so a segment
+    /// stays in memory until the other replicas have sealed both the corresponding segment and the next one.
+    pub(crate) fn seal_threshold_bytes(&self, replicated: bool) -> usize {
+        let divisor = if replicated { 6 } else { 3 };
+        self.segment_target_bytes.min(self.memory_budget / divisor) as usize
     }
 
-    /// Returns the bytes of the budget that entries may take. The rest is for the blocks that are being written, which
-    /// are a fifth of their lines or less.
+    /// Returns the part of `memory_budget` available to entries, in bytes. The rest is reserved for blocks
+    /// being built, which compress to at most a fifth of their line bytes.
     pub(crate) fn entries_budget(&self) -> usize {
-        let flush = self.seal_bytes(false) as u64 / 4 + FLUSH_BYTES;
-        let flushes = (self.concurrent_flushes.max(1) as u64).saturating_mul(flush);
-        (self.memory_budget - flushes.min(self.memory_budget / 4)) as usize
+        let per_flush = self.seal_threshold_bytes(false) as u64 / 4 + FLUSH_OVERHEAD_BYTES;
+        let flush_reserve = (self.concurrent_flushes.max(1) as u64).saturating_mul(per_flush);
+        (self.memory_budget - flush_reserve.min(self.memory_budget / 4)) as usize
     }
 
-    /// Returns the bytes in memory at which a replay flushes everything.
-    pub(crate) fn replay_bytes(&self) -> usize {
+    /// Returns the memory usage at which WAL replay flushes all tenants.
+    pub(crate) fn replay_threshold_bytes(&self) -> usize {
         self.wal.replay_memory_ceiling.min(self.entries_budget() as u64 / 4 * 3) as usize
     }
 }
@@ -163,13 +168,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_read_with_units_and_written_so_that_it_can_be_read() {
-        let text = r#"{"flush_interval":"1m30s","memory_budget":"64MB","wal":{"fsync":false,"corrupt_action":"skip"}}"#;
-        let config: Config = serde_json::from_str(text).unwrap();
+    fn parses_units_and_round_trips() {
+        let json = r#"{"flush_interval":"1m30s","memory_budget":"64MB","wal":{"fsync":false,"corrupt_action":"skip"}}"#;
+        let config: Config = serde_json::from_str(json).unwrap();
         assert_eq!(config.flush_interval, Duration::from_secs(90));
         assert!(!config.wal.fsync);
-        assert!(config.seal_bytes(false) < config.memory_budget as usize / 2);
-        let again: Config = serde_json::from_str(&serde_json::to_string(&config).unwrap()).unwrap();
-        assert_eq!(again, config);
+        assert!(config.seal_threshold_bytes(false) < config.memory_budget as usize / 2);
+        let round_tripped: Config = serde_json::from_str(&serde_json::to_string(&config).unwrap()).unwrap();
+        assert_eq!(round_tripped, config);
     }
 }

@@ -1,4 +1,4 @@
-//! The shared state of an ingester: its tenants, the log, the memory budget and the queue of flushes.
+//! Shared ingester state: tenants, the WAL, the memory budget and the flush queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -7,93 +7,93 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId, TenantLimits, Timestamp};
-use skald_runtime::{Clock, Repeats};
+use skald_runtime::{Clock, LogThrottle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::flush::FlushTurns;
-use crate::log::Log;
+use crate::flush::FlushLimiter;
 use crate::metrics::Metrics;
+use crate::optional_wal::OptionalWal;
 use crate::patterns::Patterns;
-use crate::segment::{HeldBatch, Segment, memory_cost};
-use crate::table::{Table, TableCoverage};
-use crate::tail::Tails;
-use crate::tenant::{PushBounds, ReleasedSegments, SealReason, Tenant, TenantState};
+use crate::segment::{BufferedBatch, Segment, memory_cost};
+use crate::table::{Table, TableWatermark};
+use crate::tail::TailRegistry;
+use crate::takeover::{RankFn, ReplicaRanker};
+use crate::tenant::{PushContext, ReleasedSegments, SealReason, Tenant, TenantState};
 use crate::unusable::UnusableTables;
-use crate::wal::{Ack, EncodedRecord, Lsn, Mark};
-use crate::write_through::WriteThrough;
-use crate::writers::{Ranks, Writers};
+use crate::wal::{Ack, EncodedRecord, Lsn, WalWatermark};
+use crate::write_through::WriteThroughQueue;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 
-/// The state that pushes, queries and flushes share.
+/// State shared by pushes, queries and flushes.
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) metrics: Metrics,
     pub(crate) memory: MemoryBudget,
-    pub(crate) log: Log,
+    pub(crate) log: OptionalWal,
     pub(crate) table: Arc<dyn Table>,
-    pub(crate) closing: AtomicBool,
-    /// Set while those who answer queries may not know this ingester.
+    pub(crate) shutting_down: AtomicBool,
+    /// Set until every query frontend is known to have this ingester in its cluster view.
     pub(crate) joining: AtomicBool,
-    pub(crate) tails: Arc<Tails>,
+    pub(crate) tails: Arc<TailRegistry>,
     pub(crate) patterns: Option<Arc<Patterns>>,
-    pub(crate) write_through: WriteThrough,
-    pub(crate) unusable: UnusableTables,
-    pub(crate) flush_failures: Repeats,
-    pub(crate) flush_turns: FlushTurns,
-    /// Tells which streams this ingester writes. `None` if no other ingester keeps the same streams.
-    writers: Option<Arc<dyn Writers>>,
+    pub(crate) write_through: WriteThroughQueue,
+    pub(crate) unusable_tables: UnusableTables,
+    pub(crate) flush_error_throttle: LogThrottle,
+    pub(crate) flush_limiter: FlushLimiter,
+    /// Decides which replica flushes a stream. `None` without replication.
+    ranker: Option<Arc<dyn ReplicaRanker>>,
     tenants: RwLock<FxHashMap<TenantId, Arc<Tenant>>>,
-    /// The bytes of sealed segments that are still in memory.
+    /// Total size of the sealed segments still in memory.
     sealed_bytes: AtomicUsize,
-    /// Held by the caller that looks for the largest tenant, so that only one does at a time.
-    relieving: Mutex<()>,
-    flushes: mpsc::UnboundedSender<Arc<Tenant>>,
+    /// Ensures that only one caller runs [`Core::reclaim_memory`] at a time.
+    reclaim_lock: Mutex<()>,
+    flush_tx: mpsc::UnboundedSender<Arc<Tenant>>,
 }
 
-/// A push that has reserved its memory and its place in the queue of the log.
+/// A push that holds reservations for memory and for WAL queue capacity.
 pub(crate) struct AdmittedPush {
     pub(crate) batch: Batch,
     pub(crate) stamp: PushStamp,
     pub(crate) reservation: Reservation,
-    /// The encoded batch and its place in the queue; `None` when there is no log.
+    /// The encoded batch and its WAL queue reservation. `None` if the WAL is disabled.
     pub(crate) record: Option<(EncodedRecord, Reservation)>,
 }
 
-/// The outcome of a push.
+/// The result of [`Core::append`].
 #[derive(Debug, Default)]
 pub(crate) struct PushOutcome {
-    /// The number of its record; `None` if no entry was taken.
+    /// LSN of the push's WAL record. `None` if all entries were rejected.
     pub(crate) lsn: Option<Lsn>,
-    /// Tells when the log has the push; `None` if nothing had to be logged.
+    /// Resolves when the record is durable. `None` if nothing was written to the WAL.
     pub(crate) ack: Option<Ack>,
-    /// The error to answer with if entries were refused.
-    pub(crate) refusal: Option<Error>,
+    /// The error to return to the client if some entries were rejected.
+    pub(crate) rejection: Option<Error>,
 }
 
 impl Core {
-    #[expect(clippy::too_many_arguments, reason = "each is a part of it")]
+    #[expect(clippy::too_many_arguments, reason = "each argument initializes a field")]
     pub(crate) fn new(
         config: Config,
         clock: Arc<dyn Clock>,
         limits: Arc<dyn TenantLimits>,
         metrics: Metrics,
-        log: Log,
+        log: OptionalWal,
         table: Arc<dyn Table>,
         patterns: Option<Arc<Patterns>>,
-        writers: Option<Arc<dyn Writers>>,
+        ranker: Option<Arc<dyn ReplicaRanker>>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Arc<Tenant>>) {
         #[expect(
             clippy::disallowed_methods,
-            reason = "each tenant is in the queue at most once, which is the bound"
+            reason = "bounded by the number of tenants: each is queued at most once"
         )]
-        let (flushes, queue) = mpsc::unbounded_channel();
+        let (flush_tx, flush_rx) = mpsc::unbounded_channel();
         let memory = MemoryBudget::new(config.entries_budget());
         let core = Self {
-            flush_turns: FlushTurns::new(&config),
+            flush_limiter: FlushLimiter::new(&config),
             config,
             clock,
             limits,
@@ -101,111 +101,114 @@ impl Core {
             memory,
             log,
             table,
-            closing: AtomicBool::new(false),
+            shutting_down: AtomicBool::new(false),
             joining: AtomicBool::new(false),
             tails: Arc::default(),
             patterns,
-            write_through: WriteThrough::default(),
-            unusable: UnusableTables::default(),
-            flush_failures: Repeats::default(),
-            writers,
+            write_through: WriteThroughQueue::default(),
+            unusable_tables: UnusableTables::default(),
+            flush_error_throttle: LogThrottle::default(),
+            ranker,
             tenants: RwLock::default(),
             sealed_bytes: AtomicUsize::new(0),
-            relieving: Mutex::new(()),
-            flushes,
+            reclaim_lock: Mutex::new(()),
+            flush_tx,
         };
-        (Arc::new(core), queue)
+        (Arc::new(core), flush_rx)
     }
 
-    /// Reserves memory for a batch. If there is none, waits for flushes up to the configured time.
-    pub(crate) async fn reserve(&self, batch: &Batch) -> Result<Reservation> {
+    /// Reserves memory for a batch. Applies backpressure when the budget is exhausted: triggers flushes,
+    /// waits up to `memory_wait`, then rejects the push.
+    pub(crate) async fn reserve_memory(&self, batch: &Batch) -> Result<Reservation> {
         let bytes = memory_cost(batch);
         if let Some(reservation) = self.memory.try_reserve(bytes) {
             return Ok(reservation);
         }
-        self.relieve(bytes);
-        let patience = self.config.memory_wait;
-        self.memory.reserve(bytes, patience).await.ok_or_else(|| {
-            self.metrics.memory_refusals.inc();
+        self.reclaim_memory(bytes);
+        let timeout = self.config.memory_wait;
+        self.memory.reserve(bytes, timeout).await.ok_or_else(|| {
+            self.metrics.memory_rejections.inc();
             let budget = skald_runtime::units::format_bytes(self.memory.total() as u64);
             Error::limit(
                 format!(
-                    "ingester is out of memory for new entries: {} of {budget} bytes are in use and this push needs \
-                     {bytes} more; nothing was stored, try again (settings ingester.memory_budget, ingester.memory_wait)",
+                    "ingester memory budget exhausted: {} of {budget} bytes in use, push needs {bytes} more; nothing \
+                     was stored, retry later (settings ingester.memory_budget, ingester.memory_wait)",
                     self.memory.used()
                 ),
-                patience.max(Duration::from_secs(1)),
+                timeout.max(Duration::from_secs(1)),
             )
         })
     }
 
-    /// Gives the push its place in the log, under the lock of its tenant. Once the log has it, [`Core::take_in`] shows it
-    /// to queries.
+    /// Validates the push and appends it to the WAL, both under the tenant's lock. Once the record is
+    /// durable, [`Core::apply_logged`] makes it visible to queries.
     pub(crate) fn append(&self, id: &TenantId, push: AdmittedPush) -> Result<(Arc<Tenant>, PushOutcome)> {
         let now = self.clock.now();
-        let limits = self.limits.of(id);
-        let bounds = PushBounds {
+        let limits = self.limits.for_tenant(id);
+        let context = PushContext {
             tenant: id,
             limits: &limits,
-            behind_max: (self.config.max_chunk_age.as_nanos() / 2) as i64,
-            listed_max: self.config.max_returned_stream_errors,
+            max_lag: (self.config.max_chunk_age.as_nanos() / 2) as i64,
+            max_listed: self.config.max_returned_stream_errors,
             now,
             imported: push.stamp.imported,
         };
-        let (tenant, appended) = self.with_tenant(id, |state| self.append_to(state, &bounds, push));
-        let appended = appended?;
-        if appended.ack.is_none() {
-            self.take_in(&tenant);
+        let (tenant, outcome) = self.with_tenant(id, |state| self.append_locked(state, &context, push));
+        let outcome = outcome?;
+        if outcome.ack.is_none() {
+            self.apply_logged(&tenant);
         }
-        Ok((tenant, appended))
+        Ok((tenant, outcome))
     }
 
-    /// Takes the pushes of a tenant into memory that the log has by now, and shows them to live tails.
-    pub(crate) fn take_in(&self, tenant: &Arc<Tenant>) {
-        let mut taken = Vec::new();
+    /// Inserts the tenant's durable pushes into its active segment, and publishes them to live tails and the
+    /// pattern miner.
+    pub(crate) fn apply_logged(&self, tenant: &Arc<Tenant>) {
+        let mut to_publish = Vec::new();
         {
             let mut state = tenant.lock();
-            while let Some(held) = state.arrivals.next_logged() {
-                // Under the lock that makes the entries visible: who follows first and queries then misses nothing.
-                // What comes from another store is not news.
-                let is_news = !held.stamp.imported;
-                let is_followed = is_news && self.tails.has_tail(&tenant.id);
-                if is_followed || (is_news && self.patterns.is_some()) {
-                    taken.push((held.clone(), is_followed));
+            while let Some(buffered) = state.in_flight.pop_logged() {
+                // Check for tails under the lock that makes the entries visible, so that a client that
+                // subscribes and then queries misses nothing. Imported entries are historical and are not
+                // published.
+                let is_live = !buffered.stamp.imported;
+                let has_tail = is_live && self.tails.has_tail(&tenant.id);
+                if has_tail || (is_live && self.patterns.is_some()) {
+                    to_publish.push((buffered.clone(), has_tail));
                 }
-                self.insert(&mut state, held, self.clock.now());
+                self.insert(&mut state, buffered, self.clock.now());
             }
         }
-        for (held, is_followed) in taken {
-            if is_followed {
-                self.tails.publish(&tenant.id, &held);
+        for (buffered, has_tail) in to_publish {
+            if has_tail {
+                self.tails.publish(&tenant.id, &buffered);
             }
             if let Some(patterns) = &self.patterns {
-                patterns.offer(&tenant.id, &held);
+                patterns.enqueue(&tenant.id, &buffered);
             }
         }
-        self.schedule(tenant);
+        self.schedule_flush(tenant);
         if self.memory.used() > self.memory.total() / 4 * 3 {
-            self.relieve(0);
+            self.reclaim_memory(0);
         }
     }
 
-    fn append_to(
+    fn append_locked(
         &self,
         state: &mut TenantState,
-        bounds: &PushBounds<'_>,
+        context: &PushContext<'_>,
         push: AdmittedPush,
     ) -> Result<PushOutcome> {
-        let id = bounds.tenant;
+        let id = context.tenant;
         let AdmittedPush { mut batch, mut stamp, reservation, mut record } = push;
-        let checked = state.check(&batch, bounds);
-        self.count_new_streams(id, state, checked.new_streams);
-        let mut refusal = None;
-        if let Some(refused) = checked.refused {
+        let checked = state.check(&batch, context);
+        self.record_new_streams(id, state, checked.new_streams);
+        let mut rejection = None;
+        if let Some(rejected) = checked.rejected {
             for (reason, discarded) in [
-                ("too_far_behind", refused.behind),
-                ("stream_limit", refused.over_limit),
-                ("per_stream_rate_limit", refused.too_fast),
+                ("too_far_behind", rejected.too_old),
+                ("stream_limit", rejected.over_stream_limit),
+                ("per_stream_rate_limit", rejected.rate_limited),
             ] {
                 if discarded.entries > 0 {
                     let labels = [reason, id.as_str()];
@@ -213,11 +216,11 @@ impl Core {
                     self.metrics.discarded_bytes.with_label_values(&labels).inc_by(discarded.bytes);
                 }
             }
-            let rest = refused.rest_of(&batch);
-            refusal = refused.error;
-            match rest {
-                Some(rest) => batch = rest,
-                None => return Ok(PushOutcome { refusal, ..PushOutcome::default() }),
+            let accepted = rejected.accepted_batch(&batch);
+            rejection = rejected.error;
+            match accepted {
+                Some(accepted) => batch = accepted,
+                None => return Ok(PushOutcome { rejection, ..PushOutcome::default() }),
             }
             stamp.partial = true;
             if let Some((record, _)) = &mut record {
@@ -225,23 +228,23 @@ impl Core {
             }
         }
         let (lsn, outcome, ack) = self.log.append(id, record)?;
-        state.arrivals.push(Arc::new(HeldBatch::new(batch, lsn, stamp, reservation)), outcome);
-        Ok(PushOutcome { lsn: Some(lsn), ack, refusal })
+        state.in_flight.push(Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation)), outcome);
+        Ok(PushOutcome { lsn: Some(lsn), ack, rejection })
     }
 
-    fn insert(&self, state: &mut TenantState, held: Arc<HeldBatch>, now: Timestamp) {
-        let inserted = state.insert(held, now);
+    fn insert(&self, state: &mut TenantState, buffered: Arc<BufferedBatch>, now: Timestamp) {
+        let inserted = state.insert(buffered, now);
         self.metrics.bytes_received.inc_by(inserted.bytes);
         self.metrics.entries_received.inc_by(inserted.entries);
         self.metrics.duplicate_entries.inc_by(inserted.duplicates);
         self.metrics.memory_chunks.add(inserted.new_streams as i64);
-        if state.active_bytes() >= self.config.seal_bytes(self.is_replicated()) {
+        if state.active_bytes() >= self.config.seal_threshold_bytes(self.is_replicated()) {
             self.seal(state, SealReason::Full);
         }
     }
 
-    /// Puts a replayed batch into memory.
-    pub(crate) fn replay(
+    /// Inserts a batch from WAL replay into the tenant's active segment.
+    pub(crate) fn insert_replayed(
         &self,
         id: &TenantId,
         batch: Batch,
@@ -251,24 +254,25 @@ impl Core {
     ) {
         let now = self.clock.now();
         let (tenant, ()) = self.with_tenant(id, |state| {
-            let new_streams = state.learn(&batch, now);
-            self.count_new_streams(id, state, new_streams);
-            let held = Arc::new(HeldBatch::new(batch, lsn, stamp, reservation));
+            let new_streams = state.track_replayed(&batch, now);
+            self.record_new_streams(id, state, new_streams);
+            let buffered = Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation));
             if let Some(patterns) = &self.patterns {
-                patterns.offer_replayed(id, &held);
+                patterns.enqueue_replayed(id, &buffered);
             }
-            self.insert(state, held, now);
+            self.insert(state, buffered, now);
         });
-        self.schedule(&tenant);
+        self.schedule_flush(&tenant);
     }
 
-    /// Returns what memory holds of a tenant that `version` of its table lacks.
+    /// Returns the tenant's in-memory segments whose entries are not in table version `version`.
     pub(crate) async fn visible_at(&self, id: &TenantId, version: i64) -> Result<Vec<Arc<Segment>>> {
-        self.unusable.check_replayed(id)?;
-        // After a look at the table the next commit may begin before the second try, hardly twice.
+        self.unusable_tables.check_replayed(id)?;
+        // Another commit may start between reading the watermark and the next attempt, but rarely several
+        // times in a row.
         for _ in 0..4 {
-            let known = self.known(id);
-            if let Some(tenant) = &known {
+            let existing = self.get_tenant(id);
+            if let Some(tenant) = &existing {
                 let mut state = tenant.lock();
                 if state.is_retired() {
                     continue;
@@ -282,65 +286,65 @@ impl Core {
                     }
                 }
             }
-            let table = self.table.coverage(id).await?;
-            if table.version < version {
+            let watermark = self.table.watermark(id).await?;
+            if watermark.version < version {
                 return Err(Error::unavailable(format!(
-                    "the table of tenant {id} is at version {}, but the query reads version {version}",
-                    table.version
+                    "table of tenant {id} is at version {}, but the query reads version {version}",
+                    watermark.version
                 )));
             }
-            if known.is_none() && table.version < 0 {
+            if existing.is_none() && watermark.version < 0 {
                 return Ok(Vec::new());
             }
-            let tenant = known.unwrap_or_else(|| self.tenant(id));
-            self.settle(&tenant, table);
+            let tenant = existing.unwrap_or_else(|| self.get_or_create_tenant(id));
+            self.apply_watermark(&tenant, watermark);
         }
         Err(Error::unavailable(format!(
-            "commits to the table of tenant {id} come too fast to read beside them"
+            "failed to get a consistent snapshot of tenant {id}: too many concurrent commits"
         )))
     }
 
-    /// Lets go of what the table of a tenant has, as a look at it tells.
-    pub(crate) fn settle(&self, tenant: &Arc<Tenant>, table: TableCoverage) {
-        let released = tenant.lock().settle(table);
-        self.give_back(tenant, released);
+    /// Releases the tenant's entries that `watermark` reports as flushed.
+    pub(crate) fn apply_watermark(&self, tenant: &Arc<Tenant>, watermark: TableWatermark) {
+        let released = tenant.lock().release_flushed(watermark);
+        self.release_segments(tenant, released);
     }
 
-    /// Gives the memory of released segments and the covered part of the log back.
-    pub(crate) fn give_back(&self, tenant: &Arc<Tenant>, released: ReleasedSegments) {
-        let ReleasedSegments { segments, covered, version } = released;
+    /// Returns the memory of flushed segments to the budget and advances the tenant's watermark in the WAL.
+    pub(crate) fn release_segments(&self, tenant: &Arc<Tenant>, released: ReleasedSegments) {
+        let ReleasedSegments { segments, flushed_lsn, version } = released;
         for sealed in &segments {
             self.sealed_bytes.fetch_sub(sealed.bytes, Ordering::Relaxed);
             self.metrics.flush_queue_length.dec();
-            self.metrics.memory_chunks.sub(sealed.chunks as i64);
+            self.metrics.memory_chunks.sub(sealed.stream_count as i64);
             self.metrics
                 .chunks_flushed
                 .with_label_values(&[sealed.reason.as_str()])
-                .inc_by(sealed.chunks as u64);
+                .inc_by(sealed.stream_count as u64);
         }
         drop(segments);
-        if let Some(covered) = covered {
-            self.log.cover(&tenant.id, Mark { lsn: covered, version });
-            tenant.report_covered(covered);
+        if let Some(flushed_lsn) = flushed_lsn {
+            self.log.mark_flushed(&tenant.id, WalWatermark { lsn: flushed_lsn, version });
+            tenant.report_flushed(flushed_lsn);
         }
     }
 
-    /// Seals the growing segment of a tenant and queues its flush.
+    /// Seals the tenant's active segment and schedules a flush.
     pub(crate) fn seal_and_schedule(&self, tenant: &Arc<Tenant>, reason: SealReason) {
         self.seal(&mut tenant.lock(), reason);
-        self.schedule(tenant);
+        self.schedule_flush(tenant);
     }
 
-    /// Seals the growing segment of a tenant, and has everything written that waits for the table, whatever other replicas
-    /// do. Returns the last record of it; `None` if nothing waits.
+    /// Seals the tenant's active segment and schedules an immediate flush of all sealed segments, regardless
+    /// of replica rank. Returns their last LSN, or `None` if there is nothing to flush.
     pub(crate) fn begin_write_through(&self, tenant: &Arc<Tenant>) -> Option<Lsn> {
-        let last = {
+        let last_lsn = {
             let mut state = tenant.lock();
             self.seal(&mut state, SealReason::WriteThrough);
             state.write_through()
         };
-        self.schedule(tenant);
-        last
+        self.schedule_flush(tenant);
+        last_lsn
     }
 
     fn seal(&self, state: &mut TenantState, reason: SealReason) {
@@ -350,123 +354,126 @@ impl Core {
         }
     }
 
-    /// Queues a flush of the tenant, unless it has no sealed segment or is queued already.
-    pub(crate) fn schedule(&self, tenant: &Arc<Tenant>) {
-        if tenant.lock().schedule(Instant::now()) {
-            // There is no receiver only when the ingester shuts down, and then the log has everything.
-            let _ = self.flushes.send(tenant.clone());
+    /// Queues a flush, unless the tenant has no sealed segment, is already queued, or is backing off.
+    pub(crate) fn schedule_flush(&self, tenant: &Arc<Tenant>) {
+        if tenant.lock().try_schedule(Instant::now()) {
+            // The receiver is dropped only at shutdown, when the entries are safe in the WAL.
+            let _ = self.flush_tx.send(tenant.clone());
         }
     }
 
-    /// Seals the growing segments of the largest tenants until enough memory is about to be freed: a quarter of the
-    /// budget, or `bytes`. Other replicas may wait for this ingester to seal what they have sealed. So with replicas it
-    /// seals all segments that are worth it.
-    pub(crate) fn relieve(&self, bytes: usize) {
-        let Some(_one_at_a_time) = self.relieving.try_lock() else { return };
+    /// Relieves memory pressure by sealing the largest active segments, until the sealed segments amount to a
+    /// quarter of the budget or to `bytes`, whichever is larger.
+    ///
+    /// With replication, it also seals every segment of at least an eighth of the budget, because other
+    /// replicas may be waiting for this ingester to flush the same entries.
+    pub(crate) fn reclaim_memory(&self, bytes: usize) {
+        let Some(_guard) = self.reclaim_lock.try_lock() else { return };
         let total = self.memory.total();
-        let enough = (total / 4).max(bytes.min(total));
+        let target_bytes = (total / 4).max(bytes.min(total));
         loop {
-            let least = match self.sealed_bytes.load(Ordering::Relaxed) {
-                sealed if sealed < enough => 1,
+            let min_bytes = match self.sealed_bytes.load(Ordering::Relaxed) {
+                sealed if sealed < target_bytes => 1,
                 _ if self.is_replicated() => total / 8,
                 _ => return,
             };
-            let bytes_of = |tenant: &Arc<Tenant>| tenant.lock().active_bytes();
-            let all = self.all();
-            let largest = all.iter().map(|t| (bytes_of(t), t)).max_by_key(|(bytes, _)| *bytes);
+            let active_bytes = |tenant: &Arc<Tenant>| tenant.lock().active_bytes();
+            let tenants = self.all_tenants();
+            let largest = tenants.iter().map(|t| (active_bytes(t), t)).max_by_key(|(bytes, _)| *bytes);
             match largest {
-                Some((bytes, tenant)) if bytes >= least => self.seal_and_schedule(tenant, SealReason::Memory),
+                Some((bytes, tenant)) if bytes >= min_bytes => {
+                    self.seal_and_schedule(tenant, SealReason::Memory)
+                }
                 _ => return,
             }
         }
     }
 
     /// Returns all tenants in memory.
-    pub(crate) fn all(&self) -> Vec<Arc<Tenant>> {
+    pub(crate) fn all_tenants(&self) -> Vec<Arc<Tenant>> {
         self.tenants.read().values().cloned().collect()
     }
 
     /// Returns the tenant if it is in memory.
-    pub(crate) fn known(&self, id: &TenantId) -> Option<Arc<Tenant>> {
+    pub(crate) fn get_tenant(&self, id: &TenantId) -> Option<Arc<Tenant>> {
         self.tenants.read().get(id).cloned()
     }
 
-    /// Returns the tenant, and makes it if it is not in memory.
-    pub(crate) fn tenant(&self, id: &TenantId) -> Arc<Tenant> {
-        if let Some(tenant) = self.known(id) {
+    /// Returns the tenant, creating it if it is not in memory.
+    pub(crate) fn get_or_create_tenant(&self, id: &TenantId) -> Arc<Tenant> {
+        if let Some(tenant) = self.get_tenant(id) {
             return tenant;
         }
         let mut tenants = self.tenants.write();
-        let make = || Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated()));
-        tenants.entry(id.clone()).or_insert_with(make).clone()
+        let create = || Arc::new(Tenant::new(id.clone(), self.clock.now(), self.is_replicated()));
+        tenants.entry(id.clone()).or_insert_with(create).clone()
     }
 
-    /// Removes tenants that have no entries and no streams, and that nobody has used since `idle_since`.
-    pub(crate) fn retire_idle(&self, idle_since: Timestamp) {
-        let mut gone = Vec::new();
+    /// Evicts tenants that have no entries and no active streams and have been unused since `idle_since`.
+    pub(crate) fn evict_idle_tenants(&self, idle_since: Timestamp) {
+        let mut evicted = Vec::new();
         self.tenants.write().retain(|id, tenant| {
-            let retired = tenant.lock().retire(idle_since);
+            let retired = tenant.lock().try_retire(idle_since);
             if retired {
-                gone.push(id.clone());
+                evicted.push(id.clone());
             }
             !retired
         });
-        for id in gone {
-            // This fails only if the tenant was never counted.
+        for id in evicted {
+            // Fails only if the metric has no series for this tenant.
             let _ = self.metrics.memory_streams.remove_label_values(&[id.as_str()]);
             let _ = self.metrics.streams_created.remove_label_values(&[id.as_str()]);
         }
     }
 
-    /// Calls `act` under the lock of the tenant, which is made if it is not in memory.
-    fn with_tenant<R>(&self, id: &TenantId, act: impl FnOnce(&mut TenantState) -> R) -> (Arc<Tenant>, R) {
+    /// Calls `f` under the tenant's lock, creating the tenant if needed.
+    fn with_tenant<R>(&self, id: &TenantId, f: impl FnOnce(&mut TenantState) -> R) -> (Arc<Tenant>, R) {
         loop {
-            let tenant = self.tenant(id);
+            let tenant = self.get_or_create_tenant(id);
             let mut state = tenant.lock();
             if state.is_retired() {
-                // The tenant was removed from the map between the two lines above. The next try gets or makes a new
-                // one.
+                // The tenant was evicted between the lookup and the lock. Retry with a new one.
                 continue;
             }
-            let result = act(&mut state);
+            let result = f(&mut state);
             drop(state);
             return (tenant, result);
         }
     }
 
-    /// Returns true if other ingesters keep the same streams.
+    /// Returns `true` if streams are replicated to other ingesters.
     pub(crate) fn is_replicated(&self) -> bool {
-        self.writers.is_some()
+        self.ranker.is_some()
     }
 
-    /// Ranks this ingester among the replicas of the tenant's streams. Alone it is the first of all.
-    pub(crate) fn ranks(&self, id: &TenantId) -> Ranks {
-        match &self.writers {
-            Some(writers) => writers.ranks(id),
+    /// Returns this ingester's replica rank for each of the tenant's streams. Without replication, the rank
+    /// is always 0.
+    pub(crate) fn rank_fn(&self, id: &TenantId) -> RankFn {
+        match &self.ranker {
+            Some(ranker) => ranker.rank_fn(id),
             None => Box::new(|_| 0),
         }
     }
 
-    /// Returns true if the ingester shuts down.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.closing.load(Ordering::Acquire)
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutting_down.load(Ordering::Acquire)
     }
 
-    /// Returns the error that answers all pushes, if no more are taken.
-    pub(crate) fn refusal(&self) -> Option<Error> {
-        if self.is_leaving() {
+    /// Returns the error with which all pushes are rejected during shutdown or after a WAL failure.
+    pub(crate) fn rejection(&self) -> Option<Error> {
+        if self.is_shutting_down() {
             return Some(Error::unavailable("ingester is shutting down"));
         }
         self.log.failure().map(|reason| {
-            Error::new(Kind::Internal, format!("write-ahead log refuses writes after a failure: {reason}"))
+            Error::new(Kind::Internal, format!("write-ahead log rejects writes after a failure: {reason}"))
         })
     }
 
-    fn count_new_streams(&self, id: &TenantId, state: &TenantState, new_streams: usize) {
+    fn record_new_streams(&self, id: &TenantId, state: &TenantState, new_streams: usize) {
         if new_streams > 0 {
             self.metrics.streams.add(new_streams as i64);
             self.metrics.streams_created.with_label_values(&[id.as_str()]).inc_by(new_streams as u64);
-            self.metrics.memory_streams.with_label_values(&[id.as_str()]).set(state.streams_len() as i64);
+            self.metrics.memory_streams.with_label_values(&[id.as_str()]).set(state.stream_count() as i64);
         }
     }
 }

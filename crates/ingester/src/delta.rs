@@ -1,4 +1,4 @@
-//! Writes segments as blocks of the tenant's Delta table.
+//! The Delta Lake implementation of [`Table`]: encodes segments as Parquet blocks and commits them.
 
 use std::sync::Arc;
 
@@ -10,27 +10,26 @@ use skald_model::limits::DeletionMode;
 use skald_model::{Error, Result, TenantId};
 use skald_removal::{CompiledDelete, FlushRules};
 use skald_storage::block::{
-    self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushesPlace,
+    self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushListLocation,
 };
 use skald_storage::table::{
-    self, BlockEntry, BlockOrigin, Catalog, CopiesCommit, FlushCommit, INGESTER_APP_PREFIX, NewBlock,
+    self, AppendCommit, BlockEntry, BlockOrigin, Catalog, FlushCommit, INGESTER_APP_PREFIX, NewBlock,
     Snapshot, block_path,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use crate::deletes::FlushDeletes;
-use crate::deletes::split;
+use crate::deletes::apply_deletes;
 use crate::instance::Instance;
 use crate::lineage::Lineage;
-use crate::push_lists::PushLists;
+use crate::push_lists::PushListCache;
 use crate::segment::{DayRows, Segment};
-use crate::table::{FlushPart, PartCoverage, Table, TableCoverage};
+use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
 use crate::wal::Lsn;
 
-/// The number of lists of pushes that are read at a time.
-const LISTS_READ_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_LIST_READS: usize = 4;
 
-/// The tables of all tenants in a catalog, as one ingester writes to them.
+/// Writes one ingester's segments to the tenants' Delta tables in a [`Catalog`].
 pub struct DeltaTable {
     catalog: Arc<Catalog>,
     options: BlockOptions,
@@ -38,65 +37,70 @@ pub struct DeltaTable {
     writer: String,
     lineage: Lineage,
     deletes: Option<FlushDeletes>,
-    /// The members whose compactors checkpoint the tables.
-    members: Option<Arc<Topology>>,
+    /// Used to check whether a compactor is available to checkpoint the tables.
+    topology: Option<Arc<Topology>>,
 }
 
-/// A block in memory, which is not uploaded yet.
+/// An encoded block that has not been uploaded yet.
 #[derive(Debug)]
 struct BuiltBlock {
-    new: NewBlock,
+    meta: NewBlock,
     bytes: Bytes,
 }
 
 impl DeltaTable {
-    /// Returns the tables in `catalog`, for commits in the name of `instance`.
+    /// Creates a writer that commits to the tables in `catalog` as `instance`.
     pub fn new(catalog: Arc<Catalog>, options: BlockOptions, instance: &Instance) -> Self {
         let (writer, lineage) = (instance.id.clone(), instance.lineage.clone());
-        Self { catalog, options, fields: None, writer, lineage, deletes: None, members: None }
+        Self { catalog, options, fields: None, writer, lineage, deletes: None, topology: None }
     }
 
-    /// Returns the same tables, which carry out delete requests on what is written.
+    /// Applies delete requests to flushed entries.
     #[must_use]
     pub fn with_deletes(self, deletes: FlushDeletes) -> Self {
         Self { deletes: Some(deletes), ..self }
     }
 
-    /// Returns the same tables, whose blocks get columns for the fields of lines.
+    /// Adds field columns and a count index to flushed blocks, unless `fields` is `None`.
     #[must_use]
     pub fn with_fields(self, fields: Option<FieldOptions>) -> Self {
         Self { fields, ..self }
     }
 
-    /// Returns the same tables, whose checkpoints are left to the compactors among `members` as long as there are any.
+    /// Leaves Delta checkpoints to the compactors while `topology` has an active one.
     #[must_use]
-    pub fn with_compactors_of(mut self, members: Arc<Topology>) -> Self {
-        self.members = Some(members);
+    pub fn with_topology(mut self, topology: Arc<Topology>) -> Self {
+        self.topology = Some(topology);
         self
     }
 
-    /// Builds the blocks of a part on a thread for heavy work.
-    async fn build(&self, tenant: &TenantId, part: &FlushPart) -> Result<Vec<BuiltBlock>> {
-        let at = match &self.deletes {
-            Some(deletes) => deletes.at(tenant).await?,
+    /// Encodes the blocks of `part` on the blocking thread pool.
+    async fn build_blocks(&self, tenant: &TenantId, part: &FlushPart) -> Result<Vec<BuiltBlock>> {
+        let rules = match &self.deletes {
+            Some(deletes) => deletes.flush_rules(tenant).await?,
             None => None,
         };
-        // Copies of a volume may give the same LSNs to different entries.
-        let incarnation = self.lineage.writer(part.segment.lsns().unwrap_or_default().1);
-        let part = FlushPart { name: xxh3_64_with_seed(incarnation.as_bytes(), part.name), ..part.clone() };
-        let (options, fields) = (self.options, self.fields.clone());
+        // Clones of a volume may assign the same LSNs to different entries, so mix the incarnation into the
+        // name.
+        let incarnation = self.lineage.incarnation_at(part.segment.lsn_range().unwrap_or_default().1);
+        let part = FlushPart {
+            fingerprint: xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint),
+            ..part.clone()
+        };
+        let options = self.options;
+        let fields = self.fields.clone();
         let writer = self.writer.clone();
-        let build = move || build(&part, at.as_ref(), (&options, fields.as_ref()), &writer);
-        let built = skald_runtime::blocking(build).await;
-        let built = built.map_err(|e| Error::internal(format!("building a block panicked: {e}")))?;
-        built.map_err(|e| Error::internal(format!("failed to build a block: {e}")))
+        let encode = move || encode_blocks(&part, rules.as_ref(), &options, fields.as_ref(), &writer);
+        let built = skald_runtime::blocking(encode).await;
+        let built = built.map_err(|e| Error::internal(format!("block builder panicked: {e}")))?;
+        built.map_err(|e| Error::internal(format!("failed to build block: {e}")))
     }
 
     async fn upload(&self, tenant: &TenantId, built: Vec<BuiltBlock>) -> Result<Vec<NewBlock>> {
         let mut blocks = Vec::with_capacity(built.len());
         for block in built {
-            self.catalog.put_block(tenant, &block.new.path, block.bytes).await?;
-            blocks.push(block.new);
+            self.catalog.put_block(tenant, &block.meta.path, block.bytes).await?;
+            blocks.push(block.meta);
         }
         Ok(blocks)
     }
@@ -105,90 +109,97 @@ impl DeltaTable {
         format!("{INGESTER_APP_PREFIX}{}-{incarnation}", self.writer)
     }
 
-    fn coverage_at(&self, snapshot: &Snapshot) -> TableCoverage {
-        let covered = self.lineage.covered(|id| Lsn::try_from(snapshot.txn(&self.app_id(id))?).ok());
-        TableCoverage { version: snapshot.version, covered }
+    fn watermark_at(&self, snapshot: &Snapshot) -> TableWatermark {
+        let flushed_lsn = self.lineage.flushed_lsn(|id| Lsn::try_from(snapshot.txn(&self.app_id(id))?).ok());
+        TableWatermark { version: snapshot.version, flushed_lsn }
     }
 
-    /// Checkpoints the table, which nobody else does while there is no compactor. A failure does not undo the commit.
+    /// Checkpoints the table if there is no active compactor to do so. A failure does not affect the
+    /// preceding commit.
     async fn maintain(&self, tenant: &TenantId) {
-        if self.members.as_ref().is_some_and(|m| !m.view().active(Role::Compactor).is_empty()) {
+        if self.topology.as_ref().is_some_and(|topology| !topology.view().active(Role::Compactor).is_empty())
+        {
             return;
         }
         if let Err(error) = self.catalog.maintain(tenant).await {
-            tracing::warn!(%tenant, %error, "failed to checkpoint the table; the next flush tries again");
+            tracing::warn!(%tenant, %error, "failed to checkpoint table, will retry after the next flush");
         }
     }
 }
 
 #[async_trait]
 impl Table for DeltaTable {
-    async fn coverage(&self, tenant: &TenantId) -> Result<TableCoverage> {
-        Ok(self.coverage_at(&*self.catalog.snapshot(tenant).await?))
+    async fn watermark(&self, tenant: &TenantId) -> Result<TableWatermark> {
+        Ok(self.watermark_at(&*self.catalog.snapshot(tenant).await?))
     }
 
     async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
-        let deletes =
-            self.deletes.as_ref().filter(|d| d.limits.of(tenant).deletion_mode != DeletionMode::Disabled);
+        let deletes = self
+            .deletes
+            .as_ref()
+            .filter(|d| d.limits.for_tenant(tenant).deletion_mode != DeletionMode::Disabled);
         let Some(deletes) = deletes else { return Ok(Arc::default()) };
         let snapshot = self.catalog.snapshot_for_query(tenant).await?;
-        Ok(deletes.lists.at(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
+        Ok(deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default().deletes.clone())
     }
 
     async fn is_reachable(&self) -> bool {
         self.catalog.is_reachable().await
     }
 
-    async fn forgotten(&self, tenant: &TenantId) -> Result<i64> {
+    async fn delete_horizon(&self, tenant: &TenantId) -> Result<i64> {
         match &self.deletes {
-            Some(deletes) => deletes.forgotten(tenant).await,
+            Some(deletes) => deletes.delete_horizon(tenant).await,
             None => Ok(0),
         }
     }
 
-    async fn read_lists(
+    async fn read_push_lists(
         &self,
         tenant: &TenantId,
-        lists: &mut PushLists,
+        lists: &mut PushListCache,
         since: i64,
-    ) -> Result<TableCoverage> {
+    ) -> Result<TableWatermark> {
         let snapshot = self.catalog.snapshot(tenant).await?;
         let is_unread = |b: &&Arc<BlockEntry>| {
             b.origin.pushes.is_some() && b.origin.received_max >= since && !lists.contains(&b.path)
         };
         let unread: Vec<_> = snapshot.blocks.iter().filter(is_unread).cloned().collect();
         let reads = unread.into_iter().map(|block| async move {
-            let list = self.catalog.pushes(tenant, &block).await;
+            let list = self.catalog.read_push_list(tenant, &block).await;
             (block, list)
         });
-        let mut reads = stream::iter(reads).buffer_unordered(LISTS_READ_AT_ONCE);
+        let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_LIST_READS);
         while let Some((block, list)) = reads.next().await {
             let list = match list {
-                // A corrupt block covers nothing, so this replica writes its own copy.
+                // Treat a corrupt block as holding no pushes, so that this replica flushes its own copy.
                 Err(table::Error::Unreadable { .. }) => PushList::default(),
                 list => list?,
             };
-            lists.add(&block.path, block.origin.received_max, list);
+            lists.insert(&block.path, block.origin.received_max, list);
         }
-        Ok(self.coverage_at(&snapshot))
+        Ok(self.watermark_at(&snapshot))
     }
 
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64> {
-        let built = self.build(tenant, part).await?;
+        let built = self.build_blocks(tenant, part).await?;
         let blocks = self.upload(tenant, built).await?;
-        // The table's log recognises a part that completes the coverage by its last record, even when its blocks have been
-        // merged since. It recognises others by the names of their blocks.
-        let committed = match part.coverage {
-            PartCoverage::Complete(last) => {
-                let app_id = self.app_id(self.lineage.writer(last));
-                let app_version =
-                    i64::try_from(last).map_err(|_| Error::internal("the log has run out of numbers"))?;
+        // Both kinds of commit are idempotent. A complete part is deduplicated by its last LSN (a Delta
+        // transaction version), even after its blocks were compacted. A partial one is deduplicated by its
+        // block names.
+        let committed = match part.watermark {
+            PartWatermark::Complete(last_lsn) => {
+                let app_id = self.app_id(self.lineage.incarnation_at(last_lsn));
+                let app_version = i64::try_from(last_lsn)
+                    .map_err(|_| Error::internal("LSN overflows the Delta transaction version"))?;
                 self.catalog.commit_flush(tenant, &FlushCommit { blocks, app_id, app_version }).await?
             }
-            PartCoverage::Partial(covered) => {
-                let app_id = self.app_id(self.lineage.writer(covered.unwrap_or(Lsn::MAX)));
-                let covered = covered.and_then(|lsn| i64::try_from(lsn).ok());
-                self.catalog.commit_copies(tenant, &CopiesCommit { blocks, app_id, covered }).await?
+            PartWatermark::Partial(flushed_lsn) => {
+                let app_id = self.app_id(self.lineage.incarnation_at(flushed_lsn.unwrap_or(Lsn::MAX)));
+                let flushed_lsn = flushed_lsn.and_then(|lsn| i64::try_from(lsn).ok());
+                self.catalog
+                    .commit_append(tenant, &AppendCommit { blocks, app_id, app_version: flushed_lsn })
+                    .await?
             }
         };
         self.maintain(tenant).await;
@@ -196,70 +207,77 @@ impl Table for DeltaTable {
     }
 }
 
-/// Builds one block for each day that the part touches, without what delete requests take away; where requests came while
-/// the segment was gathered perhaps more than one. Equal parts at equal requests give equal names.
-fn build(
+/// Applies delete requests to `part` and encodes one block per UTC day. A pending request that was accepted
+/// while the segment was active may split a day into several blocks.
+///
+/// Block names are deterministic: the same part and rules produce the same names.
+fn encode_blocks(
     part: &FlushPart,
-    at: Option<&FlushRules>,
-    options: (&BlockOptions, Option<&FieldOptions>),
+    rules: Option<&FlushRules>,
+    options: &BlockOptions,
+    fields: Option<&FieldOptions>,
     writer: &str,
 ) -> block::Result<Vec<BuiltBlock>> {
-    let (first, last) = part.segment.lsns().unwrap_or_default();
-    let (first_second, _) = part.segment.seconds().unwrap_or_default();
-    let FlushPart { attempt, name, .. } = part;
-    let mut name = format!("{first_second}-{writer}-{first}-{last}-{attempt}-{name:016x}");
-    if let Some(at) = at {
-        name += &format!("-d{}-{}", at.generation, at.applied.generation());
+    let (first_lsn, last_lsn) = part.segment.lsn_range().unwrap_or_default();
+    let (first_second, _) = part.segment.received_range().unwrap_or_default();
+    let FlushPart { attempt, fingerprint, .. } = part;
+    let mut name = format!("{first_second}-{writer}-{first_lsn}-{last_lsn}-{attempt}-{fingerprint:016x}");
+    if let Some(rules) = rules {
+        name += &format!("-d{}-{}", rules.generation, rules.applied.generation());
     }
     let mut days = Vec::new();
-    for (number, segment) in split(&part.segment, at).into_iter().enumerate() {
+    for (split_index, segment) in apply_deletes(&part.segment, rules).into_iter().enumerate() {
         days.extend(
-            segment.days().into_iter().map(|(date, streams)| (number, segment.clone(), date, streams)),
+            segment
+                .rows_by_day()
+                .into_iter()
+                .map(|(date, streams)| (split_index, segment.clone(), date, streams)),
         );
     }
-    // Of several blocks only the last tells the pushes: a commit has all of its blocks or none.
-    let count = days.len();
+    // Commits are atomic, so only the last block needs to carry the push list.
+    let block_count = days.len();
     days.into_iter()
         .enumerate()
-        .map(|(at_day, (number, segment, date, streams))| {
-            let list = part.pushes.as_ref().filter(|_| at_day + 1 == count).cloned();
-            let (bytes, summary, pushes) = build_day(&segment, &streams, list, options)?;
-            let (received_min, received_max) = segment.seconds().unwrap_or_default();
+        .map(|(block_index, (split_index, segment, date, streams))| {
+            let list = part.pushes.as_ref().filter(|_| block_index + 1 == block_count).cloned();
+            let (bytes, summary, pushes) = encode_block(&segment, &streams, list, options, fields)?;
+            let (min_received, max_received) = segment.received_range().unwrap_or_default();
             let origin = BlockOrigin {
                 level: 0,
-                received_min,
-                received_max,
+                received_min: min_received,
+                received_max: max_received,
                 part: part.attempt,
                 writer: writer.to_owned(),
                 pushes,
-                deletes: at.map_or(0, |at| at.applied.generation()),
+                deletes: rules.map_or(0, |rules| rules.applied.generation()),
                 run: 0,
             };
             let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);
             let stream_ids = ids.clone().min().zip(ids.max());
-            let path = match number {
+            let path = match split_index {
                 0 => block_path(date, &name),
-                _ => block_path(date, &format!("{name}-p{number}")),
+                _ => block_path(date, &format!("{name}-p{split_index}")),
             };
-            let new = NewBlock { path, date, summary, origin, stream_ids };
-            Ok(BuiltBlock { new, bytes })
+            let meta = NewBlock { path, date, summary, origin, stream_ids };
+            Ok(BuiltBlock { meta, bytes })
         })
         .collect()
 }
 
-fn build_day(
+fn encode_block(
     segment: &Segment,
     streams: &[DayRows],
     pushes: Option<PushList>,
-    (options, fields): (&BlockOptions, Option<&FieldOptions>),
-) -> block::Result<(Bytes, BlockSummary, Option<PushesPlace>)> {
-    let raw: u64 = streams.iter().map(|s| segment.streams()[s.stream].bytes).sum();
-    // Logs shrink to a fifth or less; a guess that is not far off spares the doubling of a large buffer.
-    let output = Vec::with_capacity((raw / 5) as usize + 4096);
-    let mut writer = BlockWriter::to(output, options)?;
+    options: &BlockOptions,
+    fields: Option<&FieldOptions>,
+) -> block::Result<(Bytes, BlockSummary, Option<PushListLocation>)> {
+    let line_bytes: u64 = streams.iter().map(|s| segment.streams()[s.stream].bytes).sum();
+    // Logs compress to a fifth or less. Preallocating that much avoids regrowing a large buffer.
+    let output = Vec::with_capacity((line_bytes / 5) as usize + 4096);
+    let mut writer = BlockWriter::with_output(output, options)?;
     if let Some(fields) = fields {
-        writer.find_fields(fields.clone());
-        writer.count_rows();
+        writer.enable_field_columns(fields.clone());
+        writer.enable_count_index();
     }
     if let Some(pushes) = pushes {
         writer.set_pushes(pushes);
@@ -269,7 +287,7 @@ fn build_day(
         let stream = &segment.streams()[day.stream];
         writer.begin_stream(&stream.labels, stream.id)?;
         for row in &stream.rows[day.rows.clone()] {
-            writer.row(row.timestamp, batches.line(row), batches.metadata(row))?;
+            writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;
         }
     }
     let finished = writer.finish()?;

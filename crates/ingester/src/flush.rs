@@ -1,4 +1,4 @@
-//! The way of sealed segments to the table.
+//! Flush workers: write sealed segments to the table, with retries and bounded concurrency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,57 +12,59 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::core::Core;
 use crate::table::FlushPart;
+use crate::takeover::TakeoverDelay;
 use crate::tenant::{SealReason, Tenant};
-use crate::writers::TakeoverTime;
 
-/// The pause after a first failure.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The shortest and the longest pause between two looks at the table, while other replicas are to write.
-const LOOK_PAUSE: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));
-/// The same while memory is nearly used up.
-const LOOK_PAUSE_URGENT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
+/// Backoff delay after the first failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Minimum and maximum interval between table polls while waiting for other replicas to flush.
+const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));
+/// Replaces [`POLL_INTERVAL_BOUNDS`] under memory pressure.
+const URGENT_POLL_INTERVAL_BOUNDS: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_millis(500));
 
-/// The most tenants whose failures an error tells one by one.
-const FAILURES_NAMED: usize = 5;
+/// Maximum number of per-tenant failures listed in one error.
+const MAX_REPORTED_FAILURES: usize = 5;
 
-/// The tenants whose flushes are due, shared by the workers.
-pub(crate) type Queue = Arc<tokio::sync::Mutex<UnboundedReceiver<Arc<Tenant>>>>;
+/// Tenants that are due for a flush. Shared by all workers.
+pub(crate) type FlushQueue = Arc<tokio::sync::Mutex<UnboundedReceiver<Arc<Tenant>>>>;
 
-/// The number of small flushes that take as much memory as a large one.
-const SMALL_FLUSHES: u32 = 8;
+/// A large flush needs this many times the memory of a small one, which takes one permit.
+const PERMITS_PER_LARGE_FLUSH: u32 = 8;
 
-/// Bounds the memory of the blocks that are being written: so many large ones may be at a time, or more small ones, which
-/// mostly wait for the store.
+/// Limits concurrent flushes to bound the memory of blocks being built. Small flushes mostly wait for the
+/// object store, so more of them may run concurrently.
 #[derive(Debug)]
-pub(crate) struct FlushTurns {
-    turns: Semaphore,
-    /// A part with fewer bytes of lines is small.
-    small_bytes: u64,
+pub(crate) struct FlushLimiter {
+    semaphore: Semaphore,
+    /// Parts with fewer bytes of lines and metadata count as small.
+    small_part_bytes: u64,
 }
 
-impl FlushTurns {
+impl FlushLimiter {
     pub(crate) fn new(config: &Config) -> Self {
-        let small_bytes = config.seal_bytes(false) as u64 / u64::from(SMALL_FLUSHES);
-        Self { turns: Semaphore::new(workers(config)), small_bytes }
+        let small_part_bytes = config.seal_threshold_bytes(false) as u64 / u64::from(PERMITS_PER_LARGE_FLUSH);
+        Self { semaphore: Semaphore::new(worker_count(config)), small_part_bytes }
     }
 
-    async fn take(&self, part: &FlushPart) -> Option<SemaphorePermit<'_>> {
+    async fn acquire(&self, part: &FlushPart) -> Option<SemaphorePermit<'_>> {
         let bytes: u64 = part.segment.streams().iter().map(|s| s.bytes + s.metadata_bytes).sum();
-        let turns = if bytes < self.small_bytes { 1 } else { SMALL_FLUSHES };
-        // Nobody closes the semaphore.
-        self.turns.acquire_many(turns).await.ok()
+        let permits = if bytes < self.small_part_bytes { 1 } else { PERMITS_PER_LARGE_FLUSH };
+        // The semaphore is never closed.
+        self.semaphore.acquire_many(permits).await.ok()
     }
 }
 
-/// Returns the number of tasks that flush.
-pub(crate) fn workers(config: &Config) -> usize {
-    config.concurrent_flushes.max(1).saturating_mul(SMALL_FLUSHES as usize)
+/// Returns the number of flush workers: enough to use all permits for small flushes.
+pub(crate) fn worker_count(config: &Config) -> usize {
+    config.concurrent_flushes.max(1).saturating_mul(PERMITS_PER_LARGE_FLUSH as usize)
 }
 
-/// Flushes one segment after the other until it is cancelled.
+/// Flushes queued tenants, one part at a time, until canceled.
 ///
-/// A flush that is cancelled has committed or not; the next start asks the table.
-pub(crate) async fn work(core: Arc<Core>, queue: Queue, token: CancellationToken) {
+/// Cancellation may leave the outcome of a commit unknown. The next startup resolves it from the table's
+/// watermark.
+pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: CancellationToken) {
     loop {
         let next = async { queue.lock().await.recv().await };
         let tenant = tokio::select! {
@@ -76,57 +78,61 @@ pub(crate) async fn work(core: Arc<Core>, queue: Queue, token: CancellationToken
         let outcome = tokio::select! {
             biased;
             () = token.cancelled() => return,
-            outcome = advance(&core, &tenant) => outcome,
+            outcome = flush_step(&core, &tenant) => outcome,
         };
         match outcome {
-            Ok(pause) => {
-                core.unusable.flushed(&tenant.id, Ok(()));
-                tenant.lock().flush_succeeded(pause.map(|pause| Instant::now() + pause));
+            Ok(delay) => {
+                core.unusable_tables.record_flush(&tenant.id, Ok(()));
+                tenant.lock().flush_succeeded(delay.map(|delay| Instant::now() + delay));
             }
             Err(error) => {
-                let pause = tenant.lock().flush_failed(Instant::now(), |n| backoff(&core.config).pause(n));
+                let delay = tenant.lock().flush_failed(Instant::now(), |n| backoff(&core.config).delay(n));
                 core.metrics.flushes.with_label_values(&["error"]).inc();
-                core.unusable.flushed(&tenant.id, Err(&error));
-                if let Some(failures) = core.flush_failures.count() {
-                    tracing::warn!(tenant = %tenant.id, %error, ?pause, failures,
-                        "failed to flush; the entries stay in memory and in the log, and it is tried again");
+                core.unusable_tables.record_flush(&tenant.id, Err(&error));
+                if let Some(failures) = core.flush_error_throttle.record() {
+                    tracing::warn!(tenant = %tenant.id, %error, ?delay, failures,
+                        "failed to flush, will retry; entries remain in memory and in the WAL");
                 }
                 tenant.report_failure(error);
             }
         }
-        // At the end of the queue, so that tenants take turns.
-        core.schedule(&tenant);
+        // Requeue at the back, so that tenants are served round-robin.
+        core.schedule_flush(&tenant);
         if core.memory.used() > core.memory.total() / 4 * 3 {
-            core.relieve(0);
+            core.reclaim_memory(0);
         }
     }
 }
 
-/// Brings what the tenant has sealed nearer to the table: looks at what the table has, and writes one part that is this
-/// ingester's turn to write. Returns how long to wait for other replicas, if there is something to wait for.
-async fn advance(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Duration>> {
-    let Some((since, mut lists)) = tenant.lock().begin_look() else { return Ok(None) };
-    let looked = core.table.read_lists(&tenant.id, &mut lists, since).await;
-    // The lists are kept after an error, too, so that they need not be read again.
-    tenant.lock().sealed.keep_lists(lists);
-    core.settle(tenant, looked?);
+/// Refreshes the tenant's watermark and push lists, then flushes at most one part that is due on this
+/// replica.
+///
+/// Returns the delay before the next step, or `None` if no sealed segments remain.
+async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Duration>> {
+    let Some((since, mut lists)) = tenant.lock().begin_refresh() else { return Ok(None) };
+    let watermark = core.table.read_push_lists(&tenant.id, &mut lists, since).await;
+    // Put the lists back even after an error, so that the retry need not read them again.
+    tenant.lock().sealed.restore_lists(lists);
+    core.apply_watermark(tenant, watermark?);
 
     let now = core.clock.now();
-    let is_memory_short = core.memory.used() > core.memory.total() / 8 * 7;
-    let takeover = TakeoverTime::new(core.config.takeover_after, is_memory_short || core.is_leaving());
+    let under_memory_pressure = core.memory.used() > core.memory.total() / 8 * 7;
+    let takeover =
+        TakeoverDelay::new(core.config.takeover_after, under_memory_pressure || core.is_shutting_down());
     let due = {
-        let rank = core.ranks(&tenant.id);
+        let rank = core.rank_fn(&tenant.id);
         tenant.lock().sealed.next_part(now, &*rank, takeover, core.config.flush_abandon_after)
     };
     let Some(due) = due else {
-        let (shortest, longest) = if is_memory_short { LOOK_PAUSE_URGENT } else { LOOK_PAUSE };
+        let (min_interval, max_interval) =
+            if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);
-        return Ok(age.map(|age| (age / 4).clamp(shortest, longest)));
+        return Ok(age.map(|age| (age / 4).clamp(min_interval, max_interval)));
     };
     let version = {
-        let _turn = core.flush_turns.take(&due.part).await;
+        let _permit = core.flush_limiter.acquire(&due.part).await;
         let timer = core.metrics.flush_seconds.start_timer();
-        tenant.lock().sealed.commit_begins(&due);
+        tenant.lock().sealed.begin_commit(&due);
         let version = core.table.commit(&tenant.id, &due.part).await?;
         timer.observe_duration();
         version
@@ -135,85 +141,88 @@ async fn advance(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Durati
     if due.taken_over > 0 {
         core.metrics.streams_taken_over.inc_by(due.taken_over as u64);
         tracing::info!(tenant = %tenant.id, streams = due.taken_over, entries = due.part.segment.entries(),
-            "wrote streams of others, which the table did not have in time");
+            "took over streams that other replicas did not flush in time");
     }
-    let released = tenant.lock().sealed.settle_written(&due, version);
-    // Before anybody is told that the memory is free.
+    let released = tenant.lock().sealed.finish_commit(&due, version);
+    // Drop the last reference to the entries before waiters are notified that their memory is free.
     drop(due);
-    core.give_back(tenant, released);
+    core.release_segments(tenant, released);
     Ok(Some(Duration::ZERO))
 }
 
-/// Deletes files of the log that nobody needs.
-pub(crate) async fn remove_covered(core: &Arc<Core>) {
+/// Deletes WAL segment files whose records are all flushed.
+pub(crate) async fn truncate_wal(core: &Arc<Core>) {
     let core = core.clone();
-    let removal = skald_runtime::blocking(move || core.log.wal().map(|wal| wal.remove_covered()));
-    match removal.await {
-        Ok(Some(Err(error))) => tracing::warn!(%error, "failed to remove covered files of the log"),
+    let truncation = skald_runtime::blocking(move || core.log.wal().map(|wal| wal.remove_flushed()));
+    match truncation.await {
+        Ok(Some(Err(error))) => tracing::warn!(%error, "failed to delete flushed WAL files"),
         Ok(_) => {}
-        Err(error) => tracing::error!(%error, "the removal of covered files of the log panicked"),
+        Err(error) => tracing::error!(%error, "WAL truncation panicked"),
     }
 }
 
-/// Returns the backoff between tries to reach the table.
+/// Returns the backoff policy for retrying table operations.
 pub(crate) fn backoff(config: &Config) -> Backoff {
-    Backoff { min: PAUSE_MIN, max: config.flush_op_backoff_max }
+    Backoff { min: MIN_RETRY_DELAY, max: config.flush_op_backoff_max }
 }
 
-/// Seals what the tenants have and waits until the table has it.
+/// Seals the active segments of `tenants` and waits until they are flushed.
 ///
 /// # Errors
-/// If a try of any of them fails, or not everything is written within `ingester.flush_wait`. The error names them. Flushes go
-/// on in any case.
+/// Fails if a flush attempt fails or `ingester.flush_wait` elapses. The error names the affected tenants.
+/// Their flushes continue in the background.
 pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Result<()> {
     let deadline = Instant::now() + core.config.flush_wait;
-    let count = tenants.len();
-    let mut waiting = Vec::new();
+    let tenant_count = tenants.len();
+    let mut pending = Vec::new();
     for tenant in tenants {
-        // Failures count from here on.
+        // Only failures after this point are reported.
         let progress = tenant.progress();
         let failures = progress.borrow().failures;
         core.seal_and_schedule(&tenant, SealReason::Forced);
-        let last = {
+        let last_lsn = {
             let mut state = tenant.lock();
-            state.hurry();
-            state.sealed.last_record()
+            state.expedite();
+            state.sealed.last_lsn()
         };
-        core.schedule(&tenant);
-        waiting.extend(last.map(|lsn| (tenant, progress, lsn, failures)));
+        core.schedule_flush(&tenant);
+        pending.extend(last_lsn.map(|lsn| (tenant, progress, lsn, failures)));
     }
     let mut failed = Vec::new();
-    for (tenant, mut progress, lsn, failures) in waiting {
-        let done = progress.wait_for(|p| p.covered >= lsn || p.failures > failures);
+    for (tenant, mut progress, lsn, failures) in pending {
+        let done = progress.wait_for(|p| p.flushed_lsn >= lsn || p.failures > failures);
         let error = match tokio::time::timeout_at(deadline, done).await {
-            Ok(Ok(done)) if done.covered >= lsn => continue,
+            Ok(Ok(done)) if done.flushed_lsn >= lsn => continue,
             Ok(Ok(done)) => done.error.clone(),
             Ok(Err(_)) => return Err(Error::unavailable("ingester is shutting down")),
             Err(_) => None,
         };
-        let late = || {
+        let timed_out = || {
             let wait = core.config.flush_wait;
             Error::new(
                 Kind::Timeout,
-                format!("not written within {wait:?} (ingester.flush_wait); it goes on"),
+                format!(
+                    "timed out after {wait:?} (ingester.flush_wait); the flush continues in the background"
+                ),
             )
         };
-        failed.push((tenant.id.clone(), error.unwrap_or_else(late)));
+        failed.push((tenant.id.clone(), error.unwrap_or_else(timed_out)));
     }
-    remove_covered(core).await;
-    summary(&failed, count)
+    truncate_wal(core).await;
+    combine_errors(&failed, tenant_count)
 }
 
-/// Returns an error that names the first tenants that failed, if any did.
-fn summary(failed: &[(TenantId, Error)], count: usize) -> Result<()> {
+/// Combines per-tenant failures into one error that lists at most [`MAX_REPORTED_FAILURES`] of them.
+fn combine_errors(failed: &[(TenantId, Error)], tenant_count: usize) -> Result<()> {
     match failed {
         [] => Ok(()),
         [(tenant, error)] => Err(error.clone().context(&format!("failed to flush tenant {tenant}"))),
         [(_, first), ..] => {
-            let named = failed.iter().take(FAILURES_NAMED).map(|(t, e)| format!("tenant {t}: {}", e.message));
-            let mut message = format!("failed to flush {} of {count} tenants: ", failed.len());
-            message += &named.collect::<Vec<_>>().join("; ");
-            if failed.len() > FAILURES_NAMED {
+            let details =
+                failed.iter().take(MAX_REPORTED_FAILURES).map(|(t, e)| format!("tenant {t}: {}", e.message));
+            let mut message = format!("failed to flush {} of {tenant_count} tenants: ", failed.len());
+            message += &details.collect::<Vec<_>>().join("; ");
+            if failed.len() > MAX_REPORTED_FAILURES {
                 message += "; …";
             }
             Err(Error::new(first.kind, message))

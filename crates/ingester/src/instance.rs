@@ -1,6 +1,7 @@
-//! The identity of an ingester, which outlives restarts.
+//! The ingester's persistent identity.
 //!
-//! The name is stored in the file `instance` beside the log. A lock on that file keeps a second process out.
+//! The instance ID is stored in the file `instance` in the WAL directory. A lock on that file prevents a
+//! second process from using the directory.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -9,44 +10,48 @@ use std::path::Path;
 use crate::lineage::Lineage;
 use crate::wal::{Error, has_files};
 
-/// The identity of an ingester. The directory of its log stays locked until this is dropped or released.
+/// The identity of an ingester. Holds the lock on the WAL directory until it is dropped or unlocked.
 #[derive(Debug)]
 pub struct Instance {
-    /// The name of the ingester, configured or random.
+    /// The instance ID, configured or random.
     pub id: String,
-    /// The incarnations of its log.
+    /// The incarnations of the instance's WAL.
     pub lineage: Lineage,
     lock: Option<File>,
 }
 
 impl Instance {
-    /// Returns an instance without a log, which is a new one after every start.
-    pub fn without_log(configured: &str) -> Self {
-        let id = name(configured, &random());
+    /// Creates an identity for an ingester whose WAL is disabled. Nothing is persisted, so every start has a
+    /// new lineage.
+    pub fn without_wal(configured: &str) -> Self {
+        let id = resolve_id(configured, &random_id());
         let mut lineage = Lineage::default();
-        lineage.begin(0, 0);
+        lineage.start_incarnation(0, 0);
         Self { id, lineage, lock: None }
     }
 
-    /// Returns true if a process holds the lock on the log in `dir`.
+    /// Returns `true` if a process holds the lock on the WAL directory `dir`.
     pub fn is_running(dir: &Path) -> bool {
         File::open(dir.join("instance")).is_ok_and(|file| file.try_lock_shared().is_err())
     }
 
-    /// Unlocks the directory of the log, which must be closed.
-    pub(crate) fn release(&self) {
+    /// Unlocks the WAL directory. The WAL must already be closed.
+    pub(crate) fn unlock(&self) {
         if let Some(lock) = &self.lock
             && let Err(error) = lock.unlock()
         {
-            tracing::warn!(%error, "failed to unlock the directory of the log");
+            tracing::warn!(%error, "failed to unlock WAL directory");
         }
     }
 
-    /// Reads the identity from `dir`, or makes one, and locks the directory. Comes before the log in it is opened.
+    /// Locks `dir` and loads the identity from it, or creates one. Must be called before the WAL is opened.
+    ///
+    /// # Errors
+    /// Fails on I/O errors, if another process holds the lock, or if the `instance` file is malformed.
     pub fn open(dir: &Path, configured: &str) -> Result<Self, Error> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io("creating", dir, e))?;
         let path = dir.join("instance");
-        let failed = |action: &'static str| {
+        let io_error = |action: &'static str| {
             let path = path.clone();
             move |e| Error::io(action, &path, e)
         };
@@ -56,58 +61,60 @@ impl Instance {
             .create(true)
             .truncate(false)
             .open(&path)
-            .map_err(failed("opening"))?;
+            .map_err(io_error("opening"))?;
         file.try_lock().map_err(|_| Error::InUse { path: path.clone() })?;
-        let mut text = String::new();
-        file.read_to_string(&mut text).map_err(failed("reading"))?;
-        let known = parse(&text).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
-        let has_log = has_files(dir)?;
-        let (id, history) = match known {
-            // A log belongs to the instance that wrote it, whatever the configuration says now.
-            Some((id, history)) if has_log => {
+        let mut contents = String::new();
+        file.read_to_string(&mut contents).map_err(io_error("reading"))?;
+        let stored = parse(&contents).map_err(|reason| Error::Instance { path: path.clone(), reason })?;
+        let has_wal = has_files(dir)?;
+        let (id, history) = match stored {
+            // An existing WAL belongs to the instance that wrote it, so the stored ID overrides the
+            // configured one.
+            Some((id, history)) if has_wal => {
                 if !configured.is_empty() && configured != id {
                     tracing::warn!(
                         configured,
-                        kept = id,
-                        "the log belongs to another instance id, which is kept"
+                        stored = id,
+                        "WAL belongs to a different instance ID, ignoring the configured ID"
                     );
                 }
                 (id, history)
             }
-            Some((id, _)) => (name(configured, &id), random()),
-            None => (name(configured, &random()), random()),
+            Some((id, _)) => (resolve_id(configured, &id), random_id()),
+            None => (resolve_id(configured, &random_id()), random_id()),
         };
-        let new_text = format!("id={id}\nhistory={history}\n");
-        if new_text != text {
+        let new_contents = format!("id={id}\nhistory={history}\n");
+        if new_contents != contents {
             let mut write = || {
                 file.seek(SeekFrom::Start(0))?;
-                file.write_all(new_text.as_bytes())?;
-                file.set_len(new_text.len() as u64)?;
+                file.write_all(new_contents.as_bytes())?;
+                file.set_len(new_contents.len() as u64)?;
                 file.sync_all()
             };
-            write().map_err(failed("writing"))?;
+            write().map_err(io_error("writing"))?;
         }
-        let lineage = if has_log { Lineage::read(dir, &history) } else { Lineage::default() };
+        let lineage = if has_wal { Lineage::read(dir, &history) } else { Lineage::default() };
         Ok(Self { id, lineage, lock: Some(file) })
     }
 }
 
-/// Returns the configured name with all characters replaced that file names do not allow, or `otherwise` if there is
-/// none.
-fn name(configured: &str, otherwise: &str) -> String {
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
+/// Returns `configured` with characters that are unsafe in file names replaced by `_`, or `fallback` if it is
+/// empty.
+fn resolve_id(configured: &str, fallback: &str) -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     match configured {
-        "" => otherwise.to_owned(),
-        configured => configured.chars().map(allowed).collect(),
+        "" => fallback.to_owned(),
+        configured => configured.chars().map(sanitize).collect(),
     }
 }
 
-/// Reads the name and the history. Returns `None` for an empty file.
-fn parse(text: &str) -> Result<Option<(String, String)>, String> {
-    if text.is_empty() {
+/// Parses the `instance` file into the instance ID and the fallback incarnation ID (`history`). Returns
+/// `None` for an empty file.
+fn parse(contents: &str) -> Result<Option<(String, String)>, String> {
+    if contents.is_empty() {
         return Ok(None);
     }
-    let value = |key: &str| text.lines().find_map(|l| l.strip_prefix(key)).filter(|v| !v.is_empty());
+    let value = |key: &str| contents.lines().find_map(|l| l.strip_prefix(key)).filter(|v| !v.is_empty());
     match (value("id="), value("history=")) {
         (Some(id), Some(history)) => Ok(Some((id.to_owned(), history.to_owned()))),
         _ => Err("expected the lines `id=…` and `history=…`".into()),
@@ -115,7 +122,7 @@ fn parse(text: &str) -> Result<Option<(String, String)>, String> {
 }
 
 /// Returns eight random hex digits.
-fn random() -> String {
+fn random_id() -> String {
     format!("{:08x}", skald_runtime::random() as u32)
 }
 
@@ -124,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stays_the_same_as_long_as_the_log_is_there() {
+    fn identity_is_stable_while_wal_exists() {
         let dir = tempfile::tempdir().unwrap();
         let first = Instance::open(dir.path(), "").unwrap();
         assert!(matches!(Instance::open(dir.path(), ""), Err(Error::InUse { .. })));
@@ -132,16 +139,20 @@ mod tests {
         drop(first);
         std::fs::write(dir.path().join("00000000000000000001.wal"), b"").unwrap();
         let lineage = Instance::open(dir.path(), "").unwrap().lineage;
-        assert_eq!(Instance::open(dir.path(), "other").unwrap().id, id, "the log keeps its owner");
+        assert_eq!(
+            Instance::open(dir.path(), "other").unwrap().id,
+            id,
+            "stored ID overrides the configured ID"
+        );
         assert_eq!(Instance::open(dir.path(), "").unwrap().lineage, lineage);
         std::fs::remove_file(dir.path().join("00000000000000000001.wal")).unwrap();
         let after_loss = Instance::open(dir.path(), "").unwrap();
         assert_eq!(after_loss.id, id);
-        assert_ne!(after_loss.lineage, lineage, "a new log is a new history");
+        assert_ne!(after_loss.lineage, lineage, "a new WAL starts a new lineage");
     }
 
     #[test]
-    fn configured_names_are_made_fit_for_file_names() {
+    fn sanitizes_configured_id_and_rejects_corrupt_file() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Instance::open(dir.path(), "node/a 1").unwrap().id, "node_a_1");
         std::fs::write(dir.path().join("instance"), "x").unwrap();

@@ -1,20 +1,53 @@
-//! The ingester: takes entries in durably, shows them at once, and brings them into the table.
+//! The ingester: persists pushed entries, serves them to queries from memory, and flushes them to Delta
+//! tables.
 //!
-//! It owns the write-ahead log ([`wal`]), the entries in memory ([`segment`]: one growing and some sealed segments for
-//! each tenant), and the flush of sealed segments to the tenant's table ([`table`]).
+//! An [`Ingester`] owns the write-ahead log ([`wal`]), the in-memory segments ([`segment`]; one active and
+//! any number of sealed segments per tenant), and the workers that flush sealed segments to the tenant's
+//! [`table`]. It also serves live tails and mines log [`patterns`].
 //!
-//! It promises:
-//! * A push that was acknowledged is on disk (as far as the configuration lets it sync). From then on every query finds
-//!   it: in memory until the table has it, and in the table afterwards. An ingester that keeps its streams alone never
-//!   shows an entry that the query's version of the table has.
-//! * What it wrote to the table is not written again, even after a crash in the middle of a commit.
-//! * Its memory stays inside a budget. When flushes can't keep up, pushes wait and are then refused.
+//! # Guarantees
+//! * An acknowledged push is durable, unless the WAL or `fsync` is disabled. Every later query sees it: in
+//!   memory until it is flushed, and in the table afterwards.
+//! * Without replication, the ingester never returns an entry that the query's table version also contains.
+//! * Flushes are idempotent: committed entries are not written again, even after a crash during a commit.
+//! * Memory use stays within [`Config::memory_budget`]. When flushes fall behind, the ingester applies
+//!   backpressure: pushes wait for memory and are rejected after a timeout.
 //!
-//! It never decides who keeps a stream, never reads blocks, and never deletes what the table holds.
+//! # Non-goals
+//! The ingester does not assign streams to replicas, read entries from blocks, or delete data from a table.
+//!
+//! # Example
+//! ```
+//! use std::sync::Arc;
+//!
+//! use skald_ingester::table::Table;
+//! use skald_ingester::{Config, Ingester};
+//! use skald_model::TenantLimits;
+//! use skald_rpc::Ingester as _;
+//! use skald_rpc::ingester::IngesterPush;
+//! use skald_runtime::Clock;
+//!
+//! async fn ingest(
+//!     push: IngesterPush,
+//!     table: Arc<dyn Table>,
+//!     clock: Arc<dyn Clock>,
+//!     limits: Arc<dyn TenantLimits>,
+//! ) -> Result<(), Box<dyn std::error::Error>> {
+//!     let config = Config::default();
+//!     let query_memory = Default::default();
+//!     let registry = prometheus::Registry::new();
+//!     let ingester =
+//!         Ingester::start(config, query_memory, clock, limits, &registry, |_| table, |_| None).await?;
+//!     ingester.push(push).await?; // Durable in the WAL and visible to queries.
+//!     ingester.flush(None).await?; // Committed to the table.
+//!     ingester.shutdown().await;
+//!     Ok(())
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the clock directly")
 )]
 
 mod config;
@@ -25,24 +58,24 @@ mod flush;
 mod housekeeping;
 mod instance;
 mod lineage;
-mod log;
 pub mod metrics;
+mod optional_wal;
 pub mod patterns;
 pub mod push_lists;
 mod quarantine;
 mod query;
 mod replay;
-#[cfg(test)]
-mod samples;
 pub mod segment;
 mod service;
 pub mod table;
 mod tail;
+pub mod takeover;
 mod tenant;
+#[cfg(test)]
+mod test_util;
 mod unusable;
 pub mod wal;
 mod write_through;
-pub mod writers;
 
 #[cfg(test)]
 mod tests;

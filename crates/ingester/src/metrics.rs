@@ -1,156 +1,159 @@
-//! The instruments of this crate. Where Loki has the same instrument, the name is Loki's.
+//! Prometheus metrics of the ingester. Metrics with a Loki equivalent use Loki's name.
 
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-/// Instruments of the ingester.
+/// Ingester metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    /// Raw bytes of lines that were taken in.
+    /// Uncompressed bytes of ingested lines.
     pub bytes_received: IntCounter,
-    /// Entries that were taken in, exact duplicates not counted.
+    /// Ingested entries, excluding exact duplicates.
     pub entries_received: IntCounter,
-    /// Entries that were there already.
+    /// Entries dropped as duplicates of entries in memory.
     pub duplicate_entries: IntCounter,
-    /// Entries refused, by reason and tenant.
+    /// Rejected entries, by reason and tenant.
     pub discarded_samples: IntCounterVec,
-    /// Bytes of the refused entries.
+    /// Bytes of rejected entries, by reason and tenant.
     pub discarded_bytes: IntCounterVec,
-    /// Live streams of each tenant.
+    /// Active streams, by tenant.
     pub memory_streams: IntGaugeVec,
-    /// Live streams of all tenants.
+    /// Active streams of all tenants.
     pub streams: IntGauge,
-    /// Streams seen for the first time, by tenant.
+    /// Streams created, by tenant.
     pub streams_created: IntCounterVec,
-    /// Streams that have entries in memory, once per segment; 0 when nothing is in memory.
+    /// Streams with entries in memory, counted once per segment.
     pub memory_chunks: IntGauge,
     /// Bytes that count against the memory budget.
     pub memory_bytes: IntGauge,
-    /// Pushes refused because the memory budget was full.
-    pub memory_refusals: IntCounter,
-    /// Streams (once per segment) flushed, by the reason their segment was sealed.
+    /// Pushes rejected because the memory budget was exhausted.
+    pub memory_rejections: IntCounter,
+    /// Flushed streams, counted once per segment, by seal reason.
     pub chunks_flushed: IntCounterVec,
-    /// Segments flushed, by outcome.
+    /// Flush attempts, by outcome.
     pub flushes: IntCounterVec,
     /// Seconds from the start of a flush to its commit.
     pub flush_seconds: Histogram,
-    /// Bytes of the blocks written.
+    /// Bytes of flushed blocks.
     pub flushed_bytes: IntCounter,
-    /// Segments that wait for their flush or are in it.
+    /// Sealed segments that are not fully flushed.
     pub flush_queue_length: IntGauge,
-    /// Streams, once per segment, that were written in place of the replica whose turn it was.
+    /// Streams flushed on behalf of another replica, counted once per segment.
     pub streams_taken_over: IntCounter,
-    /// Queries refused because their table version was too old.
+    /// Queries rejected because their table version was too old.
     pub snapshots_too_old: IntCounter,
-    /// Live tails.
+    /// Active live tails.
     pub tails: IntGauge,
-    /// Entries that live tails lost because their readers were slow.
+    /// Entries dropped from live tails because the client was too slow.
     pub tail_dropped_entries: IntCounter,
-    /// The instruments of pattern mining.
+    /// Pattern mining metrics.
     pub patterns: PatternMetrics,
-    /// The instruments of the write-ahead log.
+    /// Write-ahead log metrics.
     pub wal: WalMetrics,
 }
 
-/// Instruments of pattern mining.
+/// Pattern mining metrics.
 #[derive(Clone, Debug)]
 pub struct PatternMetrics {
-    /// Lines by their outcome.
+    /// Lines processed, by outcome.
     pub lines: IntCounterVec,
-    /// Batches that were not looked at because too many waited.
+    /// Batches skipped because the mining queue was full.
     pub skipped_batches: IntCounter,
-    /// Bytes of memory for patterns and counts.
+    /// Memory used by patterns and their counts, in bytes.
     pub bytes: IntGauge,
 }
 
-/// Instruments of the write-ahead log.
+/// Write-ahead log metrics.
 #[derive(Clone, Debug)]
 pub struct WalMetrics {
     /// Records written.
     pub records_logged: IntCounter,
     /// Bytes written.
     pub bytes_logged: IntCounter,
-    /// Places where a file was damaged in a way that a crash does not explain.
+    /// Corrupt regions found, excluding torn tails.
     pub corruptions: IntCounter,
-    /// Torn ends cut off at start.
+    /// Torn tails truncated at startup.
     pub torn_tails: IntCounter,
-    /// Groups of records refused for want of space.
+    /// Group commits rejected because the disk was full.
     pub disk_full_failures: IntCounter,
-    /// 1 while the log is replayed.
+    /// 1 during WAL replay, otherwise 0.
     pub replay_active: IntGauge,
-    /// Seconds the last replay took.
+    /// Duration of the last replay, in seconds.
     pub replay_seconds: Gauge,
     /// Records replayed into memory.
     pub recovered_records: IntCounter,
-    /// Bytes of the log on disk.
+    /// Size of the WAL on disk, in bytes.
     pub disk_bytes: IntGauge,
-    /// Seconds of one sync.
+    /// Duration of each `fsync`, in seconds.
     pub sync_seconds: Histogram,
 }
 
 impl Metrics {
-    /// Registers all instruments.
+    /// Registers all ingester metrics.
+    ///
+    /// # Errors
+    /// Fails if a metric is already registered in `registry`.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let r = MetricFactory(registry);
         Ok(Self {
-            bytes_received: r.counter("loki_ingester_bytes_received_total", "Raw bytes of lines taken in")?,
-            entries_received: r.counter("skald_ingester_entries_received_total", "Entries taken in")?,
+            bytes_received: r.counter("loki_ingester_bytes_received_total", "Uncompressed bytes of ingested lines")?,
+            entries_received: r.counter("skald_ingester_entries_received_total", "Entries ingested")?,
             duplicate_entries: r
-                .counter("skald_ingester_duplicate_entries_total", "Entries that were in memory already")?,
-            discarded_samples: discarded(&r, "loki_discarded_samples_total", "Entries refused, by reason.")?,
-            discarded_bytes: discarded(&r, "loki_discarded_bytes_total", "Bytes of refused entries, by reason.")?,
-            memory_streams: r.gauges("loki_ingester_memory_streams", "Live streams", &["tenant"])?,
-            streams: r.gauge("loki_ingester_streams", "Live streams of all tenants")?,
-            streams_created: r.counters(
+                .counter("skald_ingester_duplicate_entries_total", "Entries dropped as duplicates")?,
+            discarded_samples: discarded_counter(&r, "loki_discarded_samples_total", "Entries discarded, by reason.")?,
+            discarded_bytes: discarded_counter(&r, "loki_discarded_bytes_total", "Bytes of discarded entries, by reason.")?,
+            memory_streams: r.gauge_vec("loki_ingester_memory_streams", "Active streams", &["tenant"])?,
+            streams: r.gauge("loki_ingester_streams", "Active streams of all tenants")?,
+            streams_created: r.counter_vec(
                 "loki_ingester_streams_created_total",
-                "Streams seen for the first time",
+                "Streams created",
                 &["tenant"],
             )?,
             memory_chunks: r
                 .gauge("loki_ingester_memory_chunks", "Streams with entries in memory, once per segment")?,
             memory_bytes: r
                 .gauge("skald_ingester_memory_bytes", "Bytes that count against the memory budget")?,
-            memory_refusals: r.counter(
-                "skald_ingester_memory_refusals_total",
-                "Pushes refused because the memory budget was full",
+            memory_rejections: r.counter(
+                "skald_ingester_memory_rejections_total",
+                "Pushes rejected because the memory budget was exhausted",
             )?,
-            chunks_flushed: r.counters(
+            chunks_flushed: r.counter_vec(
                 "loki_ingester_chunks_flushed_total",
-                "Streams flushed, once per segment, by the reason their segment was sealed",
+                "Streams flushed, once per segment, by seal reason",
                 &["reason"],
             )?,
-            flushes: r.counters("skald_ingester_flushes_total", "Flushes, by outcome", &["outcome"])?,
+            flushes: r.counter_vec("skald_ingester_flushes_total", "Flushes, by outcome", &["outcome"])?,
             flush_seconds: r.histogram(
                 "skald_ingester_flush_duration_seconds",
                 "Time from the start of a flush to its commit",
                 &[0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0],
             )?,
-            flushed_bytes: r.counter("skald_ingester_flushed_bytes_total", "Bytes of the blocks written")?,
-            flush_queue_length: r.gauge("loki_ingester_flush_queue_length", "Segments not flushed yet")?,
+            flushed_bytes: r.counter("skald_ingester_flushed_bytes_total", "Bytes of flushed blocks")?,
+            flush_queue_length: r.gauge("loki_ingester_flush_queue_length", "Sealed segments awaiting flush")?,
             streams_taken_over: r.counter(
                 "skald_ingester_streams_taken_over_total",
-                "Streams, once per segment, written in place of the replica whose turn it was",
+                "Streams flushed on behalf of another replica, once per segment",
             )?,
             snapshots_too_old: r.counter(
                 "skald_ingester_snapshots_too_old_total",
-                "Queries refused because their table version was too old",
+                "Queries rejected because their table version was too old",
             )?,
             tails: r.gauge("loki_ingester_tailers", "Live tails")?,
             tail_dropped_entries: r.counter(
                 "skald_ingester_tail_dropped_entries_total",
-                "Entries that live tails lost because their readers were slow",
+                "Entries dropped from live tails because the client was too slow",
             )?,
             patterns: PatternMetrics {
-                lines: r.counters(
+                lines: r.counter_vec(
                     "skald_pattern_ingester_lines_total",
-                    "Lines, by what became of them: mined, sampled_out (another line stood for them), refused (no memory)",
+                    "Lines by outcome: mined, sampled_out (skipped by sampling), refused (memory limit reached)",
                     &["outcome"],
                 )?,
                 skipped_batches: r.counter(
                     "skald_pattern_ingester_skipped_batches_total",
-                    "Batches that were not looked at because too many waited; the next one stood for them",
+                    "Batches skipped because the mining queue was full",
                 )?,
-                bytes: r.gauge("skald_pattern_ingester_bytes", "Bytes of memory for patterns and their counts")?,
+                bytes: r.gauge("skald_pattern_ingester_bytes", "Memory used by patterns and their counts")?,
             },
             wal: WalMetrics::new(&r)?,
         })
@@ -158,40 +161,44 @@ impl Metrics {
 }
 
 impl WalMetrics {
-    fn new(r: &Instruments<'_>) -> prometheus::Result<Self> {
+    fn new(r: &MetricFactory<'_>) -> prometheus::Result<Self> {
         Ok(Self {
             records_logged: r.counter("loki_ingester_wal_records_logged_total", "Records written")?,
             bytes_logged: r.counter("loki_ingester_wal_logged_bytes_total", "Bytes written")?,
-            corruptions: r.counter("loki_ingester_wal_corruptions_total", "Places of damage found")?,
-            torn_tails: r.counter("skald_ingester_wal_torn_tails_total", "Torn ends cut off at start")?,
+            corruptions: r.counter("loki_ingester_wal_corruptions_total", "Corrupt WAL regions found")?,
+            torn_tails: r
+                .counter("skald_ingester_wal_torn_tails_total", "Torn tails truncated at startup")?,
             disk_full_failures: r.counter(
                 "loki_ingester_wal_disk_full_failures_total",
-                "Groups of records refused for want of space",
+                "WAL group commits rejected because the disk was full",
             )?,
-            replay_active: r.gauge("loki_ingester_wal_replay_active", "1 while the log is replayed")?,
-            replay_seconds: r
-                .seconds("loki_ingester_wal_replay_duration_seconds", "Time the last replay took")?,
+            replay_active: r.gauge("loki_ingester_wal_replay_active", "1 during WAL replay")?,
+            replay_seconds: r.float_gauge(
+                "loki_ingester_wal_replay_duration_seconds",
+                "Duration of the last WAL replay",
+            )?,
             recovered_records: r
                 .counter("skald_ingester_wal_recovered_records_total", "Records replayed into memory")?,
-            disk_bytes: r.gauge("skald_ingester_wal_disk_bytes", "Bytes of the log on disk")?,
+            disk_bytes: r.gauge("skald_ingester_wal_disk_bytes", "Size of the WAL on disk")?,
             sync_seconds: r.histogram(
                 "skald_ingester_wal_sync_duration_seconds",
-                "Time of one sync",
+                "Duration of a WAL fsync",
                 &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0],
             )?,
         })
     }
 }
 
-/// Makes a counter by reason and tenant. Distributors in the same process count under the same name.
-fn discarded(r: &Instruments<'_>, name: &str, help: &str) -> prometheus::Result<IntCounterVec> {
-    r.counters_of("ingester", name, help, &["reason", "tenant"])
+/// Registers a counter by reason and tenant. A distributor in the same process shares the metric, so `help`
+/// must match the distributor's.
+fn discarded_counter(r: &MetricFactory<'_>, name: &str, help: &str) -> prometheus::Result<IntCounterVec> {
+    r.component_counter_vec("ingester", name, help, &["reason", "tenant"])
 }
 
 #[cfg(test)]
 impl Metrics {
-    /// Instruments of a test.
-    pub(crate) fn of_test() -> Self {
+    /// Creates metrics in a fresh registry.
+    pub(crate) fn for_test() -> Self {
         Self::new(&Registry::new()).unwrap()
     }
 }

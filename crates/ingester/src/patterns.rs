@@ -1,20 +1,22 @@
-//! Patterns of lines, found while entries come in, for Grafana's Logs Drilldown.
+//! Log pattern mining at ingestion time, for Grafana Logs Drilldown.
 //!
-//! Acknowledged batches go by reference through a bounded queue to one task. Pushes never wait for it. The task looks
-//! at a bounded number of lines a second, each of which stands for those that were left out. Templates and counts have
-//! a budget of bytes. A file beside the log keeps them over restarts. It tells the last log record that was counted, so
-//! that a replay counts the rest.
+//! Acknowledged batches are passed by reference through a bounded queue to a single mining task, so pushes
+//! never block on it. The task samples lines down to a maximum rate and weights the counts to compensate.
+//! Templates and counts share a memory budget.
+//!
+//! The state is saved periodically to a file in the WAL directory, together with the last mined LSN. After a
+//! restart, WAL replay mines only the later records.
 
 #[doc(hidden)]
 pub mod bench;
 mod counts;
+mod drain;
 mod file;
 mod miner;
-mod sample;
+mod sampler;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod tree;
+mod tokenizer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,27 +34,28 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::metrics::PatternMetrics;
-use crate::segment::HeldBatch;
+use crate::segment::BufferedBatch;
 use crate::table::Table;
 use crate::wal::Lsn;
-pub(crate) use miner::{MinedLines, Miner};
+pub(crate) use miner::{Miner, MiningStats};
 
-/// Settings of pattern mining (`pattern_ingester`). Names are Loki's where the thing is the same.
+/// The `pattern_ingester` configuration section. Settings with a Loki equivalent use Loki's name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Switches pattern mining on.
+    /// Whether pattern mining is enabled.
     pub enabled: bool,
-    /// Most patterns of one service; beyond it the one that was not seen for the longest time goes.
+    /// Maximum number of patterns per service. Beyond it, the least recently used pattern is evicted.
     pub max_clusters: usize,
-    /// The time for which counts are kept.
+    /// How long counts are retained.
     #[serde(with = "skald_runtime::units::duration")]
     pub retain_for: Duration,
-    /// Memory for patterns and counts of all tenants. Over it counts become coarser, then the rarer ones are forgotten.
+    /// Memory budget for the patterns and counts of all tenants. Near the limit, counts are downsampled
+    /// first, and then the least frequent series are evicted.
     #[serde(with = "skald_runtime::units::bytes")]
     pub max_bytes: u64,
-    /// Most lines a second that are looked at, of all tenants. More takes more CPU (about two microseconds each) and
-    /// makes counts of loud services more exact.
+    /// Maximum number of lines mined per second across all tenants. Higher values use more CPU (about 2 µs
+    /// per line) and give more accurate counts for high-volume services.
     pub max_lines_per_second: u64,
 }
 
@@ -68,112 +71,118 @@ impl Default for Config {
     }
 }
 
-/// The most batches and bytes that wait to be looked at. Others are left out, and the next batch stands for them.
-const QUEUE_BATCHES: usize = 512;
-const QUEUE_BYTES: usize = 8 << 20;
-/// The interval at which counts are aged and written to disk. A crash loses the counts of entries that were flushed
-/// since.
-const PERIOD: Duration = Duration::from_secs(60);
-/// The most that an entry may lie in the future to be counted.
-const FUTURE_MAX: i64 = 600 * SECOND;
-/// The number of lines after which other tasks get their turn on the thread.
-const TURN_LINES: u64 = 256;
-/// The most lines that one line stands for, because they found no room in the queue.
-const SHARE_MAX: u64 = 1000;
+/// Capacity of the mining queue. Batches that do not fit are skipped, and the next batch is weighted to
+/// compensate.
+const MAX_QUEUED_BATCHES: usize = 512;
+const MAX_QUEUED_BYTES: usize = 8 << 20;
+/// Interval at which counts are compacted and saved. A crash loses the counts of entries that were both mined
+/// and flushed since the last save.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Entries further in the future than this are not counted.
+const MAX_FUTURE_NANOS: i64 = 600 * SECOND;
+/// The mining task yields to the runtime after this many lines.
+const LINES_PER_YIELD: u64 = 256;
+/// Upper bound on the weight that compensates for skipped batches.
+const MAX_BATCH_WEIGHT: u64 = 1000;
 
-/// The patterns of one ingester.
+/// An ingester's pattern miner, with its input queue and its persistence.
 #[derive(Debug)]
 pub(crate) struct Patterns {
     miner: Mutex<Miner>,
     queue: mpsc::Sender<QueuedBatch>,
     queue_memory: MemoryBudget,
-    /// The number of lines that found no room in the queue and that no other line has stood for yet.
-    missed_lines: AtomicU64,
-    /// An earlier process has counted the log records up to this one.
-    counted: Lsn,
+    /// Lines of skipped batches that no later batch has compensated for yet.
+    skipped_lines: AtomicU64,
+    /// The last LSN included in the state that was loaded at startup.
+    saved_lsn: Lsn,
     file: Option<PathBuf>,
-    /// Held while the file is written.
-    saving: Mutex<()>,
-    /// The file may have patterns of deleted lines.
-    needs_erasure: AtomicBool,
+    /// Serializes writes to `file`.
+    save_lock: Mutex<()>,
+    /// Set if `file` may contain patterns from deleted lines.
+    needs_rewrite: AtomicBool,
     metrics: PatternMetrics,
 }
 
-/// The batches that wait to be looked at.
-pub(crate) type Queue = mpsc::Receiver<QueuedBatch>;
+/// The receiving end of the mining queue.
+pub(crate) type MiningQueue = mpsc::Receiver<QueuedBatch>;
 
-/// A batch that waits to be looked at.
+/// A batch in the mining queue.
 #[derive(Debug)]
 pub(crate) struct QueuedBatch {
     tenant: TenantId,
-    held: Arc<HeldBatch>,
+    buffered: Arc<BufferedBatch>,
     _reservation: Reservation,
 }
 
 impl Patterns {
-    /// Opens the patterns that an earlier process saved in `dir`, if there is one.
-    pub(crate) fn open(config: &Config, dir: Option<&Path>, metrics: &PatternMetrics) -> (Arc<Self>, Queue) {
+    /// Loads the state saved in `dir`, if any. If `dir` is `None`, patterns are not persisted.
+    pub(crate) fn open(
+        config: &Config,
+        dir: Option<&Path>,
+        metrics: &PatternMetrics,
+    ) -> (Arc<Self>, MiningQueue) {
         let file = dir.map(file::path);
-        let saved = file.as_ref().and_then(|file| read(file, config));
+        let saved = file.as_ref().and_then(|file| load(file, config));
         let miner = saved.unwrap_or_else(|| Miner::new(config.clone()));
-        let (queue, receiver) = mpsc::channel(QUEUE_BATCHES);
+        let (queue, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
         let patterns = Self {
-            counted: miner.lsn,
+            saved_lsn: miner.lsn,
             miner: Mutex::new(miner),
             queue,
-            queue_memory: MemoryBudget::new(QUEUE_BYTES),
-            missed_lines: AtomicU64::new(0),
-            saving: Mutex::default(),
-            needs_erasure: AtomicBool::new(false),
+            queue_memory: MemoryBudget::new(MAX_QUEUED_BYTES),
+            skipped_lines: AtomicU64::new(0),
+            save_lock: Mutex::default(),
+            needs_rewrite: AtomicBool::new(false),
             file,
             metrics: metrics.clone(),
         };
         (Arc::new(patterns), receiver)
     }
 
-    /// Queues a stored batch, if there is room.
-    pub(crate) fn offer(&self, tenant: &TenantId, held: &Arc<HeldBatch>) {
-        let offer = |_reservation| QueuedBatch { tenant: tenant.clone(), held: held.clone(), _reservation };
-        let offer = self.queue_memory.try_reserve(held.reserved_bytes()).map(offer);
-        if offer.is_none_or(|offer| self.queue.try_send(offer).is_err()) {
-            let lines = held.batch.entries.refs.len() as u64;
-            self.missed_lines.fetch_add(lines, Ordering::Relaxed);
+    /// Queues a batch for mining without blocking. Skips the batch if the queue is full.
+    pub(crate) fn enqueue(&self, tenant: &TenantId, buffered: &Arc<BufferedBatch>) {
+        let wrap =
+            |_reservation| QueuedBatch { tenant: tenant.clone(), buffered: buffered.clone(), _reservation };
+        let queued = self.queue_memory.try_reserve(buffered.reserved_bytes()).map(wrap);
+        if queued.is_none_or(|queued| self.queue.try_send(queued).is_err()) {
+            let lines = buffered.batch.entries.refs.len() as u64;
+            self.skipped_lines.fetch_add(lines, Ordering::Relaxed);
             self.metrics.skipped_batches.inc();
         }
     }
 
-    /// Queues a replayed batch that no earlier process has counted.
-    pub(crate) fn offer_replayed(&self, tenant: &TenantId, held: &Arc<HeldBatch>) {
-        if held.lsn > self.counted {
-            self.offer(tenant, held);
+    /// Queues a replayed batch, unless the saved state already includes it.
+    pub(crate) fn enqueue_replayed(&self, tenant: &TenantId, buffered: &Arc<BufferedBatch>) {
+        if buffered.lsn > self.saved_lsn {
+            self.enqueue(tenant, buffered);
         }
     }
 
-    /// Looks at the queued batches, and ages and saves the counts from time to time. When it is cancelled, it looks at
-    /// the rest of the queue and saves once more.
+    /// Mines queued batches, and periodically compacts and saves the counts. On cancellation, drains the
+    /// queue and saves once more.
     pub(crate) async fn run(
         self: Arc<Self>,
-        mut queue: Queue,
+        mut queue: MiningQueue,
         clock: Arc<dyn Clock>,
         token: CancellationToken,
     ) {
-        let mut period = interval(PERIOD);
-        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(SAVE_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 () = token.cancelled() => break,
-                _ = period.tick() => self.clone().tidy_and_save(clock.now()).await,
-                Some(offer) = queue.recv() => self.look_at(&offer, clock.now()).await,
+                _ = ticker.tick() => self.clone().compact_and_save(clock.now()).await,
+                Some(queued) = queue.recv() => self.mine_batch(&queued, clock.now()).await,
             }
         }
-        while let Ok(offer) = queue.try_recv() {
-            self.look_at(&offer, clock.now()).await;
+        while let Ok(queued) = queue.try_recv() {
+            self.mine_batch(&queued, clock.now()).await;
         }
-        self.tidy_and_save(clock.now()).await;
+        self.compact_and_save(clock.now()).await;
     }
 
-    /// Drops the tenant's patterns that may quote deleted lines.
+    /// Drops the tenant's patterns that may contain text from deleted lines.
     pub(crate) async fn apply_deletes(
         &self,
         tenant: &TenantId,
@@ -181,13 +190,13 @@ impl Patterns {
     ) -> skald_model::Result<()> {
         let deletes = table.delete_requests(tenant).await?;
         if !deletes.is_empty() && self.miner.lock().apply_deletes(tenant, &deletes) {
-            self.needs_erasure.store(true, Ordering::Relaxed);
+            self.needs_rewrite.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Applies the delete requests of all tenants to the saved patterns, every `period`.
-    pub(crate) async fn erase_deleted(
+    /// Applies all tenants' delete requests every `period`, and rewrites the file if any pattern was dropped.
+    pub(crate) async fn run_delete_loop(
         self: Arc<Self>,
         table: Arc<dyn Table>,
         clock: Arc<dyn Clock>,
@@ -201,53 +210,61 @@ impl Patterns {
                     tracing::debug!(%tenant, %error, "failed to apply delete requests to patterns");
                 }
             }
-            if self.needs_erasure.swap(false, Ordering::Relaxed) {
-                self.clone().tidy_and_save(clock.now()).await;
+            if self.needs_rewrite.swap(false, Ordering::Relaxed) {
+                self.clone().compact_and_save(clock.now()).await;
             }
         }
     }
 
-    async fn look_at(&self, QueuedBatch { tenant, held, .. }: &QueuedBatch, now: Timestamp) {
-        let mut total = MinedLines::default();
-        let share = self.share(&held.batch);
-        let mut turn = 0;
-        for stream in &held.batch.streams {
-            let of_stream =
-                self.miner.lock().mine(tenant, &held.batch, stream, held.stamp.second, now, share);
-            total.lines += of_stream.lines;
-            total.sampled_out += of_stream.sampled_out;
-            total.refused += of_stream.refused;
-            turn += of_stream.lines;
-            if turn >= TURN_LINES {
-                turn = 0;
+    async fn mine_batch(&self, queued: &QueuedBatch, now: Timestamp) {
+        let QueuedBatch { tenant, buffered, .. } = queued;
+        let mut total = MiningStats::default();
+        let batch_weight = self.batch_weight(&buffered.batch);
+        let mut lines_since_yield = 0;
+        for stream in &buffered.batch.streams {
+            let mined = self.miner.lock().mine(
+                tenant,
+                &buffered.batch,
+                stream,
+                buffered.stamp.second,
+                now,
+                batch_weight,
+            );
+            total.lines += mined.lines;
+            total.sampled_out += mined.sampled_out;
+            total.dropped += mined.dropped;
+            lines_since_yield += mined.lines;
+            if lines_since_yield >= LINES_PER_YIELD {
+                lines_since_yield = 0;
                 tokio::task::yield_now().await;
             }
         }
         let bytes = {
             let mut miner = self.miner.lock();
-            miner.lsn = miner.lsn.max(held.lsn);
-            miner.bytes()
+            miner.lsn = miner.lsn.max(buffered.lsn);
+            miner.memory_bytes()
         };
         self.metrics.lines.with_label_values(&["mined"]).inc_by(total.lines);
         self.metrics.lines.with_label_values(&["sampled_out"]).inc_by(total.sampled_out);
-        self.metrics.lines.with_label_values(&["refused"]).inc_by(total.refused);
+        self.metrics.lines.with_label_values(&["refused"]).inc_by(total.dropped);
         self.metrics.bytes.set(bytes as i64);
     }
 
-    /// Returns how many lines each line of a batch stands for, because others found no room in the queue.
-    fn share(&self, batch: &Batch) -> u64 {
-        let missed = self.missed_lines.swap(0, Ordering::Relaxed);
+    /// Returns the weight of each line in `batch`. It exceeds 1 to compensate for batches skipped since the
+    /// last call.
+    fn batch_weight(&self, batch: &Batch) -> u64 {
+        let skipped = self.skipped_lines.swap(0, Ordering::Relaxed);
         let lines = (batch.entries.refs.len() as u64).max(1);
-        (1 + missed / lines).min(SHARE_MAX)
+        (1 + skipped / lines).min(MAX_BATCH_WEIGHT)
     }
 
-    async fn tidy_and_save(self: Arc<Self>, now: Timestamp) {
-        let saving = skald_runtime::blocking(move || {
-            let _saving = self.saving.lock();
+    async fn compact_and_save(self: Arc<Self>, now: Timestamp) {
+        let save_task = skald_runtime::blocking(move || {
+            let _guard = self.save_lock.lock();
             let encoded = {
                 let mut miner = self.miner.lock();
-                miner.tidy(now);
-                self.metrics.bytes.set(miner.bytes() as i64);
+                miner.compact(now);
+                self.metrics.bytes.set(miner.memory_bytes() as i64);
                 self.file.as_ref().map(|file| (file, file::encode(&miner)))
             };
             if let Some((file, encoded)) = encoded
@@ -256,12 +273,12 @@ impl Patterns {
                 tracing::warn!(%error, file = %file.display(), "failed to save patterns");
             }
         });
-        if saving.await.is_err() {
-            tracing::error!("saving patterns panicked");
+        if save_task.await.is_err() {
+            tracing::error!("pattern save task panicked");
         }
     }
 
-    /// Returns the streams that the selector matches, with the number of their lines that were counted.
+    /// Returns the streams that match `selector`, with their line counts in `range`.
     pub(crate) fn streams(
         &self,
         tenant: &TenantId,
@@ -271,7 +288,7 @@ impl Patterns {
         self.miner.lock().streams(tenant, selector, range)
     }
 
-    /// Returns the patterns of the streams that the selector matches.
+    /// Returns the patterns of the streams that match `selector`. See [`Miner::patterns`].
     pub(crate) fn patterns(
         &self,
         tenant: &TenantId,
@@ -284,12 +301,12 @@ impl Patterns {
     }
 }
 
-/// Reads the saved patterns. Returns `None` if there are none, or none that can be read.
-fn read(file: &Path, config: &Config) -> Option<Miner> {
+/// Loads the saved state. Returns `None` if the file is missing, unreadable or corrupt.
+fn load(file: &Path, config: &Config) -> Option<Miner> {
     let bytes = std::fs::read(file).ok()?;
     let miner = file::decode(&bytes, config);
     if miner.is_none() {
-        tracing::warn!(file = %file.display(), "the saved patterns cannot be read and are counted anew");
+        tracing::warn!(file = %file.display(), "failed to decode patterns file, starting from scratch");
     }
     miner
 }

@@ -1,52 +1,54 @@
-//! The lists of pushes that blocks of a table hold, remembered as long as a replica may need them.
+//! Cache of the blocks' push lists. A replica uses them to detect pushes that another replica has already
+//! flushed.
 
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashSet;
 use skald_storage::block::PushList;
 
-/// The lists of the blocks that an ingester has read, in the order in which it read them.
+/// The push lists that an ingester has read from blocks, in insertion order.
 #[derive(Debug, Default)]
-pub struct PushLists {
+pub struct PushListCache {
     paths: FxHashSet<String>,
-    lists: VecDeque<BlockPushes>,
-    /// The number of the first of `lists`. Numbers are never used twice.
-    first: u64,
+    lists: VecDeque<CachedList>,
+    /// Index of the front of `lists`. Indexes are stable across evictions and never reused.
+    first_index: u64,
 }
 
 #[derive(Debug)]
-struct BlockPushes {
+struct CachedList {
     path: String,
-    /// The second in which the last entry of the block was received.
-    received_max: i64,
+    /// Unix second in which the block's newest entry was received.
+    max_received: i64,
     pushes: PushList,
 }
 
-impl PushLists {
-    /// Returns true if the list of the block at `path` is remembered.
+impl PushListCache {
+    /// Returns `true` if the list of the block at `path` is cached.
     pub fn contains(&self, path: &str) -> bool {
         self.paths.contains(path)
     }
 
-    /// Remembers the list of the block at `path`, whose last entry was received in second `received_max`.
-    pub fn add(&mut self, path: &str, received_max: i64, pushes: PushList) {
+    /// Caches the list of the block at `path`, unless it is already cached. `max_received` is the Unix second
+    /// in which the block's newest entry was received.
+    pub fn insert(&mut self, path: &str, max_received: i64, pushes: PushList) {
         if self.paths.insert(path.to_owned()) {
-            self.lists.push_back(BlockPushes { path: path.to_owned(), received_max, pushes });
+            self.lists.push_back(CachedList { path: path.to_owned(), max_received, pushes });
         }
     }
 
-    /// Returns the lists from number `from` on, and the number that the next list will get.
-    pub(crate) fn since(&self, from: u64) -> (impl Iterator<Item = &PushList>, u64) {
-        let skip = from.saturating_sub(self.first) as usize;
-        (self.lists.iter().skip(skip).map(|l| &l.pushes), self.first + self.lists.len() as u64)
+    /// Returns the lists from index `from` onward, and the index of the next list to be inserted.
+    pub(crate) fn iter_from(&self, from: u64) -> (impl Iterator<Item = &PushList>, u64) {
+        let skip = from.saturating_sub(self.first_index) as usize;
+        (self.lists.iter().skip(skip).map(|l| &l.pushes), self.first_index + self.lists.len() as u64)
     }
 
-    /// Forgets the oldest lists, as long as all their entries were received before `second`.
-    pub(crate) fn forget_before(&mut self, second: i64) {
-        while self.lists.front().is_some_and(|l| l.received_max < second) {
+    /// Evicts lists from the front, stopping at the first block with an entry received in or after `second`.
+    pub(crate) fn evict_before(&mut self, second: i64) {
+        while self.lists.front().is_some_and(|l| l.max_received < second) {
             if let Some(oldest) = self.lists.pop_front() {
                 self.paths.remove(&oldest.path);
-                self.first += 1;
+                self.first_index += 1;
             }
         }
     }
@@ -57,18 +59,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_counts_along_gets_each_list_once_until_it_is_old() {
-        let mut lists = PushLists::default();
-        lists.add("a", 5, PushList::default());
-        lists.add("b", 9, PushList::default());
-        lists.add("a", 5, PushList::default());
-        let (all, next) = lists.since(0);
+    fn iterates_incrementally_and_evicts_old_lists() {
+        let mut lists = PushListCache::default();
+        lists.insert("a", 5, PushList::default());
+        lists.insert("b", 9, PushList::default());
+        lists.insert("a", 5, PushList::default());
+        let (all, next) = lists.iter_from(0);
         assert_eq!((all.count(), next), (2, 2));
-        lists.forget_before(6);
+        lists.evict_before(6);
         assert!(!lists.contains("a") && lists.contains("b"));
-        lists.add("c", 9, PushList::default());
-        let (new, next) = lists.since(2);
+        lists.insert("c", 9, PushList::default());
+        let (new, next) = lists.iter_from(2);
         assert_eq!((new.count(), next), (1, 3));
-        assert_eq!(lists.since(0).0.count(), 2, "a reader that begins now gets what is left");
+        assert_eq!(lists.iter_from(0).0.count(), 2, "an evicted index starts at the oldest cached list");
     }
 }

@@ -1,7 +1,7 @@
-//! Queries over the entries in memory.
+//! Query execution over in-memory segments.
 //!
-//! A query works on segments that do not change any more (see [`crate::tenant`]). It runs on a blocking thread, with a
-//! bounded number of others, and stops when nobody waits for it.
+//! A query reads immutable segments (see [`crate::tenant`]). It runs on a blocking thread under a concurrency
+//! limit, and stops when it is cancelled.
 
 mod identities;
 mod logs;
@@ -24,49 +24,49 @@ pub(crate) use streams::streams;
 pub(crate) use volumes::volumes;
 
 use skald_logql::metric::MetricQuery;
-use skald_logql::{Expr, LogQuery, ParseOptions, parse_within};
+use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, LabelsRef, QueryBounds, QueryStats, Result};
 use skald_runtime::pool::Cancellation;
 
-/// The bounds of a scan.
-struct Budget<'a> {
-    bytes_max: u64,
-    cancelled: &'a Cancellation,
+/// The byte limit and cancellation flag of a scan.
+struct ScanBudget<'a> {
+    max_bytes: u64,
+    cancellation: &'a Cancellation,
 }
 
-impl Budget<'_> {
-    /// Counts a line that the scan looks at. Returns an error once there are too many bytes, or nobody waits any more.
-    fn spend(&self, stats: &mut QueryStats, line: &[u8], metadata: LabelsRef<'_>) -> Result<()> {
+impl ScanBudget<'_> {
+    /// Adds a scanned line to `stats`. Fails if the scan exceeds its byte limit or was cancelled.
+    fn charge(&self, stats: &mut QueryStats, line: &[u8], metadata: LabelsRef<'_>) -> Result<()> {
         stats.head_lines += 1;
         stats.head_bytes += line.len() as u64;
         stats.structured_metadata_bytes += metadata.packed().len() as u64;
-        if stats.head_bytes > self.bytes_max {
+        if stats.head_bytes > self.max_bytes {
             return Err(Error::invalid(format!(
-                "the query has read {} bytes of lines, more than it may (limits_config.max_query_bytes_read); narrow \
-                 its time range or its selector",
+                "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read; narrow the time range \
+                 or the selector",
                 stats.head_bytes
             )));
         }
-        // One line may take an expression long.
-        self.cancelled.check()
+        // Check on every line, because a regex can be slow on a single line.
+        self.cancellation.check()
     }
 }
 
-/// Parses a log query. Returns the bytes that its regular expressions take, too.
-pub(crate) fn parse_log(text: &str, bounds: QueryBounds) -> Result<(LogQuery, usize)> {
-    let mut expressions = RegexBudget::new(bounds.expression_bytes);
-    match parse_within(text, ParseOptions::default(), &mut expressions)? {
-        Expr::Log(log) => Ok((LogQuery::compile(&log), expressions.used())),
-        Expr::Metric(_) => Err(Error::invalid(format!("expected a log query, got the metric query {text}"))),
+/// Parses and compiles a log query. Also returns the size of its compiled regexes in bytes.
+pub(crate) fn parse_log(query: &str, bounds: QueryBounds) -> Result<(LogQuery, usize)> {
+    let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
+    match parse_with_budget(query, ParseOptions::default(), &mut regex_budget)? {
+        Expr::Log(log) => Ok((LogQuery::compile(&log), regex_budget.used())),
+        Expr::Metric(_) => Err(Error::invalid(format!("expected a log query, got the metric query {query}"))),
     }
 }
 
-/// Parses and compiles a metric query. Returns the bytes that its regular expressions take, too.
-pub(crate) fn parse_metric(text: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
-    let mut expressions = RegexBudget::new(bounds.expression_bytes);
-    match parse_within(text, ParseOptions::default(), &mut expressions)? {
-        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, expressions.used())),
-        Expr::Log(_) => Err(Error::invalid(format!("expected a metric query, got the log query {text}"))),
+/// Parses and compiles a metric query. Also returns the size of its compiled regexes in bytes.
+pub(crate) fn parse_metric(query: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
+    let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
+    match parse_with_budget(query, ParseOptions::default(), &mut regex_budget)? {
+        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, regex_budget.used())),
+        Expr::Log(_) => Err(Error::invalid(format!("expected a metric query, got the log query {query}"))),
     }
 }

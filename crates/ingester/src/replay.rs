@@ -1,4 +1,4 @@
-//! Brings the entries of the log back into memory when the ingester starts.
+//! Crash recovery: replays unflushed WAL records into memory at startup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,195 +14,204 @@ use crate::core::Core;
 use crate::flush::backoff;
 use crate::quarantine;
 use crate::segment::memory_cost;
-use crate::table::TableCoverage;
+use crate::table::TableWatermark;
 use crate::tenant::SealReason;
-use crate::wal::{Mark, Record, Replay};
+use crate::wal::{Record, Replay, WalWatermark};
 
-/// The bytes of records that are read at a time.
-const READ_BYTES: usize = 1 << 20;
-/// The number of looks at tables that may fail for a moment while the log is replayed.
-const LOOK_TRIES: u32 = 8;
-/// The number of tables that the replay looks at at a time.
-const LOOKS_AT_ONCE: usize = 16;
-/// The pause before the replay looks again at tables that could not be read.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// The time after which a wait for memory is logged.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Approximate size of each chunk of records read from the WAL.
+const READ_CHUNK_BYTES: usize = 1 << 20;
+/// Retries of transient table errors per replay, shared by all tenants.
+const MAX_TABLE_RETRIES: u32 = 8;
+const MAX_CONCURRENT_TABLE_LOADS: usize = 16;
+/// Interval between attempts to replay tenants whose tables were unreadable.
+const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between warnings while replay waits for memory.
+const MEMORY_WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The number of records by what became of them.
+/// Record counts by outcome.
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
+struct ReplayStats {
     replayed: u64,
-    /// The table has them.
+    /// Already flushed.
     skipped: u64,
-    laid_aside: u64,
-    /// They stay in the log, because their tables can't be read.
-    held_back: u64,
+    quarantined: u64,
+    /// Left in the WAL because the tenant's table is unreadable.
+    deferred: u64,
 }
 
-/// The facts about a tenant's table that decide which records are replayed.
+/// The table state that determines which of a tenant's records are replayed.
 #[derive(Clone, Copy, Debug)]
-struct ReplayLimits {
-    /// The records that the table has.
-    table: TableCoverage,
-    /// Delete requests up to this second may have been forgotten.
-    forgotten: i64,
+struct ReplayBounds {
+    /// The table's version and flushed LSN.
+    table: TableWatermark,
+    /// Delete requests accepted up to this Unix second may have expired from the table.
+    delete_horizon: i64,
 }
 
-/// Replays the log. Records that the table has are left out. The others go to memory, and from there to the table as
-/// soon as memory is full. Those of tenants whose tables can't be read stay in the log.
+/// Replays the WAL into memory, skipping flushed records and flushing whenever memory fills up. Records of
+/// tenants with unreadable tables are deferred: they stay in the WAL for [`retry_deferred`].
 pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
     let started = tokio::time::Instant::now();
     let metrics = &core.metrics.wal;
     metrics.replay_active.set(1);
-    let Counts { replayed, skipped, laid_aside, held_back } = bring_back(core, replay, None).await?;
-    crate::flush::remove_covered(core).await;
+    let ReplayStats { replayed, skipped, quarantined, deferred } = replay_records(core, replay, None).await?;
+    crate::flush::truncate_wal(core).await;
     metrics.recovered_records.inc_by(replayed);
     metrics.replay_active.set(0);
     metrics.replay_seconds.set(started.elapsed().as_secs_f64());
     if replayed + skipped > 0 {
-        tracing::info!(replayed, skipped, seconds = started.elapsed().as_secs_f64(), "replayed the log");
+        tracing::info!(replayed, skipped, seconds = started.elapsed().as_secs_f64(), "replayed WAL");
     }
-    if laid_aside > 0 {
+    if quarantined > 0 {
         tracing::error!(
-            records = laid_aside,
-            folder = %core.config.wal.dir.join("quarantine").display(),
-            "the log holds entries so old that requests to delete them may have been forgotten; they were laid aside \
-             and can be pushed again (skald push --format jsonl)"
+            records = quarantined,
+            dir = %core.config.wal.dir.join("quarantine").display(),
+            "quarantined WAL entries that are older than an expired delete request; restore them with \
+             `skald push --format jsonl`"
         );
     }
-    if held_back > 0 {
-        let tenants: Vec<_> = core.unusable.held_back().iter().map(ToString::to_string).collect();
+    if deferred > 0 {
+        let tenants: Vec<_> =
+            core.unusable_tables.unreplayed_tenants().iter().map(ToString::to_string).collect();
         tracing::error!(
-            records = held_back,
+            records = deferred,
             tenants = tenants.join(", "),
-            "entries stay in the log, because the tables of their tenants can't be read; see `skald table check`"
+            "deferred WAL replay for tenants with unreadable tables; see `skald table check`"
         );
     }
     Ok(())
 }
 
-/// Tries again and again to bring back what the replay has left in the log, until nothing is left there.
-pub(crate) async fn keep_trying(core: Arc<Core>, token: CancellationToken) {
-    while !core.unusable.held_back().is_empty() {
+/// Periodically retries the replay of deferred tenants until none remain.
+pub(crate) async fn retry_deferred(core: Arc<Core>, token: CancellationToken) {
+    while !core.unusable_tables.unreplayed_tenants().is_empty() {
         tokio::select! {
             biased;
             () = token.cancelled() => return,
-            () = tokio::time::sleep(LOOK_AGAIN_AFTER) => {}
+            () = tokio::time::sleep(DEFERRED_RETRY_INTERVAL) => {}
         }
-        for tenant in core.unusable.held_back() {
-            let tried = tokio::select! {
+        for tenant in core.unusable_tables.unreplayed_tenants() {
+            let result = tokio::select! {
                 biased;
                 () = token.cancelled() => return,
-                tried = try_again(&core, &tenant) => tried,
+                result = retry_tenant(&core, &tenant) => result,
             };
-            if let Err(error) = tried {
-                tracing::error!(%tenant, %error, "failed to bring entries back from the log; the next start tries again");
+            if let Err(error) = result {
+                tracing::error!(%tenant, %error, "failed to replay deferred WAL records, will retry at next startup");
                 return;
             }
         }
     }
 }
 
-/// Brings the records of a tenant back if its table can be read by now.
-async fn try_again(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
-    if core.table.coverage(tenant).await.is_err() || core.table.forgotten(tenant).await.is_err() {
+/// Replays a deferred tenant's records if its table has become readable.
+async fn retry_tenant(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
+    if core.table.watermark(tenant).await.is_err() || core.table.delete_horizon(tenant).await.is_err() {
         return Ok(());
     }
     let Some(wal) = core.log.wal() else { return Ok(()) };
-    let counts = bring_back(core, wal.replay_again()?, Some(tenant)).await?;
-    if counts.held_back == 0 {
-        core.unusable.release(tenant);
-        tracing::info!(%tenant, records = counts.replayed, "the table can be read again; the entries of the log are back");
+    let stats = replay_records(core, wal.restart_replay()?, Some(tenant)).await?;
+    if stats.deferred == 0 {
+        core.unusable_tables.mark_replayed(tenant);
+        tracing::info!(%tenant, records = stats.replayed, "table is readable again, replayed deferred WAL records");
     }
     Ok(())
 }
 
-/// Brings records back, those of one tenant or of all.
-async fn bring_back(core: &Arc<Core>, replay: Replay, only: Option<&TenantId>) -> Result<Counts> {
-    let mut reading = blocking(move || read(replay));
-    let mut tables = Tables::default();
-    let mut counts = Counts::default();
+/// Replays the records of all tenants, or only those of `tenant_filter`.
+async fn replay_records(
+    core: &Arc<Core>,
+    replay: Replay,
+    tenant_filter: Option<&TenantId>,
+) -> Result<ReplayStats> {
+    let mut prefetch = blocking(move || read_chunk(replay));
+    let mut tables = TableCache::default();
+    let mut stats = ReplayStats::default();
     loop {
-        let read_ahead = reading.await;
-        let (replay, records) =
-            read_ahead.map_err(|e| Error::internal(format!("the reader of the log panicked: {e}")))?;
+        let chunk = prefetch.await;
+        let (replay, records) = chunk.map_err(|e| Error::internal(format!("WAL reader panicked: {e}")))?;
         if records.is_empty() {
-            return Ok(counts);
+            return Ok(stats);
         }
-        // The next records are read while these are brought in.
-        reading = blocking(move || read(replay));
+        // Prefetch the next chunk while this one is inserted.
+        prefetch = blocking(move || read_chunk(replay));
         let mut records: Vec<Record> = records.into_iter().collect::<Result<_>>()?;
-        records.retain(|record| only.is_none_or(|only| *only == record.tenant));
-        tables.look_at(core, records.iter().map(|r| &r.tenant)).await?;
-        let mut wanted = Vec::with_capacity(records.len());
+        records.retain(|record| tenant_filter.is_none_or(|id| *id == record.tenant));
+        tables.load_missing(core, records.iter().map(|r| &r.tenant)).await?;
+        let mut unflushed = Vec::with_capacity(records.len());
         for record in records {
-            match &tables.known[&record.tenant] {
+            match &tables.bounds[&record.tenant] {
                 Err(reason) => {
-                    core.unusable.hold_back(&record.tenant, reason, record.stamp.second);
-                    counts.held_back += 1;
+                    core.unusable_tables.mark_unreplayed(&record.tenant, reason, record.stamp.second);
+                    stats.deferred += 1;
                 }
-                Ok(limits) if limits.table.covered.is_some_and(|lsn| record.lsn <= lsn) => {
-                    counts.skipped += 1;
+                Ok(bounds) if bounds.table.flushed_lsn.is_some_and(|lsn| record.lsn <= lsn) => {
+                    stats.skipped += 1;
                 }
-                Ok(limits) => {
-                    // Tenants of which the table has everything take no memory.
-                    if core.known(&record.tenant).is_none() {
-                        core.settle(&core.tenant(&record.tenant), limits.table);
+                Ok(bounds) => {
+                    // Create the tenant only now, so that fully flushed tenants use no memory.
+                    if core.get_tenant(&record.tenant).is_none() {
+                        core.apply_watermark(&core.get_or_create_tenant(&record.tenant), bounds.table);
                     }
-                    wanted.push((record.stamp.second <= limits.forgotten, record));
+                    unflushed.push((record.stamp.second <= bounds.delete_horizon, record));
                 }
             }
         }
-        let decoding = blocking(move || wanted.into_iter().map(|(old, r)| (old, decode(&r), r)).collect());
+        let decoding =
+            blocking(move || unflushed.into_iter().map(|(is_stale, r)| (is_stale, decode(&r), r)).collect());
         let decoded: Vec<_> =
-            decoding.await.map_err(|e| Error::internal(format!("decoding the log panicked: {e}")))?;
-        for (is_forgotten, batch, record) in decoded {
+            decoding.await.map_err(|e| Error::internal(format!("WAL decoder panicked: {e}")))?;
+        for (is_stale, batch, record) in decoded {
             match batch {
-                Some(batch) if !is_forgotten => {
+                Some(batch) if !is_stale => {
                     insert(core, record, batch).await;
-                    counts.replayed += 1;
+                    stats.replayed += 1;
                 }
                 batch => {
-                    lay_aside(core, record, batch).await?;
-                    counts.laid_aside += 1;
+                    quarantine_record(core, record, batch).await?;
+                    stats.quarantined += 1;
                 }
             }
         }
     }
 }
 
-/// The tables that a replay has looked at.
+/// The table state loaded during one replay.
 #[derive(Default)]
-struct Tables {
-    /// For each tenant the records that its table has already, or the reason why the table can't be read.
-    known: FxHashMap<TenantId, Result<ReplayLimits>>,
-    /// The number of looks that failed because the store was away.
+struct TableCache {
+    /// Each tenant's replay bounds, or the error that made its table unreadable.
+    bounds: FxHashMap<TenantId, Result<ReplayBounds>>,
+    /// Number of loads that failed because the object store was unavailable.
     failures: Arc<AtomicU32>,
 }
 
-impl Tables {
-    /// Looks at the tables of the tenants that are not known yet, several at a time.
+impl TableCache {
+    /// Concurrently loads the replay bounds of the tenants that are not cached yet.
     ///
     /// # Errors
-    /// If no table can be read at all.
-    async fn look_at(&mut self, core: &Arc<Core>, tenants: impl Iterator<Item = &TenantId>) -> Result<()> {
-        let unknown: BTreeSet<&TenantId> = tenants.filter(|t| !self.known.contains_key(*t)).collect();
-        let mut unknown = unknown.into_iter().cloned();
+    /// Fails if the object store was unavailable for every table so far.
+    async fn load_missing(
+        &mut self,
+        core: &Arc<Core>,
+        tenants: impl Iterator<Item = &TenantId>,
+    ) -> Result<()> {
+        let missing: BTreeSet<&TenantId> = tenants.filter(|t| !self.bounds.contains_key(*t)).collect();
+        let mut missing = missing.into_iter().cloned();
         let failures = self.failures.clone();
-        let look = |tenant| look_patiently(core.clone(), tenant, failures.clone());
-        let mut looks: FuturesUnordered<_> = unknown.by_ref().take(LOOKS_AT_ONCE).map(look).collect();
-        while let Some((tenant, limits)) = looks.next().await {
-            looks.extend(unknown.next().map(look));
-            if let Err(error) = &limits {
-                tracing::error!(%tenant, %error, "the table can't be read; its tenant's entries stay in the log");
+        let load = |tenant| load_bounds_with_retries(core.clone(), tenant, failures.clone());
+        let mut loads: FuturesUnordered<_> =
+            missing.by_ref().take(MAX_CONCURRENT_TABLE_LOADS).map(load).collect();
+        while let Some((tenant, bounds)) = loads.next().await {
+            loads.extend(missing.next().map(load));
+            if let Err(error) = &bounds {
+                tracing::error!(%tenant, %error, "failed to read table, leaving the tenant's records in the WAL");
             }
-            self.known.insert(tenant, limits);
+            self.bounds.insert(tenant, bounds);
         }
-        let is_away = |limits: &Result<_>| limits.as_ref().is_err_and(|e| e.kind == Kind::Unavailable);
-        match self.known.iter().next() {
-            Some((tenant, Err(error))) if self.known.values().all(is_away) => {
-                let context = format!("failed to replay the log: the table of tenant {tenant}");
+        let is_unavailable = |bounds: &Result<_>| bounds.as_ref().is_err_and(|e| e.kind == Kind::Unavailable);
+        match self.bounds.iter().next() {
+            Some((tenant, Err(error))) if self.bounds.values().all(is_unavailable) => {
+                let context = format!("failed to replay WAL: cannot read table of tenant {tenant}");
                 Err(error.clone().context(&context))
             }
             _ => Ok(()),
@@ -210,66 +219,71 @@ impl Tables {
     }
 }
 
-/// Looks at a table. A store that is away for a moment does no harm.
-async fn look_patiently(
+/// Calls [`load_bounds`], retrying with backoff while the object store is unavailable.
+async fn load_bounds_with_retries(
     core: Arc<Core>,
     tenant: TenantId,
     failures: Arc<AtomicU32>,
-) -> (TenantId, Result<ReplayLimits>) {
+) -> (TenantId, Result<ReplayBounds>) {
     loop {
-        match look(&core, &tenant).await {
+        match load_bounds(&core, &tenant).await {
             Err(error) if error.kind == Kind::Unavailable => {
                 let failures = failures.fetch_add(1, Ordering::Relaxed) + 1;
-                if failures > LOOK_TRIES {
+                if failures > MAX_TABLE_RETRIES {
                     return (tenant, Err(error));
                 }
-                let pause = backoff(&core.config).pause(failures);
-                tracing::warn!(%tenant, %error, ?pause, "the table can't be read yet; the replay waits for it");
-                tokio::time::sleep(pause).await;
+                let delay = backoff(&core.config).delay(failures);
+                tracing::warn!(%tenant, %error, ?delay, "failed to read table for WAL replay, retrying");
+                tokio::time::sleep(delay).await;
             }
             outcome => return (tenant, outcome),
         }
     }
 }
 
-/// Looks at a table once, and notes what it has.
-async fn look(core: &Arc<Core>, id: &TenantId) -> Result<ReplayLimits> {
-    let mut table = core.table.coverage(id).await?;
-    // A mark holds only if the table still has its version.
-    let mark =
-        core.log.wal().and_then(|wal| wal.earlier_mark(id)).filter(|mark| mark.version <= table.version);
-    if let Some(mark) = mark.filter(|_| core.is_replicated()) {
-        // The table does not count the blocks of other replicas as this ingester's.
-        table.covered = table.covered.max(Some(mark.lsn));
+/// Loads a tenant's replay bounds and reports its flushed LSN to the WAL.
+async fn load_bounds(core: &Arc<Core>, id: &TenantId) -> Result<ReplayBounds> {
+    let mut table = core.table.watermark(id).await?;
+    // A persisted watermark is valid only if the table has not been rolled back below its version.
+    let watermark = core
+        .log
+        .wal()
+        .and_then(|wal| wal.recovered_watermark(id))
+        .filter(|watermark| watermark.version <= table.version);
+    if let Some(watermark) = watermark.filter(|_| core.is_replicated()) {
+        // The table's flushed LSN does not account for records that other replicas flushed.
+        table.flushed_lsn = table.flushed_lsn.max(Some(watermark.lsn));
     }
-    let forgotten = core.table.forgotten(id).await?;
-    if let Some(lsn) = table.covered {
-        core.log.cover(id, Mark { lsn, version: table.version });
+    let delete_horizon = core.table.delete_horizon(id).await?;
+    if let Some(lsn) = table.flushed_lsn {
+        core.log.mark_flushed(id, WalWatermark { lsn, version: table.version });
     }
-    Ok(ReplayLimits { table, forgotten })
+    Ok(ReplayBounds { table, delete_horizon })
 }
 
-/// Sets a record aside instead of bringing it back. It stays in the log as well, until the table has something newer of
-/// the tenant. `batch` is `None` if the record can't be decoded.
-async fn lay_aside(core: &Arc<Core>, record: Record, batch: Option<Batch>) -> Result<()> {
-    let (dir, Record { lsn, tenant, batch: encoded, .. }) = (core.config.wal.dir.clone(), record);
-    let named = format!("failed to lay record {lsn} of tenant {tenant} aside");
+/// Quarantines a record instead of replaying it. The record also stays in the WAL until a newer record of the
+/// tenant is flushed. `batch` is `None` if the record cannot be decoded.
+async fn quarantine_record(core: &Arc<Core>, record: Record, batch: Option<Batch>) -> Result<()> {
+    let dir = core.config.wal.dir.clone();
+    let Record { lsn, tenant, batch: encoded, .. } = record;
+    let context = format!("failed to quarantine record {lsn} of tenant {tenant}");
     let written = blocking(move || match batch {
-        Some(batch) => quarantine::lay_aside(&dir, &tenant, lsn, &batch),
+        Some(batch) => quarantine::write_entries(&dir, &tenant, lsn, &batch),
         None => {
-            let path = quarantine::lay_encoded_aside(&dir, &tenant, lsn, &encoded)?;
-            tracing::error!(%tenant, lsn, path = %path.display(), "a record of the log can't be decoded");
+            let path = quarantine::write_raw_record(&dir, &tenant, lsn, &encoded)?;
+            tracing::error!(%tenant, lsn, path = %path.display(), "quarantined undecodable WAL record");
             Ok(path)
         }
     });
-    let written = written.await.map_err(|e| Error::internal(format!("{named}: {e}")))?;
-    written.map(drop).map_err(|e| Error::internal(format!("{named}: {e}")))
+    let written = written.await.map_err(|e| Error::internal(format!("{context}: {e}")))?;
+    written.map(drop).map_err(|e| Error::internal(format!("{context}: {e}")))
 }
 
-/// Reads some records. Returns none at the end of the log, and nothing after an error.
-fn read(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
+/// Reads about [`READ_CHUNK_BYTES`] of records, stopping at the first error. Returns no records at the end of
+/// the WAL.
+fn read_chunk(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
     let (mut records, mut bytes) = (Vec::new(), 0);
-    while bytes < READ_BYTES {
+    while bytes < READ_CHUNK_BYTES {
         let next = match replay.read_next() {
             Ok(None) => break,
             Ok(Some(record)) => {
@@ -287,40 +301,43 @@ fn read(mut replay: Replay) -> (Replay, Vec<Result<Record>>) {
     (replay, records)
 }
 
-/// Decodes the batch of a record, whose checksum is right. Returns `None` if that is not possible.
+/// Decodes a record's batch. Returns `None` if it is malformed despite a valid checksum.
 fn decode(record: &Record) -> Option<Batch> {
     Batch::decode(&record.batch, &decompress).ok()
 }
 
-/// Decompresses a raw snappy block. Returns `None` if it does not give `len` bytes.
+/// Decompresses a raw Snappy block. Returns `None` unless it decompresses to exactly `len` bytes.
 pub(crate) fn decompress(block: &[u8], len: usize) -> Option<Vec<u8>> {
-    // The length is checked before memory is taken for it.
+    // Check the length before allocating.
     if snap::raw::decompress_len(block).ok()? != len {
         return None;
     }
     snap::raw::Decoder::new().decompress_vec(block).ok()
 }
 
-/// Puts a record into memory. Flushes all tenants when there is too much in it.
+/// Inserts a record into memory. Flushes all tenants if the replay memory ceiling is exceeded.
 async fn insert(core: &Arc<Core>, record: Record, mut batch: Batch) {
     batch.entries.compressed = None;
-    // The log must be readable even if the budget has been made smaller since.
+    // Clamp the cost, so that replay succeeds even if the budget was lowered after the record was written.
     let bytes = memory_cost(&batch).min(core.memory.total());
-    if core.memory.used() + bytes > core.config.replay_bytes() {
-        for tenant in core.all() {
+    if core.memory.used() + bytes > core.config.replay_threshold_bytes() {
+        for tenant in core.all_tenants() {
             core.seal_and_schedule(&tenant, SealReason::Replay);
         }
     }
     let reservation = loop {
-        if let Some(reservation) = core.memory.reserve(bytes, PATIENCE).await {
+        if let Some(reservation) = core.memory.reserve(bytes, MEMORY_WARN_INTERVAL).await {
             break reservation;
         }
-        let failing = core.all().into_iter().find_map(|t| t.progress().borrow().error.clone());
-        tracing::warn!(error = failing.map(|e| e.message), "the replay waits for flushes to free memory");
+        let flush_error = core.all_tenants().into_iter().find_map(|t| t.progress().borrow().error.clone());
+        tracing::warn!(
+            error = flush_error.map(|e| e.message),
+            "WAL replay is waiting for flushes to free memory"
+        );
     };
-    // The rest of the record is dropped here, except the buffer that the batch may share.
+    // The decoded batch may share the encoded buffer, which then outlives the record.
     let Record { lsn, tenant, stamp, batch: _encoded } = record;
-    core.replay(&tenant, batch, lsn, stamp, reservation);
+    core.insert_replayed(&tenant, batch, lsn, stamp, reservation);
 }
 
 #[cfg(test)]
@@ -328,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_of_another_length_are_not_decompressed() {
+    fn decompress_rejects_length_mismatch() {
         let block = snap::raw::Encoder::new().compress_vec(b"hello").unwrap();
         assert_eq!(decompress(&block, 5).as_deref(), Some(&b"hello"[..]));
         assert_eq!(decompress(&block, 6), None);

@@ -1,10 +1,13 @@
-//! The entries of one tenant in memory: pushed batches by reference, and for each stream its rows in order of time.
+//! In-memory segment (memtable): one tenant's pushed batches, indexed by stream and timestamp.
 //!
-//! A segment holds the entries of consecutive records of the log. Lines are never copied: a row tells which entry of
-//! which batch it is. Rows of a stream are sorted by time when they are inserted, and entries of one time keep the
-//! order in which they arrived. An entry that is in the segment already (same time, line and metadata) gets no second row.
-//! But the row knows which push brought the entry last: a delete request is only about what came before it, and nobody needs
-//! to know of a request that came between two copies.
+//! A segment holds the entries of consecutive WAL records. Lines are never copied: a [`Row`] refers to an
+//! entry in a batch. Each stream's rows are sorted by timestamp on insertion, with ties in arrival order.
+//!
+//! # Deduplication
+//! An entry with the same timestamp, line and metadata as an existing one gets no second row. Instead, the
+//! segment records the latest push that contained it. A delete request applies only to entries received
+//! before it, so an entry that is pushed again after the request survives, and insertion need not consult
+//! delete requests.
 
 mod rows;
 
@@ -17,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustc_hash::FxHashMap;
-use skald_model::time::{DAY, day_of};
+use skald_model::time::{DAY, epoch_day};
 use skald_model::volume::metadata_text_bytes;
 use skald_model::{
     Batch, BatchStream, Digest, EntryHash, EntryRef, Labels, LabelsRef, PushId, PushStamp, StreamId,
@@ -28,114 +31,113 @@ use crate::wal::Lsn;
 pub use rows::Row;
 use skald_runtime::memory::Reservation;
 
-/// A logged batch with its share of the memory budget, which is given back when the last reference to the batch is
-/// dropped.
+/// A logged batch and its memory reservation, which is released when the last reference is dropped.
 #[derive(Debug)]
-pub struct HeldBatch {
+pub struct BufferedBatch {
     /// The entries.
     pub batch: Batch,
-    /// The number of its record in the log.
+    /// LSN of the batch's WAL record.
     pub lsn: Lsn,
-    /// The stamp of its push.
+    /// Stamp of the push that the batch belongs to.
     pub stamp: PushStamp,
-    /// `None` if only the stamp is kept.
+    /// `None` if the entries were dropped as duplicates and only the stamp is retained.
     reservation: Option<Reservation>,
-    /// For each entry one more than the number of the last batch that brought it again; 0 if none did. Made when the first
-    /// one does.
-    repeated_by: OnceLock<Box<[AtomicU32]>>,
+    /// For each entry, 1 + the index of the latest batch that contained a duplicate of it, or 0 if there is
+    /// none. Allocated on the first duplicate.
+    latest_duplicate: OnceLock<Box<[AtomicU32]>>,
 }
 
-/// The batches of a segment. Rows are places in them.
+/// The batches of a segment, which [`Row`]s index into.
 #[derive(Clone, Debug, Default)]
-pub struct Batches(Vec<Arc<HeldBatch>>);
+pub struct Batches(Vec<Arc<BufferedBatch>>);
 
 /// The entries of one stream in a segment.
 #[derive(Clone, Debug)]
 pub struct StreamRows {
-    /// The identity of the stream.
+    /// The stream's ID.
     pub id: StreamId,
-    /// The labels of the stream.
+    /// The stream's labels.
     pub labels: Labels,
-    /// The entries, the oldest first. Readers share them; an append copies them only while somebody reads.
+    /// The entries, oldest first. Copy-on-write: an append clones them only while a reader holds a reference.
     pub rows: Arc<Vec<Row>>,
-    /// The bytes of the lines.
+    /// Total size of the lines in bytes.
     pub bytes: u64,
-    /// Bytes of names and values of structured metadata.
+    /// Total size of structured metadata names and values in bytes.
     pub metadata_bytes: u64,
-    /// The digest of the entries; empty unless the segment keeps digests.
+    /// Digest of the entries. Empty unless the segment computes digests.
     pub digest: Digest,
-    /// The index of the next stream with the same id and other labels.
-    collision: Option<u32>,
-    newest: rows::NewestHashes,
+    /// Index of the next stream with the same ID but different labels (hash collision chain).
+    next_collision: Option<u32>,
+    newest_hashes: rows::NewestHashes,
 }
 
-/// The entries of one tenant from one record of the log to another.
+/// One tenant's entries from a contiguous range of the WAL.
 #[derive(Debug, Default)]
 pub struct Segment {
     batches: Arc<Batches>,
     streams: Vec<StreamRows>,
     by_id: FxHashMap<StreamId, u32>,
-    lsns: Option<(Lsn, Lsn)>,
-    seconds: Option<(i64, i64)>,
+    lsn_range: Option<(Lsn, Lsn)>,
+    received_range: Option<(i64, i64)>,
     memory_bytes: usize,
-    /// Bytes for pushes of which only the stamp is kept, and which hold nothing of the budget.
-    stamps_bytes: usize,
+    /// Bytes used by duplicate pushes, of which only stamps are retained. Not charged to the memory budget.
+    unreserved_bytes: usize,
     entries: u64,
-    /// Streams have digests, which costs a hash for each entry.
-    digests: bool,
-    /// Pushes whose entries were all in the segment already, with their streams. Kept only with digests.
-    repeated: Vec<(PushId, Vec<StreamId>)>,
+    /// Whether to compute stream digests, at the cost of one hash per entry.
+    has_digests: bool,
+    /// Pushes that contained only duplicates, with their streams. Tracked only if `has_digests` is set.
+    duplicate_pushes: Vec<(PushId, Vec<StreamId>)>,
 }
 
-/// The outcome of an insertion.
+/// Statistics from [`Segment::insert`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Inserted {
-    /// The number of new entries.
+pub struct InsertStats {
+    /// Number of new entries.
     pub entries: u64,
-    /// The bytes of their lines.
+    /// Total size of the new entries' lines in bytes.
     pub bytes: u64,
-    /// The number of entries that were in the segment already.
+    /// Number of entries dropped as duplicates.
     pub duplicates: u64,
-    /// The number of streams that are new in the segment.
+    /// Number of streams added to the segment.
     pub new_streams: usize,
 }
 
-/// The rows of one stream on one day.
+/// The rows of one stream within one UTC day.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DayRows {
     /// Index of the stream in [`Segment::streams`].
     pub stream: usize,
-    /// The range of its rows.
+    /// Range of indexes into [`StreamRows::rows`].
     pub rows: Range<usize>,
 }
 
-/// Some batches of one stream in a segment.
+/// Selects one stream's entries from a subset of a segment's batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamSelection {
-    /// The index of the stream in [`Segment::streams`].
+    /// Index of the stream in [`Segment::streams`].
     pub stream: u32,
-    /// The numbers of the batches, sorted. An entry belongs to the batch that brought it last.
+    /// Sorted batch indexes. A duplicated entry belongs to the latest batch that contained it.
     pub batches: Vec<u32>,
-    /// These are all batches that have entries of the stream.
-    pub is_whole: bool,
+    /// Whether `batches` includes every batch with entries of the stream.
+    pub is_complete: bool,
 }
 
-impl HeldBatch {
-    /// Keeps `batch` without its compressed form, which only the log needs.
+impl BufferedBatch {
+    /// Wraps `batch` and drops its compressed body, which only the WAL needs.
     pub fn new(mut batch: Batch, lsn: Lsn, stamp: PushStamp, reservation: Reservation) -> Self {
         batch.entries.compressed = None;
-        Self { batch, lsn, stamp, reservation: Some(reservation), repeated_by: OnceLock::new() }
+        Self { batch, lsn, stamp, reservation: Some(reservation), latest_duplicate: OnceLock::new() }
     }
 
-    /// Returns the same push without its entries. It still tells which streams it has.
+    /// Returns a copy with the LSN, stamp and stream IDs, but no entries.
     fn without_entries(&self) -> Self {
         let streams = self.batch.streams.iter().filter(|s| !s.entries.is_empty());
         let streams = streams.map(|s| BatchStream { id: s.id, labels: Labels::empty(), entries: 0..1 });
         let batch = Batch { streams: streams.collect(), ..Batch::default() };
-        Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, repeated_by: OnceLock::new() }
+        Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, latest_duplicate: OnceLock::new() }
     }
 
-    /// Returns the bytes that the batch holds of the memory budget.
+    /// Returns the bytes reserved from the memory budget.
     pub fn reserved_bytes(&self) -> usize {
         self.reservation.as_ref().map_or(0, Reservation::bytes)
     }
@@ -153,7 +155,7 @@ impl Batches {
         batch.entries.line(entry)
     }
 
-    /// Returns the line of `row` as a part of the pushed body, without a copy.
+    /// Returns the line of `row` as a zero-copy slice of the pushed body.
     pub fn line_bytes(&self, row: &Row) -> bytes::Bytes {
         let (batch, entry) = self.entry(row);
         let start = entry.line_start as usize;
@@ -166,49 +168,54 @@ impl Batches {
         batch.entries.metadata(entry)
     }
 
-    /// Returns the identity of `row` inside its stream.
+    /// Returns the hash that identifies `row` within its stream.
     pub fn identity(&self, row: &Row) -> EntryHash {
-        EntryHash::of(row.timestamp, self.line(row), self.metadata(row))
+        EntryHash::new(row.timestamp, self.line(row), self.metadata(row))
     }
 
-    /// Returns the bytes of the line of `row`.
+    /// Returns the line length of `row` in bytes.
     pub fn line_len(&self, row: &Row) -> u64 {
         u64::from(self.entry(row).1.line_len)
     }
 
-    /// Returns the bytes of names and values of the structured metadata of `row`.
+    /// Returns the size of the structured metadata names and values of `row` in bytes.
     pub fn metadata_text_len(&self, row: &Row) -> u64 {
         metadata_text_bytes(self.metadata(row))
     }
 
-    /// Returns the number of the batch that brought the entry of `row` last, among those up to the log record `cut`.
-    pub fn last_with(&self, row: &Row, cut: Lsn) -> u32 {
-        let held = &self.0[row.batch as usize];
-        let repeated_by = held.repeated_by.get().map(|of| of[row.entry as usize].load(Ordering::Relaxed));
-        let last = repeated_by.and_then(|number| number.checked_sub(1));
-        // These may be the batches as a reader knows them, from before the entry came again.
-        last.filter(|n| self.0.get(*n as usize).is_some_and(|b| b.lsn <= cut)).unwrap_or(row.batch)
+    /// Returns the index of the batch that most recently contained `row`'s entry. Falls back to the row's own
+    /// batch if that duplicate was logged after `read_lsn`.
+    pub fn latest_batch(&self, row: &Row, read_lsn: Lsn) -> u32 {
+        let buffered = &self.0[row.batch as usize];
+        let latest_duplicate = buffered
+            .latest_duplicate
+            .get()
+            .map(|duplicates| duplicates[row.entry as usize].load(Ordering::Relaxed));
+        let last = latest_duplicate.and_then(|index| index.checked_sub(1));
+        // `self` may be a reader's view that predates the duplicate's batch.
+        last.filter(|n| self.0.get(*n as usize).is_some_and(|b| b.lsn <= read_lsn)).unwrap_or(row.batch)
     }
 
-    /// Returns the second in which the entry of `row` was received last, up to the log record `cut`.
-    pub fn received(&self, row: &Row, cut: Lsn) -> i64 {
-        self.get(self.last_with(row, cut)).stamp.second
+    /// Returns the Unix second at which `row`'s entry was last received; see [`Self::latest_batch`].
+    pub fn received_second(&self, row: &Row, read_lsn: Lsn) -> i64 {
+        self.get(self.latest_batch(row, read_lsn)).stamp.second
     }
 
-    /// Notes that `batch` brought the entry of `row` again. Returns false if the entry was received in the same second or
-    /// later, so that it makes no difference.
-    fn renew(&self, row: &Row, batch: u32) -> bool {
-        let is_later = self.get(batch).stamp.second > self.received(row, Lsn::MAX);
+    /// Records that `batch` contains a duplicate of `row`'s entry. Returns `true` if this advances the
+    /// entry's receive time; otherwise nothing changes.
+    fn record_duplicate(&self, row: &Row, batch: u32) -> bool {
+        let is_later = self.get(batch).stamp.second > self.received_second(row, Lsn::MAX);
         if is_later {
-            let held = self.get(row.batch);
-            let none = || held.batch.entries.refs.iter().map(|_| AtomicU32::new(0)).collect();
-            held.repeated_by.get_or_init(none)[row.entry as usize].store(batch + 1, Ordering::Relaxed);
+            let buffered = self.get(row.batch);
+            let zeroed = || buffered.batch.entries.refs.iter().map(|_| AtomicU32::new(0)).collect();
+            buffered.latest_duplicate.get_or_init(zeroed)[row.entry as usize]
+                .store(batch + 1, Ordering::Relaxed);
         }
         is_later
     }
 
-    /// Returns the batch with the number that rows give.
-    pub fn get(&self, batch: u32) -> &HeldBatch {
+    /// Returns the batch at index `batch` (see [`Row::batch`]).
+    pub fn get(&self, batch: u32) -> &BufferedBatch {
         &self.0[batch as usize]
     }
 
@@ -217,13 +224,13 @@ impl Batches {
         self.0.len()
     }
 
-    /// Returns true if there are no batches.
+    /// Returns `true` if there are no batches.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns true if two rows of one time are the same entry.
-    fn same(&self, a: &Row, b: &Row) -> bool {
+    /// Returns `true` if two rows have the same line and metadata. The caller compares timestamps.
+    fn is_same_entry(&self, a: &Row, b: &Row) -> bool {
         let ((x, e), (y, f)) = (self.entry(a), self.entry(b));
         e.line_len == f.line_len
             && e.metadata_len == f.metadata_len
@@ -233,7 +240,7 @@ impl Batches {
 }
 
 impl StreamRows {
-    fn frozen(&self) -> Self {
+    fn read_view(&self) -> Self {
         Self {
             id: self.id,
             labels: self.labels.clone(),
@@ -241,53 +248,55 @@ impl StreamRows {
             bytes: self.bytes,
             metadata_bytes: self.metadata_bytes,
             digest: self.digest,
-            collision: self.collision,
-            newest: rows::NewestHashes::default(),
+            next_collision: self.next_collision,
+            newest_hashes: rows::NewestHashes::default(),
         }
     }
 
-    /// Returns the indexes of the rows inside `range`.
-    pub fn range(&self, range: &TimeRange) -> Range<usize> {
+    /// Returns the indexes of the rows whose timestamps are in `range`.
+    pub fn row_range(&self, range: &TimeRange) -> Range<usize> {
         let start = self.rows.partition_point(|r| r.timestamp < range.start);
         let end = self.rows.partition_point(|r| r.timestamp < range.end);
         start..end.max(start)
     }
 
-    /// Returns the times of the oldest and the newest entry.
-    pub fn bounds(&self) -> Option<(Timestamp, Timestamp)> {
+    /// Returns the minimum and maximum timestamp, or `None` if there are no rows.
+    pub fn time_bounds(&self) -> Option<(Timestamp, Timestamp)> {
         Some((self.rows.first()?.timestamp, self.rows.last()?.timestamp))
     }
 }
 
 impl Segment {
-    /// Returns an empty segment. With `digests` its streams have digests.
-    pub fn new(digests: bool) -> Self {
-        Self { digests, ..Self::default() }
+    /// Creates an empty segment. If `has_digests` is set, it computes a digest for each stream.
+    pub fn new(has_digests: bool) -> Self {
+        Self { has_digests, ..Self::default() }
     }
 
-    /// Adds a batch. Its LSN must be above those of all earlier ones.
-    pub fn insert(&mut self, held: impl Into<Arc<HeldBatch>>) -> Inserted {
-        let held = held.into();
-        let (lsn, second) = (held.lsn, held.stamp.second);
-        self.lsns = Some((self.lsns.map_or(lsn, |l| l.0), lsn));
-        self.seconds = Some(self.seconds.map_or((second, second), |e| (e.0.min(second), e.1.max(second))));
-        let number = self.batches.len() as u32;
-        Arc::make_mut(&mut self.batches).0.push(held.clone());
-        let (mut inserted, mut renewed) = (Inserted::default(), 0);
-        for pushed in held.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
-            let (at, new) = self.stream(pushed.id, &pushed.labels);
-            let stream = &mut self.streams[at];
+    /// Inserts a batch and deduplicates its entries. Its LSN must exceed those of all earlier batches.
+    pub fn insert(&mut self, buffered: impl Into<Arc<BufferedBatch>>) -> InsertStats {
+        let buffered = buffered.into();
+        let (lsn, second) = (buffered.lsn, buffered.stamp.second);
+        self.lsn_range = Some((self.lsn_range.map_or(lsn, |l| l.0), lsn));
+        self.received_range =
+            Some(self.received_range.map_or((second, second), |e| (e.0.min(second), e.1.max(second))));
+        let index = self.batches.len() as u32;
+        Arc::make_mut(&mut self.batches).0.push(buffered.clone());
+        let mut inserted = InsertStats::default();
+        let mut refreshed = 0;
+        for pushed in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
+            let (position, is_new) = self.get_or_insert_stream(pushed.id, &pushed.labels);
+            let stream = &mut self.streams[position];
             let rows = pushed.entries.clone().map(|entry| Row {
-                timestamp: held.batch.entries.refs[entry as usize].timestamp,
-                batch: number,
+                timestamp: buffered.batch.entries.refs[entry as usize].timestamp,
+                batch: index,
                 entry,
             });
             let added = rows::insert(
                 Arc::make_mut(&mut stream.rows),
-                &mut stream.newest,
+                &mut stream.newest_hashes,
                 rows,
                 &self.batches,
-                self.digests,
+                self.has_digests,
             );
             stream.bytes += added.bytes;
             stream.metadata_bytes += added.metadata_bytes;
@@ -295,41 +304,41 @@ impl Segment {
             inserted.entries += added.entries;
             inserted.bytes += added.bytes;
             inserted.duplicates += pushed.entries.len() as u64 - added.entries;
-            inserted.new_streams += usize::from(new);
-            renewed += added.renewed;
+            inserted.new_streams += usize::from(is_new);
+            refreshed += added.refreshed;
         }
         self.entries += inserted.entries;
         if inserted.entries > 0 {
-            self.memory_bytes += held.reserved_bytes();
+            self.memory_bytes += buffered.reserved_bytes();
             return inserted;
         }
-        // No row points to the batch.
+        // All entries were duplicates, so no row refers to the batch.
         let batches = &mut Arc::make_mut(&mut self.batches).0;
         batches.pop();
-        if renewed > 0 {
-            let held = held.without_entries();
-            self.stamps_bytes += size_of::<HeldBatch>() + size_of_val(&*held.batch.streams);
-            batches.push(Arc::new(held));
-        } else if self.digests
-            && let Some(push) = held.stamp.push().filter(|_| !held.stamp.partial)
+        if refreshed > 0 {
+            let buffered = buffered.without_entries();
+            self.unreserved_bytes += size_of::<BufferedBatch>() + size_of_val(&*buffered.batch.streams);
+            batches.push(Arc::new(buffered));
+        } else if self.has_digests
+            && let Some(push) = buffered.stamp.push_id().filter(|_| !buffered.stamp.partial)
         {
-            let streams: Vec<StreamId> = held.batch.streams.iter().map(|s| s.id).collect();
-            self.stamps_bytes += size_of::<(PushId, Vec<StreamId>)>() + size_of_val(&*streams);
-            self.repeated.push((push, streams));
+            let streams: Vec<StreamId> = buffered.batch.streams.iter().map(|s| s.id).collect();
+            self.unreserved_bytes += size_of::<(PushId, Vec<StreamId>)>() + size_of_val(&*streams);
+            self.duplicate_pushes.push((push, streams));
         }
         inserted
     }
 
-    /// Returns the index of the stream, which is added if it is new, and true if it is.
-    fn stream(&mut self, id: StreamId, labels: &Labels) -> (usize, bool) {
+    /// Returns the stream's index, and whether the stream had to be added.
+    fn get_or_insert_stream(&mut self, id: StreamId, labels: &Labels) -> (usize, bool) {
         let next = self.streams.len() as u32;
-        let mut at = *self.by_id.entry(id).or_insert(next);
-        while at != next {
-            let stream = &mut self.streams[at as usize];
+        let mut position = *self.by_id.entry(id).or_insert(next);
+        while position != next {
+            let stream = &mut self.streams[position as usize];
             if stream.labels == *labels {
-                return (at as usize, false);
+                return (position as usize, false);
             }
-            at = *stream.collision.get_or_insert(next);
+            position = *stream.next_collision.get_or_insert(next);
         }
         self.streams.push(StreamRows {
             id,
@@ -338,118 +347,119 @@ impl Segment {
             bytes: 0,
             metadata_bytes: 0,
             digest: Digest::default(),
-            collision: None,
-            newest: rows::NewestHashes::default(),
+            next_collision: None,
+            newest_hashes: rows::NewestHashes::default(),
         });
         (next as usize, true)
     }
 
-    /// Returns a copy of the segment for readers. It shares batches and rows with this one.
-    pub fn frozen(&self) -> Segment {
+    /// Returns an immutable view for readers, which shares batches and rows with this segment.
+    pub fn read_view(&self) -> Segment {
         Segment {
             batches: self.batches.clone(),
-            streams: self.streams.iter().map(StreamRows::frozen).collect(),
+            streams: self.streams.iter().map(StreamRows::read_view).collect(),
             by_id: FxHashMap::default(),
-            lsns: self.lsns,
-            seconds: self.seconds,
+            lsn_range: self.lsn_range,
+            received_range: self.received_range,
             memory_bytes: self.memory_bytes,
-            stamps_bytes: self.stamps_bytes,
+            unreserved_bytes: self.unreserved_bytes,
             entries: self.entries,
-            digests: self.digests,
-            repeated: Vec::new(),
+            has_digests: self.has_digests,
+            duplicate_pushes: Vec::new(),
         }
     }
 
-    /// Returns the selected rows as a segment. Nothing of the lines is copied.
-    pub fn only(&self, selection: &[StreamSelection]) -> Segment {
-        let mut part = Segment::new(self.digests);
-        part.batches = self.batches.clone();
-        (part.lsns, part.seconds) = (self.lsns, self.seconds);
-        for StreamSelection { stream, batches, is_whole } in selection {
+    /// Returns a segment with only the selected rows. Lines are not copied.
+    pub fn select(&self, selection: &[StreamSelection]) -> Segment {
+        let mut subset = Segment::new(self.has_digests);
+        subset.batches = self.batches.clone();
+        (subset.lsn_range, subset.received_range) = (self.lsn_range, self.received_range);
+        for StreamSelection { stream, batches, is_complete } in selection {
             let stream = &self.streams[*stream as usize];
-            if *is_whole {
-                part.entries += stream.rows.len() as u64;
-                part.streams.push(stream.frozen());
+            if *is_complete {
+                subset.entries += stream.rows.len() as u64;
+                subset.streams.push(stream.read_view());
             } else {
                 let is_selected =
-                    |row: &&Row| batches.binary_search(&self.batches.last_with(row, Lsn::MAX)).is_ok();
+                    |row: &&Row| batches.binary_search(&self.batches.latest_batch(row, Lsn::MAX)).is_ok();
                 let rows: Vec<Row> = stream.rows.iter().filter(is_selected).copied().collect();
-                part.add_rows(stream, rows);
+                subset.add_rows(stream, rows);
             }
         }
-        part
+        subset
     }
 
-    /// Returns a segment of the streams with these indexes.
-    pub fn with_streams(&self, numbers: impl IntoIterator<Item = u32>) -> Segment {
-        let mut part = Segment { memory_bytes: self.memory_bytes, ..Segment::new(self.digests) };
-        part.batches = self.batches.clone();
-        (part.lsns, part.seconds) = (self.lsns, self.seconds);
-        for number in numbers {
-            let stream = &self.streams[number as usize];
-            part.entries += stream.rows.len() as u64;
-            part.streams.push(stream.frozen());
+    /// Returns a segment with only the streams at `indexes`.
+    pub fn with_streams(&self, indexes: impl IntoIterator<Item = u32>) -> Segment {
+        let mut subset = Segment { memory_bytes: self.memory_bytes, ..Segment::new(self.has_digests) };
+        subset.batches = self.batches.clone();
+        (subset.lsn_range, subset.received_range) = (self.lsn_range, self.received_range);
+        for index in indexes {
+            let stream = &self.streams[index as usize];
+            subset.entries += stream.rows.len() as u64;
+            subset.streams.push(stream.read_view());
         }
-        part
+        subset
     }
 
-    /// Adds some rows of `stream`, a stream of another segment with the same batches. Does nothing for no rows.
+    /// Adds a subset of the rows of `stream`, which belongs to another segment with the same batches. Does
+    /// nothing if `rows` is empty.
     fn add_rows(&mut self, stream: &StreamRows, rows: Vec<Row>) {
         if rows.is_empty() {
             return;
         }
-        let (at, _) = self.stream(stream.id, &stream.labels);
-        let to = &mut self.streams[at];
+        let (position, _) = self.get_or_insert_stream(stream.id, &stream.labels);
+        let target = &mut self.streams[position];
         if rows.len() == stream.rows.len() {
-            *to = StreamRows { collision: to.collision, ..stream.frozen() };
+            *target = StreamRows { next_collision: target.next_collision, ..stream.read_view() };
         } else {
-            to.bytes = rows.iter().map(|r| self.batches.line_len(r)).sum();
-            to.metadata_bytes = rows.iter().map(|r| self.batches.metadata_text_len(r)).sum();
-            if self.digests {
-                rows.iter().for_each(|r| to.digest.add(self.batches.identity(r)));
+            target.bytes = rows.iter().map(|r| self.batches.line_len(r)).sum();
+            target.metadata_bytes = rows.iter().map(|r| self.batches.metadata_text_len(r)).sum();
+            if self.has_digests {
+                rows.iter().for_each(|r| target.digest.add(self.batches.identity(r)));
             }
-            to.rows = Arc::new(rows);
+            target.rows = Arc::new(rows);
         }
-        self.entries += to.rows.len() as u64;
+        self.entries += target.rows.len() as u64;
     }
 
-    /// Returns a segment of the rows that `stays` accepts. It gets the index of the stream and the row.
-    pub(crate) fn retained(&self, mut stays: impl FnMut(usize, &Row) -> bool) -> Segment {
-        let mut part = Segment::new(self.digests);
-        part.batches = self.batches.clone();
-        (part.lsns, part.memory_bytes) = (self.lsns, self.memory_bytes);
-        for (number, stream) in self.streams.iter().enumerate() {
-            let rows: Vec<Row> = stream.rows.iter().filter(|r| stays(number, r)).copied().collect();
-            for second in rows.iter().map(|r| self.batches.received(r, Lsn::MAX)) {
-                let known = part.seconds.unwrap_or((second, second));
-                part.seconds = Some((known.0.min(second), known.1.max(second)));
+    /// Returns a segment with the rows for which `predicate(stream index, row)` is true.
+    pub(crate) fn filter(&self, mut predicate: impl FnMut(usize, &Row) -> bool) -> Segment {
+        let mut subset = Segment::new(self.has_digests);
+        subset.batches = self.batches.clone();
+        (subset.lsn_range, subset.memory_bytes) = (self.lsn_range, self.memory_bytes);
+        for (index, stream) in self.streams.iter().enumerate() {
+            let rows: Vec<Row> = stream.rows.iter().filter(|r| predicate(index, r)).copied().collect();
+            for second in rows.iter().map(|r| self.batches.received_second(r, Lsn::MAX)) {
+                let range = subset.received_range.unwrap_or((second, second));
+                subset.received_range = Some((range.0.min(second), range.1.max(second)));
             }
-            part.add_rows(stream, rows);
+            subset.add_rows(stream, rows);
         }
-        part
+        subset
     }
 
-    /// Returns the pushes whose entries were all in the segment already, with their streams.
-    pub(crate) fn repeated(&self) -> &[(PushId, Vec<StreamId>)] {
-        &self.repeated
+    /// Returns the pushes that contained only duplicates, with their streams.
+    pub(crate) fn duplicate_pushes(&self) -> &[(PushId, Vec<StreamId>)] {
+        &self.duplicate_pushes
     }
 
-    /// Returns a segment without the entries that came last with log records up to `lsn`.
-    pub fn without(&self, lsn: Lsn) -> Segment {
-        let mut rest = Segment::new(self.digests);
-        let kept = |row: &&Row| self.batches.get(self.batches.last_with(row, Lsn::MAX)).lsn > lsn;
+    /// Returns a segment with only the entries whose latest copy was logged after `lsn`.
+    pub fn after_lsn(&self, lsn: Lsn) -> Segment {
+        let mut rest = Segment::new(self.has_digests);
+        let is_after = |row: &&Row| self.batches.get(self.batches.latest_batch(row, Lsn::MAX)).lsn > lsn;
         rest.batches = self.batches.clone();
         rest.memory_bytes = self.memory_bytes;
-        rest.seconds = self.seconds;
-        rest.lsns = self.lsns.filter(|l| l.1 > lsn).map(|l| (l.0.max(lsn + 1), l.1));
+        rest.received_range = self.received_range;
+        rest.lsn_range = self.lsn_range.filter(|l| l.1 > lsn).map(|l| (l.0.max(lsn + 1), l.1));
         for stream in &self.streams {
-            let rows: Vec<Row> = stream.rows.iter().filter(kept).copied().collect();
+            let rows: Vec<Row> = stream.rows.iter().filter(is_after).copied().collect();
             rest.add_rows(stream, rows);
         }
         rest
     }
 
-    /// Returns the streams in no order.
+    /// Returns the streams, unsorted.
     pub fn streams(&self) -> &[StreamRows] {
         &self.streams
     }
@@ -459,24 +469,24 @@ impl Segment {
         &self.batches
     }
 
-    /// Returns the first and the last LSN of the batches, those included that brought nothing new.
-    pub fn lsns(&self) -> Option<(Lsn, Lsn)> {
-        self.lsns
+    /// Returns the first and last LSN, including batches that contained only duplicates.
+    pub fn lsn_range(&self) -> Option<(Lsn, Lsn)> {
+        self.lsn_range
     }
 
-    /// Returns the lowest and the highest second of the stamps.
-    pub fn seconds(&self) -> Option<(i64, i64)> {
-        self.seconds
+    /// Returns the earliest and latest push stamp, in Unix seconds.
+    pub fn received_range(&self) -> Option<(i64, i64)> {
+        self.received_range
     }
 
-    /// Returns the bytes that the segment holds of the memory budget.
+    /// Returns the bytes reserved from the memory budget.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
-    /// Returns the bytes that the segment takes, those included that hold nothing of the budget.
-    pub(crate) fn all_bytes(&self) -> usize {
-        self.memory_bytes + self.stamps_bytes
+    /// Returns the segment's size in bytes, including memory that is not charged to the budget.
+    pub(crate) fn total_bytes(&self) -> usize {
+        self.memory_bytes + self.unreserved_bytes
     }
 
     /// Returns the number of entries.
@@ -484,13 +494,14 @@ impl Segment {
         self.entries
     }
 
-    /// Returns true if no batch was ever inserted.
+    /// Returns `true` if the segment spans no WAL records.
     pub fn is_empty(&self) -> bool {
-        self.lsns.is_none()
+        self.lsn_range.is_none()
     }
 
-    /// Returns the rows of each UTC day, with streams in the order of blocks: by labels, then id.
-    pub fn days(&self) -> BTreeMap<i32, Vec<DayRows>> {
+    /// Partitions the rows by UTC day (days since the Unix epoch). Streams are sorted as in blocks: by
+    /// labels, then ID.
+    pub fn rows_by_day(&self) -> BTreeMap<i32, Vec<DayRows>> {
         let mut order: Vec<usize> = (0..self.streams.len()).collect();
         order.sort_unstable_by(|a, b| {
             let (a, b) = (&self.streams[*a], &self.streams[*b]);
@@ -501,7 +512,7 @@ impl Segment {
             let rows = &self.streams[stream].rows;
             let mut start = 0;
             while let Some(first) = rows.get(start) {
-                let day = day_of(first.timestamp);
+                let day = epoch_day(first.timestamp);
                 let day_end = (i64::from(day) + 1).saturating_mul(DAY);
                 let len = rows[start..].partition_point(|r| r.timestamp < day_end).max(1);
                 days.entry(day).or_default().push(DayRows { stream, rows: start..start + len });
@@ -512,13 +523,13 @@ impl Segment {
     }
 }
 
-/// Returns roughly the bytes of memory that a batch takes in a segment: its buffers, its rows with room to grow, notes of
-/// entries that come again, its streams, and the rounding of the allocator.
+/// Estimates the memory that a batch uses in a segment, in bytes: buffers, rows with spare capacity,
+/// duplicate tracking, streams and allocator overhead.
 pub fn memory_cost(batch: &Batch) -> usize {
-    const STREAM_BYTES: usize = 256;
+    const STREAM_OVERHEAD_BYTES: usize = 256;
     let compressed = batch.entries.compressed.as_ref().map_or(0, bytes::Bytes::len);
     let rows = batch.entries.refs.len() * (size_of::<Row>() * 3 / 2 + size_of::<AtomicU32>());
-    let streams: usize = batch.streams.iter().map(|s| STREAM_BYTES + s.labels.packed().len()).sum();
-    let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<HeldBatch>();
+    let streams: usize = batch.streams.iter().map(|s| STREAM_OVERHEAD_BYTES + s.labels.packed().len()).sum();
+    let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();
     bytes + bytes / 16
 }

@@ -1,4 +1,4 @@
-//! The ingester as a service: start, push, flush, shutdown.
+//! The [`Ingester`] service: startup, shutdown, and the RPC handlers for pushes, queries and flushes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use prometheus::Registry;
 use skald_model::time::SECOND;
 use skald_model::{EntryHash, Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TenantLimits};
-use skald_rpc::ingester::{FlushProgress, HeldStreams, IngesterPush, MemorySource};
-use skald_rpc::memory::{QueryMemory, STEP_BYTES};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
+use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
@@ -23,21 +23,26 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::core::{AdmittedPush, Core};
 use crate::instance::Instance;
-use crate::log::Log;
 use crate::metrics::Metrics;
+use crate::optional_wal::OptionalWal;
 use crate::patterns::Patterns;
 use crate::table::Table;
-use crate::tail::Workers;
+use crate::tail::TailExecutor;
+use crate::takeover::ReplicaRanker;
 use crate::wal::{self, Wal};
-use crate::writers::Writers;
 use crate::{flush, housekeeping, query, replay, tail, write_through};
 
-/// The time that flushes and queries have to end when the ingester shuts down.
-const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(30);
-/// The time in which the store of the tables has to answer if it is there, and the pause between two questions.
-const STORE_ANSWER: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+/// How long shutdown waits for background tasks to finish.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of one object store health probe.
+const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay between object store health probes.
+const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An ingester: takes pushes in, keeps their entries until the table has them, and answers queries over them.
+/// Accepts pushes, buffers their entries until they are flushed, and serves queries over the buffered
+/// entries.
+///
+/// Requests are served through the [`skald_rpc::Ingester`] trait.
 pub struct Ingester {
     pub(crate) core: Arc<Core>,
     tasks: Tasks,
@@ -46,35 +51,38 @@ pub struct Ingester {
     query_memory: QueryMemory,
 }
 
-/// An error that keeps an ingester from starting.
+/// An error from [`Ingester::start`].
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The write-ahead log can't be opened or read.
+    /// The WAL cannot be opened or read.
     #[error(transparent)]
     Wal(#[from] wal::Error),
-    /// The entries of the log can't be brought back into memory.
+    /// WAL replay failed.
     #[error(transparent)]
     Replay(#[from] Error),
-    /// Metrics are registered already.
-    #[error("failed to register the metrics of the ingester: {0}")]
+    /// The metrics are already registered.
+    #[error("failed to register ingester metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }
 
-/// The health of an ingester, for readiness and status pages.
+/// Ingester health, for readiness checks and status pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The reason why pushes are refused, if they are. The ingester is not ready then.
-    pub refusing: Option<String>,
-    /// The tenants whose last flush failed, with the reason. Their entries are safe, but memory and log grow.
+    /// Why all pushes are being rejected. If set, the ingester is not ready.
+    pub rejection_reason: Option<String>,
+    /// Tenants whose last flush failed, with the error message. Their entries are safe, but memory use and
+    /// the WAL keep growing.
     pub failing_flushes: Vec<(TenantId, String)>,
 }
 
 impl Ingester {
-    /// Opens the log, replays it, and starts taking pushes in.
+    /// Opens and replays the WAL, and starts the background tasks.
     ///
-    /// The memory of queries is counted against `query_memory`. `open_table` gets the identity under which flushes are
-    /// committed. `writers` tells which streams the ingester writes; it returns `None` if no other ingester keeps the
-    /// same streams.
+    /// Queries reserve their memory from `query_memory`. `open_table` and `make_ranker` receive the identity
+    /// under which this ingester commits. `make_ranker` returns `None` if streams are not replicated.
+    ///
+    /// # Errors
+    /// Fails if the WAL cannot be opened or replayed, or if the metrics are already registered.
     pub async fn start(
         config: Config,
         query_memory: QueryMemory,
@@ -82,31 +90,36 @@ impl Ingester {
         limits: Arc<dyn TenantLimits>,
         registry: &Registry,
         open_table: impl FnOnce(&Instance) -> Arc<dyn Table>,
-        writers: impl FnOnce(&Instance) -> Option<Arc<dyn Writers>>,
+        make_ranker: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaRanker>>,
     ) -> std::result::Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry)?;
-        let (instance, log, replay) = open_log(&config, &metrics)?;
+        let (instance, log, replay) = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
         let dir = config.wal.enabled.then_some(config.wal.dir.as_path());
-        let (patterns, mining) =
+        let (patterns, mining_queue) =
             config.patterns.enabled.then(|| Patterns::open(&config.patterns, dir, &metrics.patterns)).unzip();
-        let (core, flushes) =
-            Core::new(config, clock, limits, metrics, log, table, patterns, writers(&instance));
+        let (core, flush_rx) =
+            Core::new(config, clock, limits, metrics, log, table, patterns, make_ranker(&instance));
         let tasks = Tasks::new();
-        if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining) {
+        if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining_queue) {
             let clock = core.clock.clone();
-            let erasing =
-                patterns.clone().erase_deleted(core.table.clone(), clock.clone(), core.config.flush_interval);
-            tasks.spawn_cancellable("ingester-pattern-deletes", erasing);
+            let delete_loop = patterns.clone().run_delete_loop(
+                core.table.clone(),
+                clock.clone(),
+                core.config.flush_interval,
+            );
+            tasks.spawn_cancellable("ingester-pattern-deletes", delete_loop);
             tasks.spawn("ingester-patterns", move |token| patterns.run(queue, clock, token));
         }
-        let queue = Arc::new(tokio::sync::Mutex::new(flushes));
-        for n in 0..flush::workers(&core.config) {
+        let queue = Arc::new(tokio::sync::Mutex::new(flush_rx));
+        for n in 0..flush::worker_count(&core.config) {
             let (core, queue) = (core.clone(), queue.clone());
-            tasks.spawn(format!("ingester-flush-{n}"), move |token| flush::work(core, queue, token));
+            tasks.spawn(format!("ingester-flush-{n}"), move |token| flush::run_worker(core, queue, token));
         }
-        let writing = core.clone();
-        tasks.spawn("ingester-write-through", move |token| write_through::work(writing, token));
+        let write_through_core = core.clone();
+        tasks.spawn("ingester-write-through", move |token| {
+            write_through::run_scheduler(write_through_core, token)
+        });
         let pool = Arc::new(WorkPool::new(core.config.concurrent_queries.max(1)));
         let ingester = Arc::new(Self { core, tasks, instance, pool, query_memory });
         if let Some(replay) = replay
@@ -115,9 +128,9 @@ impl Ingester {
             ingester.stop().await;
             return Err(e.into());
         }
-        if !ingester.core.unusable.held_back().is_empty() {
+        if !ingester.core.unusable_tables.unreplayed_tenants().is_empty() {
             let core = ingester.core.clone();
-            ingester.tasks.spawn("ingester-held-back", move |token| replay::keep_trying(core, token));
+            ingester.tasks.spawn("ingester-held-back", move |token| replay::retry_deferred(core, token));
         }
         let core = ingester.core.clone();
         ingester.tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
@@ -131,51 +144,54 @@ impl Ingester {
         Ok(ingester)
     }
 
-    /// Returns the identity of the ingester in commits and file names.
+    /// Returns the identity that the ingester uses in commits and block names.
     pub fn instance(&self) -> &Instance {
         &self.instance
     }
 
-    /// Returns the health of the ingester.
+    /// Returns the current health status.
     pub fn status(&self) -> Status {
-        let refusing = self.core.refusal().map(|e| e.message);
-        let failing = |t: &Arc<crate::tenant::Tenant>| {
+        let rejection_reason = self.core.rejection().map(|e| e.message);
+        let flush_failure = |t: &Arc<crate::tenant::Tenant>| {
             let error = t.progress().borrow().error.clone();
             error.map(|e| (t.id.clone(), e.message))
         };
-        Status { refusing, failing_flushes: self.core.all().iter().filter_map(failing).collect() }
+        Status {
+            rejection_reason,
+            failing_flushes: self.core.all_tenants().iter().filter_map(flush_failure).collect(),
+        }
     }
 
-    /// Ends all live tails. Their readers in other processes would otherwise keep connections open, for which the
-    /// shutdown waits.
-    pub fn end_tails(&self) {
-        self.core.tails.end();
+    /// Closes all live tails and rejects new ones. Otherwise their open connections would block a graceful
+    /// shutdown.
+    pub fn close_tails(&self) {
+        self.core.tails.close();
     }
 
-    /// Refuses pushes until [`Ingester::take_pushes`] is called, because those who answer queries may not know this ingester
-    /// yet. Queries are answered.
-    pub fn wait_to_take_pushes(&self) {
+    /// Rejects pushes until [`Ingester::finish_joining`] is called, because query frontends may not have
+    /// discovered this ingester yet. Queries are still served.
+    pub fn begin_joining(&self) {
         self.core.joining.store(true, Ordering::Release);
     }
 
-    /// Takes pushes from now on.
-    pub fn take_pushes(&self) {
+    /// Starts accepting pushes after [`Ingester::begin_joining`].
+    pub fn finish_joining(&self) {
         self.core.joining.store(false, Ordering::Release);
     }
 
-    /// Refuses pushes from now on, so that everything in memory can be flushed. Queries are still answered.
-    pub fn refuse_pushes(&self) {
-        self.core.closing.store(true, Ordering::Release);
+    /// Permanently rejects pushes, so that all buffered entries can be flushed. Queries are still served.
+    pub fn reject_pushes(&self) {
+        self.core.shutting_down.store(true, Ordering::Release);
     }
 
-    /// Stops the ingester: refuses pushes, flushes if the configuration says so or there is no log, ends all tasks, and
-    /// closes the log.
+    /// Shuts down gracefully: rejects pushes, flushes if `flush_on_shutdown` is set or the WAL is disabled,
+    /// stops all tasks, and closes the WAL.
     pub async fn shutdown(&self) {
-        self.refuse_pushes();
-        if self.core.config.flushes_at_end() {
+        self.reject_pushes();
+        if self.core.config.should_flush_on_shutdown() {
             let outcome = tokio::select! {
-                outcome = flush::flush_now(&self.core, self.core.all()) => outcome,
-                error = self.store_is_gone() => Err(error),
+                outcome = flush::flush_now(&self.core, self.core.all_tenants()) => outcome,
+                error = self.wait_for_store_outage() => Err(error),
             };
             if let Err(error) = outcome {
                 tracing::error!(%error, "failed to flush at shutdown");
@@ -184,96 +200,99 @@ impl Ingester {
         self.stop().await;
     }
 
-    /// Returns once the store of the tables has not answered for `ingester.lifecycler.store_timeout`. Who leaves should not
-    /// wait for it any longer.
-    pub async fn store_is_gone(&self) -> Error {
-        let (answer_time, pause) = STORE_ANSWER;
+    /// Probes the object store, and returns an error once it has been unreachable for
+    /// `ingester.lifecycler.store_timeout`. Callers race this against their final flush, so that an outage
+    /// cannot block shutdown.
+    pub async fn wait_for_store_outage(&self) -> Error {
         let timeout = self.core.config.lifecycler.store_timeout;
-        let mut answered = Instant::now();
+        let mut last_success = Instant::now();
         loop {
-            match tokio::time::timeout(answer_time, self.core.table.is_reachable()).await {
-                Ok(true) => answered = Instant::now(),
-                Ok(false) | Err(_) if answered.elapsed() >= timeout => {
+            match tokio::time::timeout(STORE_PROBE_TIMEOUT, self.core.table.is_reachable()).await {
+                Ok(true) => last_success = Instant::now(),
+                Ok(false) | Err(_) if last_success.elapsed() >= timeout => {
                     return Error::unavailable(format!(
-                        "the object store has not answered for {timeout:?} (ingester.lifecycler.store_timeout)"
+                        "object store unreachable for {timeout:?} (ingester.lifecycler.store_timeout)"
                     ));
                 }
                 Ok(false) | Err(_) => {}
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(STORE_PROBE_INTERVAL).await;
         }
     }
 
     pub(crate) async fn stop(&self) {
-        self.tasks.shutdown(SHUTDOWN_DEADLINE).await;
+        self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         let core = self.core.clone();
         let closed = skald_runtime::blocking(move || core.log.wal().map(Wal::close)).await;
         if let Err(error) = closed {
-            tracing::error!(%error, "closing the log panicked");
+            tracing::error!(%error, "task panicked while closing the WAL");
         }
-        self.instance.release();
+        self.instance.unlock();
     }
 
-    /// Refuses a stamp that is far from this ingester's clock, because replicas decide by stamps when to write their
-    /// segments.
+    /// Rejects a stamp whose clock skew exceeds one epoch, because replicas schedule their flushes by stamp.
     fn check_stamp(&self, stamp: &PushStamp) -> Result<()> {
-        let own = self.core.clock.now().div_euclid(SECOND);
-        let off = stamp.second.abs_diff(own);
-        let max = self.core.config.flush_interval.as_secs().max(1);
-        if off > max {
+        let now = self.core.clock.now().div_euclid(SECOND);
+        let skew = stamp.second.abs_diff(now);
+        let max_skew = self.core.config.flush_interval.as_secs().max(1);
+        if skew > max_skew {
             return Err(Error::unavailable(format!(
-                "push is stamped {off} s away from the clock of this ingester, which takes at most {max} s \
-                 (ingester.flush_interval); check that the clocks of distributors and ingesters agree"
+                "push stamp differs from the ingester's clock by {skew} s, maximum is {max_skew} s \
+                 (ingester.flush_interval); check for clock skew between distributors and ingesters"
             )));
         }
         Ok(())
     }
 }
 
-fn open_log(
+fn open_wal(
     config: &Config,
     metrics: &Metrics,
-) -> std::result::Result<(Instance, Log, Option<wal::Replay>), wal::Error> {
+) -> std::result::Result<(Instance, OptionalWal, Option<wal::Replay>), wal::Error> {
     if !config.wal.enabled {
-        tracing::warn!("the write-ahead log is off: a crash loses what was not flushed");
-        return Ok((Instance::without_log(&config.instance_id), Log::Off(AtomicU64::new(1)), None));
+        tracing::warn!("write-ahead log is disabled, a crash will lose unflushed entries");
+        return Ok((
+            Instance::without_wal(&config.instance_id),
+            OptionalWal::Disabled(AtomicU64::new(1)),
+            None,
+        ));
     }
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
-    instance.lineage.begin(replay.oldest_lsn(), wal.first_lsn());
+    instance.lineage.start_incarnation(replay.oldest_lsn(), wal.first_lsn());
     instance.lineage.write(&config.wal.dir)?;
-    Ok((instance, Log::On(wal), Some(replay)))
+    Ok((instance, OptionalWal::Enabled(wal), Some(replay)))
 }
 
 #[async_trait]
 impl skald_rpc::Ingester for Ingester {
     async fn push(&self, push: IngesterPush) -> Result<()> {
-        if let Some(refusal) = self.core.refusal() {
-            return Err(refusal);
+        if let Some(rejection) = self.core.rejection() {
+            return Err(rejection);
         }
         if self.core.joining.load(Ordering::Acquire) {
-            return Err(Error::unavailable("ingester is joining the cluster and takes no pushes yet"));
+            return Err(Error::unavailable("ingester is joining the cluster and does not accept pushes yet"));
         }
-        self.core.unusable.check(&push.tenant)?;
+        self.core.unusable_tables.check(&push.tenant)?;
         self.check_stamp(&push.stamp)?;
         let IngesterPush { tenant, stamp, batch, write_through } = push;
         if batch.entries.refs.is_empty() {
             return Ok(());
         }
-        let reservation = self.core.reserve(&batch).await?;
+        let reservation = self.core.reserve_memory(&batch).await?;
         let record = self.core.log.admit(&tenant, &stamp, &batch).await?;
         let batch = Arc::try_unwrap(batch).unwrap_or_else(|shared| (*shared).clone());
-        let (of_tenant, outcome) =
+        let (tenant_state, outcome) =
             self.core.append(&tenant, AdmittedPush { batch, stamp, reservation, record })?;
         if let Some(ack) = outcome.ack {
             let logged = ack.wait().await;
-            self.core.take_in(&of_tenant);
+            self.core.apply_logged(&tenant_state);
             logged?;
         }
         if let Some(lsn) = outcome.lsn.filter(|_| write_through) {
-            write_through::until_written(&self.core, &tenant, lsn).await?;
+            write_through::wait_until_flushed(&self.core, &tenant, lsn).await?;
         }
-        outcome.refusal.map_or(Ok(()), Err)
+        outcome.rejection.map_or(Ok(()), Err)
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
@@ -281,38 +300,40 @@ impl skald_rpc::Ingester for Ingester {
         if segments.is_empty() || task.range.is_empty() {
             return Ok(LogResult::default());
         }
-        let (tenant, mut share) = (task.tenant.clone(), self.query_memory.share_of(&task.tenant));
-        let mut of_query = self.query_memory.share_of(&tenant);
-        share.resize(STEP_BYTES).await?;
+        let tenant = task.tenant.clone();
+        let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
+        let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
+        scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
         let scan = move |cancelled: &Cancellation| {
-            let (query, bytes) = query::parse_log(&task.query, share.bounds())?;
-            of_query.grow_to(bytes)?;
-            query::query_logs(&segments, &query, &task, &mut share, cancelled)
+            let (query, bytes) = query::parse_log(&task.query, scan_reservation.bounds())?;
+            query_reservation.grow_to(bytes)?;
+            query::query_logs(&segments, &query, &task, &mut scan_reservation, cancelled)
         };
-        let (mut result, waited) = self.pool.run_for(&tenant, scan).await?;
-        result.stats.queue_seconds += waited;
+        let (mut result, queue_seconds) = self.pool.run_for(&tenant, scan).await?;
+        result.stats.queue_seconds += queue_seconds;
         Ok(result)
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         let segments = self.core.visible_at(&task.tenant, source.version).await?;
-        let (tenant, mut share) = (task.tenant.clone(), self.query_memory.share_of(&task.tenant));
-        let mut of_query = self.query_memory.share_of(&tenant);
-        share.resize(STEP_BYTES).await?;
+        let tenant = task.tenant.clone();
+        let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
+        let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
+        scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
         let scan = move |cancelled: &Cancellation| {
-            let (query, bytes) = query::parse_metric(&task.query, share.bounds())?;
-            of_query.grow_to(bytes)?;
-            query::query_metric(&segments, &query, &task, &source, &mut share, cancelled)
+            let (query, bytes) = query::parse_metric(&task.query, scan_reservation.bounds())?;
+            query_reservation.grow_to(bytes)?;
+            query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancelled)
         };
-        let (mut result, waited) = self.pool.run_for(&tenant, scan).await?;
-        result.stats.queue_seconds += waited;
+        let (mut result, queue_seconds) = self.pool.run_for(&tenant, scan).await?;
+        result.stats.queue_seconds += queue_seconds;
         Ok(result)
     }
 
-    async fn streams(&self, task: StreamsTask, version: i64) -> Result<HeldStreams> {
+    async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
         let segments = self.core.visible_at(&task.tenant, version).await?;
         if segments.is_empty() || task.range.is_empty() {
-            return Ok(HeldStreams::default());
+            return Ok(IngesterStreams::default());
         }
         let tenant = task.tenant.clone();
         let find = move |cancelled: &Cancellation| query::streams(&segments, &task, cancelled);
@@ -323,18 +344,23 @@ impl skald_rpc::Ingester for Ingester {
         &self,
         task: IdentitiesTask,
         version: i64,
-        cut: u64,
+        read_lsn: u64,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
         let segments = self.core.visible_at(&task.tenant, version).await?;
         let tenant = task.tenant.clone();
-        let find = move |cancelled: &Cancellation| query::identities(&segments, &task, cut, cancelled);
+        let find = move |cancelled: &Cancellation| query::identities(&segments, &task, read_lsn, cancelled);
         Ok(self.pool.run_for(&tenant, find).await?.0)
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
         let oldest = |t: &Arc<crate::tenant::Tenant>| t.lock().oldest_second();
-        let oldest_stamp =
-            self.core.all().iter().filter_map(oldest).chain(self.core.unusable.oldest_second()).min();
+        let oldest_stamp = self
+            .core
+            .all_tenants()
+            .iter()
+            .filter_map(oldest)
+            .chain(self.core.unusable_tables.oldest_unreplayed_second())
+            .min();
         Ok(FlushProgress { name: self.instance.id.clone(), oldest_stamp })
     }
 
@@ -358,28 +384,28 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
-        if let Some(refusal) = self.core.refusal() {
-            return Err(refusal);
+        if let Some(rejection) = self.core.rejection() {
+            return Err(rejection);
         }
-        let workers = Workers {
+        let executor = TailExecutor {
             pool: self.pool.clone(),
             tenant: task.tenant.clone(),
             bounds: self.query_memory.bounds(),
         };
-        let (text, bounds) = (task.query.clone(), workers.bounds);
-        let parse = move |_: &Cancellation| query::parse_log(&text, bounds);
+        let (query_text, bounds) = (task.query.clone(), executor.bounds);
+        let parse = move |_: &Cancellation| query::parse_log(&query_text, bounds);
         let ((query, bytes), _) = self.pool.run_for(&task.tenant, parse).await?;
-        let mut of_query = self.query_memory.share_of(&task.tenant);
-        of_query.resize(bytes).await?;
+        let mut query_reservation = self.query_memory.new_tenant_reservation(&task.tenant);
+        query_reservation.resize(bytes).await?;
         let (config, metrics) = (&self.core.config, &self.core.metrics);
-        let tails_max = self.core.limits.of(&task.tenant).max_concurrent_tail_requests;
-        let bytes_max = config.tail_buffer_bytes as usize;
-        let (subscription, inbox) = self.core.tails.subscribe(&task.tenant, tails_max, bytes_max, metrics)?;
-        let (writer, reader) = buffer(bytes_max);
+        let max_tails = self.core.limits.for_tenant(&task.tenant).max_concurrent_tail_requests;
+        let max_bytes = config.tail_buffer_bytes as usize;
+        let (subscription, inbox) = self.core.tails.subscribe(&task.tenant, max_tails, max_bytes, metrics)?;
+        let (writer, reader) = buffer(max_bytes);
         let metrics = metrics.clone();
         self.tasks.spawn("ingester-tail", move |token| async move {
-            tail::run(inbox, query, writer, metrics, workers, token).await;
-            drop(of_query);
+            tail::run(inbox, query, writer, metrics, executor, token).await;
+            drop(query_reservation);
         });
         Ok(Box::pin(tail::SubscribedReader::new(reader, subscription)))
     }
@@ -401,12 +427,12 @@ impl skald_rpc::Ingester for Ingester {
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
         let tenants = match &tenant {
-            Some(id) => self.core.known(id).into_iter().collect(),
-            None => self.core.all(),
+            Some(id) => self.core.get_tenant(id).into_iter().collect(),
+            None => self.core.all_tenants(),
         };
-        let is_asked = |id: &TenantId| tenant.as_ref().is_none_or(|tenant| tenant == id);
-        let held_back = self.core.unusable.held_back().into_iter().find(is_asked);
+        let is_requested = |id: &TenantId| tenant.as_ref().is_none_or(|tenant| tenant == id);
+        let unreplayed = self.core.unusable_tables.unreplayed_tenants().into_iter().find(is_requested);
         flush::flush_now(&self.core, tenants).await?;
-        held_back.map_or(Ok(()), |tenant| self.core.unusable.check_replayed(&tenant))
+        unreplayed.map_or(Ok(()), |tenant| self.core.unusable_tables.check_replayed(&tenant))
     }
 }

@@ -1,4 +1,4 @@
-//! The interface to the tables that an ingester writes to.
+//! The [`Table`] trait: the storage interface that the ingester flushes to.
 
 use std::sync::Arc;
 
@@ -7,72 +7,81 @@ use skald_model::{Result, TenantId};
 use skald_removal::CompiledDelete;
 use skald_storage::block::PushList;
 
-use crate::push_lists::PushLists;
+use crate::push_lists::PushListCache;
 use crate::segment::Segment;
 use crate::wal::Lsn;
 
-/// Which records of an ingester's log a table has.
+/// How much of this ingester's WAL a tenant's table contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TableCoverage {
-    /// The newest version of the table; −1 while there is no table.
+pub struct TableWatermark {
+    /// The latest table version, or -1 if the table does not exist.
     pub version: i64,
-    /// The table has all of the tenant's records up to this one.
-    pub covered: Option<Lsn>,
+    /// All of the tenant's records up to and including this LSN are flushed. `None` if no such LSN is known.
+    pub flushed_lsn: Option<Lsn>,
 }
 
-/// A part of a sealed segment on its way to the table: all of it where one ingester keeps each entry.
+/// The part of a sealed segment that one commit writes. Without replication, it is the whole segment.
 #[derive(Clone, Debug)]
 pub struct FlushPart {
-    /// The entries of the part.
+    /// The entries to write.
     pub segment: Arc<Segment>,
-    /// A number made of the part's streams and records: equal for equal parts, different for others of one segment.
-    pub name: u64,
-    /// The number of file names that were given up before, because the part could not be committed for too long.
+    /// Hash of the part's streams and LSNs, used in block names. Stable across retries, and distinct from the
+    /// other parts of the segment.
+    pub fingerprint: u64,
+    /// How many block names were abandoned because the commit kept failing for `flush_abandon_after`.
     pub attempt: u32,
-    /// The pushes that the block lists for other replicas. `None` if there are none.
+    /// The push list that tells other replicas which pushes the part contains. `None` without replication.
     pub pushes: Option<PushList>,
-    /// The records that the table covers once it has this part.
-    pub coverage: PartCoverage,
+    /// The flush watermark after this part is committed.
+    pub watermark: PartWatermark,
 }
 
-/// The records of the log that a table covers once it has a part of a segment.
+/// How committing a [`FlushPart`] affects the flush watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PartCoverage {
-    /// All records up to this one, those of the part included.
+pub enum PartWatermark {
+    /// The part completes the oldest sealed segment and advances the watermark to this LSN.
     Complete(Lsn),
-    /// All records up to this one, as before. Other streams of the segment are not in the table yet.
+    /// The watermark stays at this LSN, because other streams or an older segment are still unflushed.
     Partial(Option<Lsn>),
 }
 
-/// The tables that segments are flushed to.
+/// The tenants' tables, as seen by one ingester.
 #[async_trait]
 pub trait Table: Send + Sync + 'static {
-    /// Returns the coverage of the tenant's table, at least as new as when this was called.
-    async fn coverage(&self, tenant: &TenantId) -> Result<TableCoverage>;
+    /// Returns the tenant's flush watermark. It reflects all commits that completed before the call.
+    async fn watermark(&self, tenant: &TenantId) -> Result<TableWatermark>;
 
-    /// Adds to `lists` the lists that it lacks, of blocks with entries received in second `since` or later. Returns the
-    /// coverage of a version that has all of these blocks, at least as new as when this was called.
-    async fn read_lists(&self, tenant: &TenantId, lists: &mut PushLists, since: i64)
-    -> Result<TableCoverage>;
-
-    /// Writes a part of a segment and commits it. Returns a version that has it.
+    /// Adds to `lists` the uncached push lists of blocks with entries received in or after the Unix second
+    /// `since`.
     ///
-    /// After an error the commit may have taken place all the same. [`Table::read_lists`] tells.
+    /// Returns the watermark of a table version that contains all of these blocks, and all commits that
+    /// completed before the call.
+    async fn read_push_lists(
+        &self,
+        tenant: &TenantId,
+        lists: &mut PushListCache,
+        since: i64,
+    ) -> Result<TableWatermark>;
+
+    /// Writes and commits `part`. Returns a table version that contains it.
+    ///
+    /// # Errors
+    /// The commit may have succeeded despite an error. Call [`Table::read_push_lists`] to find out.
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64>;
 
-    /// Returns the delete requests that queries of the tenant apply.
+    /// Returns the delete requests that the tenant's queries must apply.
     async fn delete_requests(&self, _tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
         Ok(Arc::default())
     }
 
-    /// Returns true if the store of the tables answers.
+    /// Returns `true` if the object store responds.
     async fn is_reachable(&self) -> bool {
         true
     }
 
-    /// Returns the second of the newest delete request of the tenant that is no longer remembered; 0 when none was
-    /// forgotten. Entries received until then may have been deleted without anybody knowing.
-    async fn forgotten(&self, _tenant: &TenantId) -> Result<i64> {
+    /// Returns the Unix second of the tenant's newest expired delete request, or 0 if none has expired.
+    /// Entries received up to that second may have been deleted by a request that is no longer on record.
+    async fn delete_horizon(&self, _tenant: &TenantId) -> Result<i64> {
         Ok(0)
     }
 }

@@ -1,11 +1,11 @@
-//! Live tails: each appended batch goes by reference to the tails of its tenant.
+//! Live tailing: fans out each ingested batch, by reference, to the tails of its tenant.
 //!
-//! A push pays for one look at a counter, and for a reference in each tail's inbox if its tenant has tails. A task of
-//! each tail does the rest: labels, filters, the pipeline. Nothing waits for a tail. An inbox or an outgoing buffer
-//! without room loses entries, and the reader is told which.
+//! A push costs one atomic load if there are no tails, and otherwise one `Arc` clone per tail of its tenant.
+//! A task per tail evaluates the selector, line filters and pipeline. Tails never apply backpressure to
+//! pushes: when an inbox or output buffer is full, entries are dropped and reported to the client.
 //!
-//! A push looks for tails under the lock of its tenant, before its entries become visible. So a reader that subscribes
-//! first and queries then sees every entry in one of the two.
+//! A push checks for tails under the tenant's lock, before its entries become visible. A client that
+//! subscribes and then queries therefore sees every entry in the tail or in the query result.
 
 #[cfg(test)]
 mod tests;
@@ -32,114 +32,114 @@ use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
 use crate::query::Stages;
-use crate::segment::HeldBatch;
+use crate::segment::BufferedBatch;
 
-/// The most batches that wait for the task of one tail.
-const INBOX_BATCHES: usize = 256;
-/// The number of entries after which a tail hands on those that passed, and lets other tasks run on its thread.
-const TURN_ENTRIES: usize = 512;
-/// The bytes of lines after which it does so, too. A query may make long lines of short ones.
-const TURN_BYTES: usize = 1 << 20;
+/// Maximum number of batches queued for one tail.
+const MAX_INBOX_BATCHES: usize = 256;
+/// A tail emits its matches and yields to the runtime after scanning this many entries.
+const MAX_CHUNK_ENTRIES: usize = 512;
+/// A chunk also ends after this many output bytes, because a pipeline can expand short lines.
+const MAX_CHUNK_BYTES: usize = 1 << 20;
 
-/// The tails of all tenants.
+/// The active tails of all tenants.
 #[derive(Debug, Default)]
-pub(crate) struct Tails {
-    /// The number of all tails, so that a push without tails costs one load.
+pub(crate) struct TailRegistry {
+    /// Total number of tails. Lets a push skip the lock when there are none.
     count: AtomicUsize,
-    next: AtomicU64,
-    ended: AtomicBool,
+    next_id: AtomicU64,
+    closed: AtomicBool,
     by_tenant: RwLock<FxHashMap<TenantId, Vec<Arc<Inbox>>>>,
 }
 
-/// The inbox of one tail, as pushes see it.
+/// The sending half of a tail's input queue.
 #[derive(Debug)]
 struct Inbox {
     id: u64,
-    sender: mpsc::Sender<WaitingBatch>,
+    sender: mpsc::Sender<QueuedBatch>,
     memory: MemoryBudget,
-    missed: Arc<Mutex<DroppedEntries>>,
+    dropped: Arc<Mutex<DroppedEntries>>,
 }
 
-/// A batch that waits for the task of a tail.
+/// A batch in a tail's inbox.
 #[derive(Debug)]
-struct WaitingBatch {
-    held: Arc<HeldBatch>,
+struct QueuedBatch {
+    buffered: Arc<BufferedBatch>,
     _reservation: Reservation,
 }
 
-/// The inbox of one tail, as its task sees it.
+/// The receiving half of a tail's input queue.
 pub(crate) struct InboxReceiver {
-    receiver: mpsc::Receiver<WaitingBatch>,
-    /// The entries that the inbox had no room for.
-    missed: Arc<Mutex<DroppedEntries>>,
+    receiver: mpsc::Receiver<QueuedBatch>,
+    /// Entries dropped because the inbox was full.
+    dropped: Arc<Mutex<DroppedEntries>>,
 }
 
-/// A place among the tails of a tenant, given back when dropped.
+/// A tail's registration. Unsubscribes on drop.
 pub(crate) struct Subscription {
-    tails: Arc<Tails>,
+    tails: Arc<TailRegistry>,
     tenant: TenantId,
     id: u64,
     metrics: Metrics,
 }
 
-/// The stream that a tail's reader gets. It holds the tail's place among those of the tenant.
+/// The output stream of a tail. Keeps the subscription alive.
 pub(crate) struct SubscribedReader {
     reader: TailReader,
     _subscription: Subscription,
 }
 
-impl Tails {
-    /// Adds a tail, if the tenant has fewer than `tails_max`. `bytes_max` bounds the batches that wait for the tail's
-    /// task.
+impl TailRegistry {
+    /// Registers a tail whose inbox holds at most `max_bytes`. Fails if the tenant already has `max_tails`
+    /// tails or the registry is closed.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         tenant: &TenantId,
-        tails_max: usize,
-        bytes_max: usize,
+        max_tails: usize,
+        max_bytes: usize,
         metrics: &Metrics,
     ) -> Result<(Subscription, InboxReceiver)> {
-        let (sender, receiver) = mpsc::channel(INBOX_BATCHES);
-        let missed = Arc::<Mutex<DroppedEntries>>::default();
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let mut all = self.by_tenant.write();
-        if self.ended.load(Ordering::Relaxed) {
+        let (sender, receiver) = mpsc::channel(MAX_INBOX_BATCHES);
+        let dropped = Arc::<Mutex<DroppedEntries>>::default();
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut by_tenant = self.by_tenant.write();
+        if self.closed.load(Ordering::Relaxed) {
             return Err(Error::unavailable("ingester is shutting down"));
         }
-        let of_tenant = all.get(tenant).map_or(0, Vec::len);
-        if of_tenant >= tails_max {
+        let tail_count = by_tenant.get(tenant).map_or(0, Vec::len);
+        if tail_count >= max_tails {
             return Err(Error::invalid(format!(
-                "max concurrent tail requests limit exceeded, count > limit ({} > {tails_max})",
-                of_tenant + 1
+                "max concurrent tail requests limit exceeded, count > limit ({} > {max_tails})",
+                tail_count + 1
             )));
         }
-        let inbox = Inbox { id, sender, memory: MemoryBudget::new(bytes_max), missed: missed.clone() };
-        all.entry(tenant.clone()).or_default().push(Arc::new(inbox));
-        // This is done under the lock, so that the counter is never below the number of tails in the map.
+        let inbox = Inbox { id, sender, memory: MemoryBudget::new(max_bytes), dropped: dropped.clone() };
+        by_tenant.entry(tenant.clone()).or_default().push(Arc::new(inbox));
+        // Increment under the lock, so that the counter is never below the number of tails in the map.
         self.count.fetch_add(1, Ordering::SeqCst);
         metrics.tails.inc();
         let (tails, tenant, metrics) = (self.clone(), tenant.clone(), metrics.clone());
-        Ok((Subscription { tails, tenant, id, metrics }, InboxReceiver { receiver, missed }))
+        Ok((Subscription { tails, tenant, id, metrics }, InboxReceiver { receiver, dropped }))
     }
 
-    /// Returns true if the tenant has a tail.
+    /// Returns `true` if the tenant has at least one tail.
     pub(crate) fn has_tail(&self, tenant: &TenantId) -> bool {
         self.count.load(Ordering::SeqCst) > 0 && self.by_tenant.read().contains_key(tenant)
     }
 
-    /// Gives an appended batch to the tails of its tenant.
-    pub(crate) fn publish(&self, tenant: &TenantId, held: &Arc<HeldBatch>) {
+    /// Sends a batch to all tails of the tenant.
+    pub(crate) fn publish(&self, tenant: &TenantId, buffered: &Arc<BufferedBatch>) {
         for inbox in self.by_tenant.read().get(tenant).into_iter().flatten() {
-            inbox.put(held);
+            inbox.send_or_drop(buffered);
         }
     }
 
-    /// Ends all tails and refuses new ones.
-    pub(crate) fn end(&self) {
+    /// Closes all tails and rejects new subscriptions.
+    pub(crate) fn close(&self) {
         let mut by_tenant = self.by_tenant.write();
-        self.ended.store(true, Ordering::Relaxed);
-        let all = std::mem::take(&mut *by_tenant);
-        let ended = all.values().map(Vec::len).sum::<usize>();
-        self.count.fetch_sub(ended, Ordering::SeqCst);
+        self.closed.store(true, Ordering::Relaxed);
+        let inboxes = std::mem::take(&mut *by_tenant);
+        let closed_count = inboxes.values().map(Vec::len).sum::<usize>();
+        self.count.fetch_sub(closed_count, Ordering::SeqCst);
     }
 
     #[cfg(test)]
@@ -149,19 +149,19 @@ impl Tails {
 }
 
 impl Inbox {
-    fn put(&self, held: &Arc<HeldBatch>) {
-        // A batch that is larger than the inbox passes alone.
-        let bytes = held.reserved_bytes().min(self.memory.total());
-        let arrival = |_reservation| WaitingBatch { held: held.clone(), _reservation };
-        let arrival = self.memory.try_reserve(bytes).map(arrival);
-        if arrival.is_some_and(|arrival| self.sender.try_send(arrival).is_ok()) {
+    fn send_or_drop(&self, buffered: &Arc<BufferedBatch>) {
+        // Cap the reservation, so that an oversized batch still fits into an empty inbox.
+        let bytes = buffered.reserved_bytes().min(self.memory.total());
+        let wrap = |_reservation| QueuedBatch { buffered: buffered.clone(), _reservation };
+        let queued = self.memory.try_reserve(bytes).map(wrap);
+        if queued.is_some_and(|queued| self.sender.try_send(queued).is_ok()) {
             return;
         }
-        let mut missed = self.missed.lock();
-        for stream in &held.batch.streams {
-            let Some(first) = held.batch.of(stream).first() else { continue };
-            missed.add(first.timestamp, &stream.labels);
-            missed.entries += stream.entries.len() as u64 - 1;
+        let mut dropped = self.dropped.lock();
+        for stream in &buffered.batch.streams {
+            let Some(first) = buffered.batch.stream_entries(stream).first() else { continue };
+            dropped.add(first.timestamp, &stream.labels);
+            dropped.count += stream.entries.len() as u64 - 1;
         }
     }
 }
@@ -169,12 +169,12 @@ impl Inbox {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.metrics.tails.dec();
-        let mut all = self.tails.by_tenant.write();
-        let Some(of_tenant) = all.get_mut(&self.tenant) else { return };
-        let Some(at) = of_tenant.iter().position(|i| i.id == self.id) else { return };
-        of_tenant.swap_remove(at);
-        if of_tenant.is_empty() {
-            all.remove(&self.tenant);
+        let mut by_tenant = self.tails.by_tenant.write();
+        let Some(inboxes) = by_tenant.get_mut(&self.tenant) else { return };
+        let Some(index) = inboxes.iter().position(|i| i.id == self.id) else { return };
+        inboxes.swap_remove(index);
+        if inboxes.is_empty() {
+            by_tenant.remove(&self.tenant);
         }
         self.tails.count.fetch_sub(1, Ordering::SeqCst);
     }
@@ -194,94 +194,96 @@ impl Stream for SubscribedReader {
     }
 }
 
-/// The threads on which tails run queries that may take long.
-pub(crate) struct Workers {
+/// Evaluates a tail's query: inline if it is cheap, and otherwise on the query thread pool.
+pub(crate) struct TailExecutor {
     pub(crate) pool: Arc<WorkPool>,
     pub(crate) tenant: TenantId,
     pub(crate) bounds: QueryBounds,
 }
 
-impl Workers {
-    /// Looks at the next entries of a batch; see [`Matcher::next`]. Fails if the process ends.
-    async fn turn(
+impl TailExecutor {
+    /// Runs [`TailEvaluator::next_chunk`], and hands back the evaluator and the new position with its result.
+    /// The outer error is a thread pool failure, for example at shutdown.
+    async fn process_chunk(
         &self,
-        mut matcher: Matcher,
-        held: Arc<HeldBatch>,
-        mut at: BatchPosition,
-    ) -> Result<(Matcher, BatchPosition, Result<Vec<LogEntry>>)> {
-        let (is_quick, bounds) = (matcher.is_quick(), self.bounds);
-        let turn = move |cancelled: &Cancellation| {
-            matcher.stages.hold_to(bounds, cancelled);
-            let found = matcher.next(&held.batch, &mut at);
-            Ok((matcher, at, found))
+        mut evaluator: TailEvaluator,
+        buffered: Arc<BufferedBatch>,
+        mut position: BatchPosition,
+    ) -> Result<(TailEvaluator, BatchPosition, Result<Vec<LogEntry>>)> {
+        let (is_cheap, bounds) = (evaluator.is_cheap(), self.bounds);
+        let process = move |cancelled: &Cancellation| {
+            evaluator.stages.set_bounds(bounds, cancelled);
+            let entries = evaluator.next_chunk(&buffered.batch, &mut position);
+            Ok((evaluator, position, entries))
         };
-        match is_quick {
-            true => turn(&Cancellation::default()),
-            false => self.pool.run_for(&self.tenant, turn).await.map(|(done, _)| done),
+        if is_cheap {
+            process(&Cancellation::default())
+        } else {
+            self.pool.run_for(&self.tenant, process).await.map(|(output, _)| output)
         }
     }
 }
 
-/// Runs a tail: takes batches from the inbox and writes the entries that pass the query. Ends when the reader has gone
-/// or all tails end.
+/// Runs one tail: reads batches from the inbox and writes the matching entries to `writer`. Ends when the
+/// client disconnects, the registry is closed, or the query fails.
 pub(crate) async fn run(
     mut inbox: InboxReceiver,
     query: LogQuery,
     writer: TailWriter,
     metrics: Metrics,
-    workers: Workers,
+    executor: TailExecutor,
     token: CancellationToken,
 ) {
-    let mut matcher = Matcher::new(query);
+    let mut evaluator = TailEvaluator::new(query);
     loop {
-        let arrived = tokio::select! {
+        let received = tokio::select! {
             biased;
             () = token.cancelled() => None,
-            arrived = inbox.receiver.recv() => arrived,
+            received = inbox.receiver.recv() => received,
         };
-        let Some(WaitingBatch { held, _reservation }) = arrived else { return };
-        let mut at = BatchPosition { stream: 0, entry: 0 };
-        while at.stream < held.batch.streams.len() && writer.has_reader() {
-            let turn = tokio::select! {
+        let Some(QueuedBatch { buffered, _reservation }) = received else { return };
+        let mut position = BatchPosition { stream: 0, entry: 0 };
+        while position.stream < buffered.batch.streams.len() && writer.has_reader() {
+            let result = tokio::select! {
                 biased;
                 () = token.cancelled() => return,
-                turn = workers.turn(matcher, held.clone(), at) => turn,
+                result = executor.process_chunk(evaluator, buffered.clone(), position) => result,
             };
-            let found;
-            (matcher, at, found) = match turn {
-                Ok((matcher, at, Ok(found))) => (matcher, at, found),
+            let entries;
+            (evaluator, position, entries) = match result {
+                Ok((evaluator, position, Ok(entries))) => (evaluator, position, entries),
                 Ok((_, _, Err(error))) | Err(error) => return writer.fail(error),
             };
-            if !found.is_empty() {
-                metrics.tail_dropped_entries.inc_by(writer.write(found));
+            if !entries.is_empty() {
+                metrics.tail_dropped_entries.inc_by(writer.write(entries));
             }
             tokio::task::yield_now().await;
         }
-        drop((held, _reservation));
-        let missed = std::mem::take(&mut *inbox.missed.lock());
-        let missed = matcher.own(missed);
-        if !missed.is_empty() {
-            metrics.tail_dropped_entries.inc_by(missed.entries);
-            writer.add_dropped(missed);
+        drop((buffered, _reservation));
+        let dropped = std::mem::take(&mut *inbox.dropped.lock());
+        let dropped = evaluator.filter_dropped(dropped);
+        if !dropped.is_empty() {
+            metrics.tail_dropped_entries.inc_by(dropped.count);
+            writer.add_dropped(dropped);
         }
     }
 }
 
-/// The place in a batch up to which a tail has looked at it.
+/// The next entry to scan in a batch.
 #[derive(Clone, Copy)]
 struct BatchPosition {
     stream: usize,
     entry: usize,
 }
 
-/// A query with the state of its pipeline.
-struct Matcher {
+/// A tail's query and its pipeline state.
+struct TailEvaluator {
     query: LogQuery,
     stages: Stages,
 }
 
-/// An entry that passed the query. Its line lies in a buffer with others.
-struct PassedEntry {
+/// An entry that matched the query. `line` is a range in the chunk's line buffer.
+struct MatchedEntry {
     timestamp: Timestamp,
     line: std::ops::Range<usize>,
     labels: Arc<EntryLabels>,
@@ -289,84 +291,87 @@ struct PassedEntry {
     identity: EntryHash,
 }
 
-impl Matcher {
+impl TailEvaluator {
     fn new(query: LogQuery) -> Self {
         let stages = Stages::new(&query);
         Self { query, stages }
     }
 
-    /// Returns true if the query does nothing but look for texts.
-    fn is_quick(&self) -> bool {
-        let is_text = |f: &LineFilter| matches!(f, LineFilter::Contains(_) | LineFilter::NotContains(_));
-        self.query.pipeline.is_none() && self.query.predicate.all.iter().all(is_text)
+    /// Returns `true` if the query has no pipeline and only substring filters.
+    fn is_cheap(&self) -> bool {
+        let is_substring_filter =
+            |f: &LineFilter| matches!(f, LineFilter::Contains(_) | LineFilter::NotContains(_));
+        self.query.pipeline.is_none() && self.query.predicate.all.iter().all(is_substring_filter)
     }
 
-    /// Looks at the next entries, and returns those that pass. Their lines are copied to a buffer of their own.
-    /// Otherwise the push's body would stay in memory as long as the shortest of its lines waits for the reader.
-    fn next(&mut self, batch: &Batch, at: &mut BatchPosition) -> Result<Vec<LogEntry>> {
-        let (mut lines, mut passed) = (Vec::new(), Vec::new());
-        let mut turn = TURN_ENTRIES;
-        while turn > 0
-            && let Some(stream) = batch.streams.get(at.stream)
+    /// Scans the next chunk of `batch` and returns the matching entries.
+    ///
+    /// Matching lines are copied to a new buffer. Otherwise a single line waiting for a slow client would
+    /// keep the whole push body in memory.
+    fn next_chunk(&mut self, batch: &Batch, position: &mut BatchPosition) -> Result<Vec<LogEntry>> {
+        let (mut lines, mut matched) = (Vec::new(), Vec::new());
+        let mut remaining = MAX_CHUNK_ENTRIES;
+        while remaining > 0
+            && let Some(stream) = batch.streams.get(position.stream)
         {
-            let entries = &batch.of(stream)[at.entry..];
-            if at.entry == 0 && !self.query.selector.matches(stream.labels.as_ref()) {
-                at.stream += 1;
-                turn -= 1;
+            let entries = &batch.stream_entries(stream)[position.entry..];
+            if position.entry == 0 && !self.query.selector.matches(stream.labels.as_ref()) {
+                position.stream += 1;
+                remaining -= 1;
                 continue;
             }
-            if let Some(invalid) = &self.query.invalid {
-                return Err(invalid.clone().into());
+            if let Some(error) = &self.query.deferred_error {
+                return Err(error.clone().into());
             }
-            let mut looked_at = 0;
-            for entry in &entries[..entries.len().min(turn)] {
-                if lines.len() >= TURN_BYTES {
-                    turn = looked_at;
+            let mut scanned = 0;
+            for entry in &entries[..entries.len().min(remaining)] {
+                if lines.len() >= MAX_CHUNK_BYTES {
+                    remaining = scanned;
                     break;
                 }
-                looked_at += 1;
+                scanned += 1;
                 let (line, metadata) = (batch.entries.line(entry), batch.entries.metadata(entry));
                 if !self.query.predicate.matches(line) {
                     continue;
                 }
                 let start = entry.line_start as usize;
                 let shared = batch.entries.body.slice(start..start + line.len());
-                let done = self.stages.process(entry.timestamp, &shared, &stream.labels, metadata)?;
-                let Some(done) = done else { continue };
-                let from = lines.len();
-                lines.extend_from_slice(&done.line);
-                passed.push(PassedEntry {
+                let processed = self.stages.process(entry.timestamp, &shared, &stream.labels, metadata)?;
+                let Some(processed) = processed else { continue };
+                let line_start = lines.len();
+                lines.extend_from_slice(&processed.line);
+                matched.push(MatchedEntry {
                     timestamp: entry.timestamp,
-                    line: from..lines.len(),
-                    labels: done.labels,
+                    line: line_start..lines.len(),
+                    labels: processed.labels,
                     stream: stream.id,
-                    identity: EntryHash::of(entry.timestamp, line, metadata),
+                    identity: EntryHash::new(entry.timestamp, line, metadata),
                 });
             }
-            turn -= looked_at;
-            at.entry += looked_at;
-            if looked_at == entries.len() {
-                (at.stream, at.entry) = (at.stream + 1, 0);
-                turn = turn.saturating_sub(1);
+            remaining -= scanned;
+            position.entry += scanned;
+            if scanned == entries.len() {
+                (position.stream, position.entry) = (position.stream + 1, 0);
+                remaining = remaining.saturating_sub(1);
             }
         }
         let lines = Bytes::from(lines);
-        let entry = |p: PassedEntry| LogEntry {
+        let entry = |p: MatchedEntry| LogEntry {
             timestamp: p.timestamp,
             line: lines.slice(p.line),
             labels: p.labels,
             stream: p.stream,
             identity: p.identity,
         };
-        Ok(passed.into_iter().map(entry).collect())
+        Ok(matched.into_iter().map(entry).collect())
     }
 
-    /// Returns the missed entries that the query can have asked for. The lines are gone, so only labels tell. If the
-    /// query asks for none of the listed streams, it is taken to ask for none of the others either.
-    fn own(&self, missed: DroppedEntries) -> DroppedEntries {
+    /// Restricts a report of dropped entries to the streams that match the selector; the lines are no longer
+    /// available for filtering. If no sample matches, the unsampled entries are assumed not to match either.
+    fn filter_dropped(&self, dropped: DroppedEntries) -> DroppedEntries {
         let listed: Vec<DroppedEntry> =
-            missed.listed.into_iter().filter(|d| self.query.selector.matches(d.labels.as_ref())).collect();
-        let entries = if listed.is_empty() { 0 } else { missed.entries };
-        DroppedEntries { entries, listed }
+            dropped.samples.into_iter().filter(|d| self.query.selector.matches(d.labels.as_ref())).collect();
+        let entries = if listed.is_empty() { 0 } else { dropped.count };
+        DroppedEntries { count: entries, samples: listed }
     }
 }

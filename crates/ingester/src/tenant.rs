@@ -1,15 +1,15 @@
-//! One tenant's entries in memory: the segment that grows, and the sealed ones on their way to the table.
+//! Per-tenant in-memory state: the active segment and the sealed segments that await a flush.
 //!
-//! All of it is under one lock, and a push takes its place in the log under the same lock. So segments hold LSNs
-//! without gaps or overlaps, in order, and "the table has everything up to LSN n" says which segments may go. A query
-//! sees what the lock holds at one instant, without what its version of the table has ([`sealed`]).
+//! One lock guards the state, and a push gets its LSN under that lock. Segments therefore cover ordered LSN
+//! ranges without gaps or overlaps, and the table's flushed LSN determines which segments can be released. A
+//! query reads a consistent view of the state, minus the data in its table version ([`sealed`]).
 //!
-//! A push enters a segment when the log has it ([`arrivals`]). So nothing is shown, written or taken for a copy that may
-//! still be refused.
+//! A push enters a segment only after its WAL write has succeeded ([`in_flight`]). A push that may still fail
+//! is never queried, flushed or used for deduplication.
 
-mod arrivals;
+mod in_flight;
 mod pending;
-pub(crate) mod refusal;
+pub(crate) mod rejection;
 mod sealed;
 mod streams;
 
@@ -21,86 +21,86 @@ use skald_model::{Batch, Error, Result, TenantId, Timestamp};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::push_lists::PushLists;
-use crate::segment::{HeldBatch, Inserted, Segment};
-use crate::table::TableCoverage;
+use crate::push_lists::PushListCache;
+use crate::segment::{BufferedBatch, InsertStats, Segment};
+use crate::table::TableWatermark;
 use crate::wal::Lsn;
-use crate::write_through::WaitingPushes;
-use arrivals::Arrivals;
+use crate::write_through::WriteThroughWaiters;
+use in_flight::InFlightPushes;
 pub(crate) use sealed::{ReleasedSegments, SealReason};
 use sealed::{SealedSegment, SealedSegments};
-use streams::LiveStreams;
-pub(crate) use streams::{CheckedPush, PushBounds};
+use streams::ActiveStreams;
+pub(crate) use streams::{CheckedPush, PushContext};
 
-/// The outcome of a tenant's flushes until now.
+/// A tenant's flush progress, published on a watch channel.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FlushProgress {
-    /// The table has all records up to this one.
-    pub(crate) covered: Lsn,
-    /// The number of tries that failed since the start of the process.
+    /// All records up to this LSN are flushed.
+    pub(crate) flushed_lsn: Lsn,
+    /// Number of failed flush attempts since the process started.
     pub(crate) failures: u64,
-    /// The error of the last try, until one succeeds.
+    /// Error from the last attempt. Cleared when `flushed_lsn` is next reported.
     pub(crate) error: Option<Error>,
 }
 
-/// A tenant with its entries in memory.
+/// A tenant and its in-memory entries.
 #[derive(Debug)]
 pub(crate) struct Tenant {
     pub(crate) id: TenantId,
     state: Mutex<TenantState>,
     progress: watch::Sender<FlushProgress>,
-    /// The pushes that are acknowledged when the table has them.
-    pub(crate) waiting: Mutex<WaitingPushes>,
+    /// Write-through pushes, which are acknowledged only after they are flushed.
+    pub(crate) write_through_waiters: Mutex<WriteThroughWaiters>,
 }
 
-/// The part of a tenant that its lock guards.
+/// The mutable state of a [`Tenant`].
 #[derive(Debug)]
 pub(crate) struct TenantState {
     active: Segment,
     active_since: Timestamp,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) in_flight: InFlightPushes,
     pub(crate) sealed: SealedSegments,
-    streams: LiveStreams,
-    /// Other ingesters keep the tenant's streams, too.
+    streams: ActiveStreams,
+    /// Whether the tenant's streams are replicated to other ingesters.
     is_replicated: bool,
-    /// The tenant waits for a flush or is in one.
+    /// Whether a flush is queued or running.
     is_scheduled: bool,
-    /// The next flush comes no sooner.
-    flush_at: Option<Instant>,
-    /// The number of flushes in a row that failed.
-    failures: u32,
-    used_at: Timestamp,
+    /// Earliest time for the next flush.
+    next_flush_at: Option<Instant>,
+    /// Number of flush attempts that failed since the last success.
+    consecutive_failures: u32,
+    last_used_at: Timestamp,
     is_retired: bool,
 }
 
-/// The age and size of the segment that grows.
+/// The age and size of the active segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ActiveSegment {
-    /// The time at which its first entry came.
+    /// When the first entry was inserted.
     pub(crate) since: Timestamp,
-    /// The lowest second of its stamps.
+    /// Oldest push stamp, in Unix seconds.
     pub(crate) oldest_second: i64,
     pub(crate) bytes: usize,
 }
 
 impl Tenant {
-    /// Returns a tenant without entries. `is_replicated` if other ingesters keep its streams, too.
+    /// Creates a tenant without entries.
     pub(crate) fn new(id: TenantId, now: Timestamp, is_replicated: bool) -> Self {
         let state = TenantState {
             active: Segment::new(is_replicated),
             active_since: now,
-            arrivals: Arrivals::default(),
+            in_flight: InFlightPushes::default(),
             sealed: SealedSegments::new(is_replicated),
-            streams: LiveStreams::default(),
+            streams: ActiveStreams::default(),
             is_replicated,
             is_scheduled: false,
-            flush_at: None,
-            failures: 0,
-            used_at: now,
+            next_flush_at: None,
+            consecutive_failures: 0,
+            last_used_at: now,
             is_retired: false,
         };
         let progress = watch::Sender::new(FlushProgress::default());
-        Self { id, state: Mutex::new(state), progress, waiting: Mutex::default() }
+        Self { id, state: Mutex::new(state), progress, write_through_waiters: Mutex::default() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, TenantState> {
@@ -111,9 +111,9 @@ impl Tenant {
         self.progress.subscribe()
     }
 
-    pub(crate) fn report_covered(&self, lsn: Lsn) {
+    pub(crate) fn report_flushed(&self, lsn: Lsn) {
         self.progress.send_modify(|p| {
-            p.covered = p.covered.max(lsn);
+            p.flushed_lsn = p.flushed_lsn.max(lsn);
             p.error = None;
         });
     }
@@ -128,150 +128,151 @@ impl Tenant {
 
 /// Pushes and queries.
 impl TenantState {
-    /// Returns true if the tenant was taken out of the map, so that a new one has to be made.
+    /// Returns `true` if the tenant was removed from the tenant map. The caller must then look it up again.
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired
     }
 
-    /// Checks a push against the out-of-order window and the limits.
-    pub(crate) fn check(&mut self, batch: &Batch, bounds: &PushBounds<'_>) -> CheckedPush {
-        self.used_at = bounds.now;
-        self.streams.check(batch, bounds)
+    /// Checks a push against the out-of-order window, the stream limit and the per-stream rate limit.
+    pub(crate) fn check(&mut self, batch: &Batch, context: &PushContext<'_>) -> CheckedPush {
+        self.last_used_at = context.now;
+        self.streams.check(batch, context)
     }
 
-    /// Remembers the times of a replayed batch and returns the number of new streams.
-    pub(crate) fn learn(&mut self, batch: &Batch, now: Timestamp) -> usize {
-        self.used_at = now;
-        self.streams.learn(batch, now)
+    /// Tracks the streams of a replayed batch. Returns the number of new streams.
+    pub(crate) fn track_replayed(&mut self, batch: &Batch, now: Timestamp) -> usize {
+        self.last_used_at = now;
+        self.streams.track_replayed(batch, now)
     }
 
-    /// Adds a logged batch.
-    pub(crate) fn insert(&mut self, held: Arc<HeldBatch>, now: Timestamp) -> Inserted {
+    /// Inserts a logged batch into the active segment.
+    pub(crate) fn insert(&mut self, batch: Arc<BufferedBatch>, now: Timestamp) -> InsertStats {
         if self.active.is_empty() {
             self.active_since = now;
         }
-        self.active.insert(held)
+        self.active.insert(batch)
     }
 
-    /// Returns the segments that hold what `version` of the table lacks, the oldest first. `None` if the ingester has to look
-    /// at the table before it can tell.
+    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if the
+    /// caller must refresh the table state first.
     pub(crate) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Segment>>>> {
-        self.used_at = now;
+        self.last_used_at = now;
         let Some(mut segments) = self.sealed.visible_at(version)? else { return Ok(None) };
         if !self.active.is_empty() {
-            segments.push(Arc::new(self.active.frozen()));
+            segments.push(Arc::new(self.active.read_view()));
         }
         Ok(Some(segments))
     }
 
-    /// Forgets streams that were idle since `idle_since`.
-    pub(crate) fn forget_idle(&mut self, idle_since: Timestamp) {
-        self.streams.forget_idle(idle_since);
+    /// Evicts streams that have received no push since `idle_since`.
+    pub(crate) fn evict_idle_streams(&mut self, idle_since: Timestamp) {
+        self.streams.evict_idle(idle_since);
     }
 
-    /// Returns the number of live streams.
-    pub(crate) fn streams_len(&self) -> usize {
+    /// Returns the number of active streams.
+    pub(crate) fn stream_count(&self) -> usize {
         self.streams.len()
     }
 
-    /// Marks the tenant as retired if it has no entries and no streams, and nobody has used it since `idle_since`.
-    pub(crate) fn retire(&mut self, idle_since: Timestamp) -> bool {
+    /// Retires the tenant if it has no entries or streams and has been unused since `idle_since`. Returns
+    /// `true` if it is retired.
+    pub(crate) fn try_retire(&mut self, idle_since: Timestamp) -> bool {
         let is_empty = self.active.is_empty()
-            && self.arrivals.is_empty()
+            && self.in_flight.is_empty()
             && self.sealed.is_empty()
             && self.streams.len() == 0;
-        self.is_retired = is_empty && !self.is_scheduled && self.used_at < idle_since;
+        self.is_retired = is_empty && !self.is_scheduled && self.last_used_at < idle_since;
         self.is_retired
     }
 }
 
-/// The way to the table.
+/// Sealing and flushing.
 impl TenantState {
-    /// Returns the bytes of the segment that grows.
+    /// Returns the size of the active segment in bytes.
     pub(crate) fn active_bytes(&self) -> usize {
-        self.active.all_bytes()
+        self.active.total_bytes()
     }
 
-    /// Returns age and size of the segment that grows; `None` if it is empty.
+    /// Returns the age and size of the active segment, or `None` if it is empty.
     pub(crate) fn active(&self) -> Option<ActiveSegment> {
-        let (oldest_second, _) = self.active.seconds()?;
+        let (oldest_second, _) = self.active.received_range()?;
         Some(ActiveSegment { since: self.active_since, oldest_second, bytes: self.active.memory_bytes() })
     }
 
-    /// Returns the lowest second of the stamps that the table does not have.
+    /// Returns the oldest unflushed push stamp, in Unix seconds.
     pub(crate) fn oldest_second(&self) -> Option<i64> {
-        let active = self.active.seconds().map(|(lowest, _)| lowest);
-        self.sealed.oldest_second().into_iter().chain(active).chain(self.arrivals.oldest_second()).min()
+        let active = self.active.received_range().map(|(oldest, _)| oldest);
+        self.sealed.oldest_second().into_iter().chain(active).chain(self.in_flight.oldest_second()).min()
     }
 
-    /// Seals the growing segment. Returns its bytes, or `None` if it is empty.
+    /// Seals the active segment. Returns its reserved bytes, or `None` if it is empty.
     pub(crate) fn seal(&mut self, reason: SealReason, now: Timestamp) -> Option<usize> {
-        let records = self.active.lsns()?;
+        let lsn_range = self.active.lsn_range()?;
         let segment = std::mem::replace(&mut self.active, Segment::new(self.is_replicated));
         let bytes = segment.memory_bytes();
-        self.sealed.push(SealedSegment::new(segment, records, reason, now));
+        self.sealed.push(SealedSegment::new(segment, lsn_range, reason, now));
         Some(bytes)
     }
 
-    /// Returns true if a flush has to be queued now, and counts it as queued.
-    pub(crate) fn schedule(&mut self, now: Instant) -> bool {
+    /// If a flush is due, marks it as scheduled and returns `true`. The caller must then queue it.
+    pub(crate) fn try_schedule(&mut self, now: Instant) -> bool {
         let is_due =
-            !self.is_scheduled && !self.sealed.is_empty() && self.flush_at.is_none_or(|at| at <= now);
+            !self.is_scheduled && !self.sealed.is_empty() && self.next_flush_at.is_none_or(|at| at <= now);
         self.is_scheduled |= is_due;
         is_due
     }
 
-    /// Lets the next flush come at once, and shortens the time that it waits for other replicas.
-    pub(crate) fn hurry(&mut self) {
-        self.flush_at = None;
-        self.sealed.hurry();
+    /// Makes the next flush due immediately and shortens the takeover delay.
+    pub(crate) fn expedite(&mut self) {
+        self.next_flush_at = None;
+        self.sealed.expedite();
     }
 
-    /// Lets the next flush come at once, and write everything that is sealed. Returns its last record.
+    /// Makes all sealed segments due immediately, regardless of replica rank. Returns their last LSN.
     pub(crate) fn write_through(&mut self) -> Option<Lsn> {
-        self.flush_at = None;
+        self.next_flush_at = None;
         self.sealed.write_through();
-        self.sealed.last_record()
+        self.sealed.last_lsn()
     }
 
-    /// Notes that a flush has come as far as it could. The next one comes no sooner than `next`, unless a segment is to be
-    /// written through since the flush began.
+    /// Records a successful flush attempt. Delays the next one until `next`, unless a write-through is
+    /// pending.
     pub(crate) fn flush_succeeded(&mut self, next: Option<Instant>) {
         self.is_scheduled = false;
-        self.failures = 0;
-        self.flush_at = next.filter(|_| !self.sealed.is_written_through());
+        self.consecutive_failures = 0;
+        self.next_flush_at = next.filter(|_| !self.sealed.is_written_through());
     }
 
-    /// Notes that a flush has failed. Returns the pause before the next one, which `pause` makes from the number of failures
-    /// in a row.
-    pub(crate) fn flush_failed(&mut self, now: Instant, pause: impl Fn(u32) -> Duration) -> Duration {
+    /// Records a failed flush attempt and returns the retry delay, which `backoff` computes from the number
+    /// of consecutive failures.
+    pub(crate) fn flush_failed(&mut self, now: Instant, backoff: impl Fn(u32) -> Duration) -> Duration {
         self.is_scheduled = false;
-        self.failures = self.failures.saturating_add(1);
-        let pause = pause(self.failures);
-        self.flush_at = Some(now + pause);
-        pause
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        let delay = backoff(self.consecutive_failures);
+        self.next_flush_at = Some(now + delay);
+        delay
     }
 
-    /// Begins a look at the table: returns the second since which its lists of pushes matter, and the lists that are known
-    /// already. `None` if nothing waits for the table.
-    pub(crate) fn begin_look(&mut self) -> Option<(i64, PushLists)> {
+    /// Starts a refresh of the table state. Returns the Unix second from which push lists are needed, and the
+    /// cached lists. Returns `None` if there are no sealed segments.
+    pub(crate) fn begin_refresh(&mut self) -> Option<(i64, PushListCache)> {
         if self.sealed.is_empty() {
             return None;
         }
         Some((self.oldest_second()?, self.sealed.take_lists()))
     }
 
-    /// Lets go of what the table has, as a look at it tells.
-    pub(crate) fn settle(&mut self, table: TableCoverage) -> ReleasedSegments {
-        let released = self.sealed.settle(table);
-        // Only the commit of a process before this one, late on its way, can reach into the growing segment.
-        if let Some(covered) = table.covered
-            && self.active.lsns().is_some_and(|(first, _)| first <= covered)
+    /// Releases the entries that `table` reports as flushed.
+    pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
+        let released = self.sealed.release_flushed(table);
+        // Only a delayed commit from a previous process can include records of the active segment.
+        if let Some(flushed_lsn) = table.flushed_lsn
+            && self.active.lsn_range().is_some_and(|(first, _)| first <= flushed_lsn)
         {
-            self.active = self.active.without(covered);
-            self.sealed.note_release(table.version);
+            self.active = self.active.after_lsn(flushed_lsn);
+            self.sealed.record_release(table.version);
         }
-        self.sealed.forget_lists(self.oldest_second().unwrap_or(i64::MAX));
+        self.sealed.evict_lists(self.oldest_second().unwrap_or(i64::MAX));
         released
     }
 }

@@ -1,5 +1,5 @@
-//! Tests of the ingester over a table in memory: queries see each entry once, while it moves from log and memory to the
-//! table.
+//! Ingester tests against an in-memory table. Queries must see each entry exactly once as it moves from the
+//! WAL and memory to the table.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -18,38 +18,37 @@ use skald_runtime::clock::ManualClock;
 use skald_storage::block::PushList;
 use tokio::sync::Notify;
 
-use crate::push_lists::PushLists;
-use crate::samples::{Sample, batch, tenant};
-use crate::table::{FlushPart, PartCoverage, Table, TableCoverage};
+use crate::push_lists::PushListCache;
+use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
+use crate::takeover::ReplicaRanker;
+use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::{Lsn, WalConfig};
-use crate::writers::Writers;
 use crate::{Config, Ingester};
 
-/// Several ingesters over one table.
 mod replicas;
 
-/// A table in memory that can be told to fail.
+/// An in-memory table with fault injection.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryTable {
-    tenants: Mutex<BTreeMap<TenantId, Stored>>,
+    tenants: Mutex<BTreeMap<TenantId, TenantTable>>,
     faults: Mutex<VecDeque<Fault>>,
-    /// While set, commits stop before they begin.
-    stalled: Mutex<Option<Arc<Notify>>>,
-    /// The second until which delete requests are forgotten.
-    forgotten: Mutex<i64>,
+    /// While set, commits block until it is notified.
+    commit_gate: Mutex<Option<Arc<Notify>>>,
+    /// Unix second of the newest expired delete request.
+    delete_horizon: Mutex<i64>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Stored {
+struct TenantTable {
     commits: Vec<Vec<Entry>>,
-    /// The last record that the table covers, by ingester.
-    covered: BTreeMap<String, Lsn>,
+    /// The flush watermark of each ingester.
+    flushed_lsns: BTreeMap<String, Lsn>,
     blocks: BTreeMap<String, StoredBlock>,
 }
 
 #[derive(Clone, Debug)]
 struct StoredBlock {
-    received_max: i64,
+    max_received: i64,
     pushes: Option<PushList>,
     version: i64,
 }
@@ -58,14 +57,14 @@ pub(crate) type Entry = (String, i64, String, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Nothing happens, and an error is returned.
-    Refused,
-    /// The commit takes place, and an error is returned.
-    Lost,
+    /// The commit fails without taking effect.
+    Rejected,
+    /// The commit takes effect but returns an error.
+    LostResponse,
 }
 
 impl MemoryTable {
-    pub(crate) fn fail(&self, faults: impl IntoIterator<Item = Fault>) {
+    pub(crate) fn inject_faults(&self, faults: impl IntoIterator<Item = Fault>) {
         self.faults.lock().extend(faults);
     }
 
@@ -73,92 +72,101 @@ impl MemoryTable {
         self.tenants.lock().get(id).map_or(-1, |s| s.commits.len() as i64 - 1)
     }
 
-    pub(crate) fn at(&self, id: &TenantId, version: i64) -> Vec<Entry> {
+    pub(crate) fn entries_at(&self, id: &TenantId, version: i64) -> Vec<Entry> {
         let tenants = self.tenants.lock();
         let commits = tenants.get(id).map_or(&[][..], |s| &s.commits[..]);
         commits.iter().take((version + 1) as usize).flatten().cloned().collect()
     }
 }
 
-fn broken() -> Error {
-    Error::unavailable("the store is broken on purpose")
+fn injected_error() -> Error {
+    Error::unavailable("injected store failure")
 }
 
-/// The table as one of several ingesters sees it and writes to it.
-struct TableOf {
+/// One ingester's handle to a shared [`MemoryTable`].
+struct TableHandle {
     table: Arc<MemoryTable>,
     writer: String,
 }
 
-impl Stored {
-    fn coverage(&self, writer: &str) -> TableCoverage {
-        TableCoverage { version: self.commits.len() as i64 - 1, covered: self.covered.get(writer).copied() }
+impl TenantTable {
+    fn watermark(&self, writer: &str) -> TableWatermark {
+        TableWatermark {
+            version: self.commits.len() as i64 - 1,
+            flushed_lsn: self.flushed_lsns.get(writer).copied(),
+        }
     }
 }
 
 #[async_trait]
-impl Table for TableOf {
-    async fn coverage(&self, id: &TenantId) -> Result<TableCoverage> {
-        Ok(self.table.tenants.lock().entry(id.clone()).or_default().coverage(&self.writer))
+impl Table for TableHandle {
+    async fn watermark(&self, id: &TenantId) -> Result<TableWatermark> {
+        Ok(self.table.tenants.lock().entry(id.clone()).or_default().watermark(&self.writer))
     }
 
-    async fn forgotten(&self, _: &TenantId) -> Result<i64> {
-        Ok(*self.table.forgotten.lock())
+    async fn delete_horizon(&self, _: &TenantId) -> Result<i64> {
+        Ok(*self.table.delete_horizon.lock())
     }
 
-    async fn read_lists(&self, id: &TenantId, lists: &mut PushLists, since: i64) -> Result<TableCoverage> {
+    async fn read_push_lists(
+        &self,
+        id: &TenantId,
+        lists: &mut PushListCache,
+        since: i64,
+    ) -> Result<TableWatermark> {
         let mut tenants = self.table.tenants.lock();
         let stored = tenants.entry(id.clone()).or_default();
         for (name, block) in &stored.blocks {
             if let Some(pushes) = &block.pushes
-                && block.received_max >= since
+                && block.max_received >= since
                 && !lists.contains(name)
             {
-                lists.add(name, block.received_max, pushes.clone());
+                lists.insert(name, block.max_received, pushes.clone());
             }
         }
-        Ok(stored.coverage(&self.writer))
+        Ok(stored.watermark(&self.writer))
     }
 
     async fn commit(&self, id: &TenantId, part: &FlushPart) -> Result<i64> {
-        let stalled = self.table.stalled.lock().clone();
-        if let Some(stalled) = stalled {
-            stalled.notified().await;
+        let gate = self.table.commit_gate.lock().clone();
+        if let Some(gate) = gate {
+            gate.notified().await;
         }
         let fault = self.table.faults.lock().pop_front();
-        if fault == Some(Fault::Refused) {
-            return Err(broken());
+        if fault == Some(Fault::Rejected) {
+            return Err(injected_error());
         }
         let version = {
             let mut tenants = self.table.tenants.lock();
             let stored = tenants.entry(id.clone()).or_default();
-            let known = stored.covered.get(&self.writer).copied();
-            let covered = match part.coverage {
-                PartCoverage::Complete(last) => {
-                    assert!(known < Some(last), "written twice");
+            let previous = stored.flushed_lsns.get(&self.writer).copied();
+            let flushed_lsn = match part.watermark {
+                PartWatermark::Complete(last) => {
+                    assert!(previous < Some(last), "segment committed twice");
                     Some(last)
                 }
-                PartCoverage::Partial(covered) => covered,
+                PartWatermark::Partial(flushed_lsn) => flushed_lsn,
             };
-            stored.covered.extend(known.max(covered).map(|lsn| (self.writer.clone(), lsn)));
+            stored.flushed_lsns.extend(previous.max(flushed_lsn).map(|lsn| (self.writer.clone(), lsn)));
             let version = stored.commits.len() as i64;
-            // The numbers of log records, of which names are made, are the same for different entries in different ingesters.
-            let name = format!("{}-{:x}-{}", self.writer, part.name, part.attempt);
+            // Include the writer: the fingerprint is derived from LSNs, which are not unique across
+            // ingesters.
+            let name = format!("{}-{:x}-{}", self.writer, part.fingerprint, part.attempt);
             let block = stored.blocks.entry(name).or_insert_with(|| StoredBlock {
-                received_max: part.segment.seconds().map_or(0, |s| s.1),
+                max_received: part.segment.received_range().map_or(0, |s| s.1),
                 pushes: part.pushes.clone(),
                 version,
             });
             if block.version == version {
-                stored.commits.push(entries_of(&part.segment));
+                stored.commits.push(segment_entries(&part.segment));
             }
             block.version
         };
-        if fault == Some(Fault::Lost) { Err(broken()) } else { Ok(version) }
+        if fault == Some(Fault::LostResponse) { Err(injected_error()) } else { Ok(version) }
     }
 }
 
-fn entries_of(segment: &crate::segment::Segment) -> Vec<Entry> {
+fn segment_entries(segment: &crate::segment::Segment) -> Vec<Entry> {
     let mut out = Vec::new();
     for stream in segment.streams() {
         for row in stream.rows.iter() {
@@ -170,7 +178,7 @@ fn entries_of(segment: &crate::segment::Segment) -> Vec<Entry> {
     out
 }
 
-/// One ingester with its surroundings.
+/// An ingester under test, with its table and clock.
 pub(crate) struct Node {
     pub(crate) ingester: Arc<Ingester>,
     pub(crate) table: Arc<MemoryTable>,
@@ -189,35 +197,35 @@ pub(crate) fn config(dir: &Path) -> Config {
 
 impl Node {
     async fn start(config: Config, table: &Arc<MemoryTable>) -> Self {
-        Self::start_with(config, table, Limits::default()).await
+        Self::start_with_limits(config, table, Limits::default()).await
     }
 
-    /// A node over a table of its own.
-    pub(crate) async fn alone(config: Config, limits: Limits) -> Self {
-        Self::start_with(config, &Arc::default(), limits).await
+    /// Starts an unreplicated node with its own table.
+    pub(crate) async fn standalone(config: Config, limits: Limits) -> Self {
+        Self::start_with_limits(config, &Arc::default(), limits).await
     }
 
-    async fn start_with(config: Config, table: &Arc<MemoryTable>, limits: Limits) -> Self {
-        Self::start_as(config, table, limits, ManualClock::new(START), None).await
+    async fn start_with_limits(config: Config, table: &Arc<MemoryTable>, limits: Limits) -> Self {
+        Self::start_with_ranker(config, table, limits, ManualClock::new(START), None).await
     }
 
-    /// A node beside others.
-    pub(crate) async fn start_as(
+    /// Starts a node, which is a replica if `ranker` is set.
+    pub(crate) async fn start_with_ranker(
         config: Config,
         table: &Arc<MemoryTable>,
         limits: Limits,
         clock: ManualClock,
-        writers: Option<Arc<dyn Writers>>,
+        ranker: Option<Arc<dyn ReplicaRanker>>,
     ) -> Self {
-        let of_node = table.clone();
+        let shared_table = table.clone();
         let ingester = Ingester::start(
             config,
             QueryMemory::default(),
             Arc::new(clock.clone()),
             Arc::new(Arc::new(limits)),
             &prometheus::Registry::new(),
-            |instance| Arc::new(TableOf { table: of_node, writer: instance.id.clone() }),
-            |_| writers,
+            |instance| Arc::new(TableHandle { table: shared_table, writer: instance.id.clone() }),
+            |_| ranker,
         )
         .await
         .unwrap();
@@ -231,35 +239,36 @@ impl Node {
         self.ingester.push(push).await
     }
 
-    pub(crate) async fn push(&self, who: &str, streams: &[(&str, &[Sample<'_>])]) -> Result<()> {
-        let id = tenant(who);
+    pub(crate) async fn push(&self, tenant_id: &str, streams: &[(&str, &[TestEntry<'_>])]) -> Result<()> {
+        let id = tenant(tenant_id);
         self.push_batch(&id, batch(&id, streams)).await
     }
 
-    /// Returns the entries that a query sees in memory and table at the table's present version, sorted.
-    async fn visible(&self, who: &str) -> Vec<Entry> {
-        let id = tenant(who);
+    /// Returns the sorted entries that a query sees in memory and in the latest table version.
+    async fn visible(&self, tenant_id: &str) -> Vec<Entry> {
+        let id = tenant(tenant_id);
         loop {
             let version = self.table.version(&id);
-            if let Some(held) = self.held(who, version).await {
-                let mut all = self.table.at(&id, version);
-                all.extend(held);
+            if let Some(unflushed) = self.unflushed(tenant_id, version).await {
+                let mut all = self.table.entries_at(&id, version);
+                all.extend(unflushed);
                 all.sort();
                 return all;
             }
         }
     }
 
-    /// Returns the entries that memory has beside a version of the table; `None` if that is too old.
-    pub(crate) async fn held(&self, who: &str, version: i64) -> Option<Vec<Entry>> {
-        match self.ingester.core.visible_at(&tenant(who), version).await {
-            Ok(segments) => Some(segments.iter().flat_map(|s| entries_of(s)).collect()),
+    /// Returns the in-memory entries that table version `version` does not contain, or `None` if the version
+    /// is too old.
+    pub(crate) async fn unflushed(&self, tenant_id: &str, version: i64) -> Option<Vec<Entry>> {
+        match self.ingester.core.visible_at(&tenant(tenant_id), version).await {
+            Ok(segments) => Some(segments.iter().flat_map(|s| segment_entries(s)).collect()),
             Err(e) if e.kind == Kind::SnapshotTooOld => None,
             Err(e) => panic!("{e}"),
         }
     }
 
-    /// Ends the node without a flush, like a crash after all pushes were acknowledged.
+    /// Stops the node without flushing, to simulate a crash after all pushes were acknowledged.
     pub(crate) async fn crash(self) {
         self.ingester.stop().await;
     }
@@ -269,9 +278,9 @@ fn entry(app: &str, time: i64, line: &str) -> Entry {
     (app.to_owned(), time, line.to_owned(), String::new())
 }
 
-/// Entries that a forgotten request may have deleted do not come back by themselves.
+/// Replay must not resurrect entries that an expired delete request may have deleted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_older_than_what_deletes_are_remembered_of_is_laid_aside() {
+async fn quarantines_records_older_than_expired_deletes() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::<MemoryTable>::default();
     let node = Node::start(config(dir.path()), &table).await;
@@ -279,11 +288,11 @@ async fn a_log_older_than_what_deletes_are_remembered_of_is_laid_aside() {
     node.clock.set(START + SECOND);
     node.push("t", &[("a", &[(START + 1, "new", "")])]).await.unwrap();
     node.crash().await;
-    *table.forgotten.lock() = START / SECOND;
+    *table.delete_horizon.lock() = START / SECOND;
     let node = Node::start(config(dir.path()), &table).await;
     assert_eq!(node.visible("t").await, [entry("a", START + 1, "new")]);
-    let folder = dir.path().join("quarantine/t");
-    let files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
+    let quarantine_dir = dir.path().join("quarantine/t");
+    let files: Vec<_> = std::fs::read_dir(&quarantine_dir).unwrap().map(|f| f.unwrap().path()).collect();
     assert_eq!(files.len(), 1);
     assert!(std::fs::read_to_string(&files[0]).unwrap().contains(r#""line":"old""#));
     node.ingester.flush(None).await.unwrap();
@@ -291,7 +300,7 @@ async fn a_log_older_than_what_deletes_are_remembered_of_is_laid_aside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_entry_is_seen_once_from_the_push_over_flush_and_restart() {
+async fn entries_visible_exactly_once_across_flush_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let node = Node::start(config(dir.path()), &table).await;
@@ -306,7 +315,7 @@ async fn every_entry_is_seen_once_from_the_push_over_flush_and_restart() {
     node.ingester.flush(None).await.unwrap();
     assert_eq!((node.visible("t").await, table.version(&tenant("t"))), (all.to_vec(), 0));
     let metrics = &node.ingester.core.metrics;
-    assert_eq!(metrics.memory_chunks.get(), 0, "nothing is left in memory");
+    assert_eq!(metrics.memory_chunks.get(), 0, "flush should empty memory");
     assert_eq!(node.ingester.core.memory.used(), 0);
     node.push("t", &[("b", &[(START + 2, "four", "")])]).await.unwrap();
     node.crash().await;
@@ -321,49 +330,49 @@ async fn every_entry_is_seen_once_from_the_push_over_flush_and_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_whose_answer_was_lost_is_neither_repeated_nor_seen_twice() {
+async fn lost_commit_response_causes_no_duplicates() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
-    // Whoever looks for patterns holds batches until it has come to them.
+    // Disable pattern mining, whose queue would keep batches in memory.
     let patterns = crate::patterns::Config { enabled: false, ..Default::default() };
     let node = Node::start(Config { patterns, ..config(dir.path()) }, &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
-    table.fail([Fault::Lost]);
-    // An error, unless the next try has settled it already.
+    table.inject_faults([Fault::LostResponse]);
+    // Fails, unless a retry has already discovered the commit.
     drop(node.ingester.flush(None).await);
     assert!(table.faults.lock().is_empty());
-    // The table has it, the ingester does not know. A query settles it.
+    // The commit succeeded, but the ingester may not know yet. The query resolves this from the table.
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
     node.ingester.flush(None).await.unwrap();
     assert_eq!(table.version(&tenant("t")), 0);
     assert_eq!(node.ingester.core.memory.used(), 0);
 
     node.push("t", &[("a", &[(START, "two", "")])]).await.unwrap();
-    table.fail([Fault::Lost]);
+    table.inject_faults([Fault::LostResponse]);
     drop(node.ingester.flush(None).await);
     node.crash().await;
     let node = Node::start(config(dir.path()), &table).await;
     assert_eq!(node.visible("t").await, [entry("a", START, "one"), entry("a", START, "two")]);
-    assert_eq!(node.ingester.core.memory.used(), 0, "the replay left out what was committed");
+    assert_eq!(node.ingester.core.memory.used(), 0, "replay should skip committed records");
     node.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_flushes_keep_everything_and_come_again() {
+async fn retries_failed_flush_without_data_loss() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let node = Node::start(config(dir.path()), &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
-    // More failures than tries happen before the answer is looked at.
-    table.fail([Fault::Refused; 500]);
+    // Inject enough faults that no retry succeeds before the assertions.
+    table.inject_faults([Fault::Rejected; 500]);
     let error = node.ingester.flush(None).await.unwrap_err();
-    assert!(error.message.contains("failed to flush tenant t: the store is broken"), "{error}");
+    assert!(error.message.contains("failed to flush tenant t: injected store failure"), "{error}");
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
     assert_eq!(node.ingester.status().failing_flushes.len(), 1);
-    *table.faults.lock() = [Fault::Refused, Fault::Refused].into();
-    let mut progress = node.ingester.core.tenant(&tenant("t")).progress();
-    // Housekeeping brings it in without being asked again.
-    progress.wait_for(|p| p.covered > 0).await.unwrap();
+    *table.faults.lock() = [Fault::Rejected, Fault::Rejected].into();
+    let mut progress = node.ingester.core.get_or_create_tenant(&tenant("t")).progress();
+    // Housekeeping retries without another flush request.
+    progress.wait_for(|p| p.flushed_lsn > 0).await.unwrap();
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
     assert_eq!(table.version(&tenant("t")), 0);
     assert!(node.ingester.status().failing_flushes.is_empty());
@@ -371,21 +380,21 @@ async fn failed_flushes_keep_everything_and_come_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ingester_that_joins_answers_queries_and_takes_no_pushes() {
+async fn joining_ingester_serves_queries_and_rejects_pushes() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(config(dir.path()), &Arc::default()).await;
-    node.ingester.wait_to_take_pushes();
-    let refused = node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap_err();
-    assert_eq!(refused.kind, Kind::Unavailable);
+    node.ingester.begin_joining();
+    let error = node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap_err();
+    assert_eq!(error.kind, Kind::Unavailable);
     assert_eq!(node.visible("t").await, []);
-    node.ingester.take_pushes();
+    node.ingester.finish_joining();
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
     node.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_older_than_a_release_are_refused() {
+async fn rejects_snapshot_older_than_last_release() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let node = Node::start(config(dir.path()), &table).await;
@@ -399,21 +408,21 @@ async fn versions_older_than_a_release_are_refused() {
 
     let node = Node::start(config(dir.path()), &table).await;
     let error = node.ingester.core.visible_at(&id, -1).await.unwrap_err();
-    assert_eq!(error.kind, Kind::SnapshotTooOld, "also after a restart that found nothing to replay");
+    assert_eq!(error.kind, Kind::SnapshotTooOld, "also after a restart with nothing to replay");
     assert!(node.ingester.core.visible_at(&id, 0).await.unwrap().is_empty());
     assert!(node.ingester.core.visible_at(&tenant("nobody"), -1).await.unwrap().is_empty());
     node.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn epochs_seal_by_the_clock_and_stamps_far_off_are_refused() {
+async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let node = Node::start(Config { min_flush_bytes: 0, ..config(dir.path()) }, &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
-    let mut progress = node.ingester.core.tenant(&tenant("t")).progress();
+    let mut progress = node.ingester.core.get_or_create_tenant(&tenant("t")).progress();
     node.clock.set(START + 700 * SECOND);
-    progress.wait_for(|p| p.covered > 0).await.unwrap();
+    progress.wait_for(|p| p.flushed_lsn > 0).await.unwrap();
     assert_eq!(table.version(&tenant("t")), 0);
     let push = IngesterPush {
         tenant: tenant("t"),
@@ -427,14 +436,14 @@ async fn epochs_seal_by_the_clock_and_stamps_far_off_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_that_stays_full_refuses_with_the_settings_name_and_heals() {
+async fn applies_backpressure_when_memory_is_full_and_recovers() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let config =
         Config { memory_budget: 32 << 10, memory_wait: Duration::from_millis(20), ..config(dir.path()) };
     let node = Node::start(config, &table).await;
     let gate = Arc::new(Notify::new());
-    *table.stalled.lock() = Some(gate.clone());
+    *table.commit_gate.lock() = Some(gate.clone());
     let line = "x".repeat(4 << 10);
     let mut sent = 0;
     let error = loop {
@@ -442,12 +451,12 @@ async fn memory_that_stays_full_refuses_with_the_settings_name_and_heals() {
             Ok(()) => sent += 1,
             Err(e) => break e,
         }
-        assert!(sent < 100, "the budget has an end");
+        assert!(sent < 100, "memory budget was not enforced");
     };
     assert_eq!(error.kind, Kind::LimitExceeded);
     assert!(error.retry_after.is_some());
     assert!(error.message.contains("ingester.memory_budget"), "{error}");
-    *table.stalled.lock() = None;
+    *table.commit_gate.lock() = None;
     gate.notify_waiters();
     node.ingester.flush(None).await.unwrap();
     node.push("t", &[("a", &[(START + sent, &line, "")])]).await.unwrap();
@@ -458,7 +467,7 @@ async fn memory_that_stays_full_refuses_with_the_settings_name_and_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_larger_than_memory_is_replayed_through_the_table() {
+async fn replay_flushes_when_wal_exceeds_memory_budget() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let node = Node::start(config(dir.path()), &table).await;
@@ -470,40 +479,40 @@ async fn a_log_larger_than_memory_is_replayed_through_the_table() {
     let small = Config { memory_budget: 32 << 10, ..config(dir.path()) };
     let node = Node::start(small, &table).await;
     assert_eq!((node.visible("t").await.len(), node.visible("u").await.len()), (50, 50));
-    assert!(table.version(&tenant("t")) >= 0, "some went to the table on the way");
+    assert!(table.version(&tenant("t")) >= 0, "replay should have flushed");
     node.ingester.flush(None).await.unwrap();
     assert_eq!((node.visible("t").await.len(), node.visible("u").await.len()), (50, 50));
     let wal = node.ingester.core.log.wal().unwrap();
-    assert!(wal.bytes() < 1000, "the old files are gone: {}", wal.bytes());
+    assert!(wal.bytes() < 1000, "WAL was not truncated: {} bytes", wal.bytes());
     node.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refusals_keep_the_rest_and_are_not_replayed() {
+async fn partial_rejection_persists_only_accepted_entries() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let limits = Limits { max_global_streams_per_user: 2, ..Limits::default() };
-    let node = Node::start_with(config(dir.path()), &table, limits.clone()).await;
+    let node = Node::start_with_limits(config(dir.path()), &table, limits.clone()).await;
     let old = START - 3601 * SECOND;
     let error = node.push("t", &[("a", &[(START, "new", ""), (old, "old", "")])]).await.unwrap_err();
     assert!(error.message.contains("too far behind"), "{error}");
     let error = node.push("t", &[("a", &[(old, "old", "")])]).await.unwrap_err();
     assert_eq!(error.kind, Kind::InvalidArgument);
-    let streams: &[(&str, &[Sample<'_>])] = &[("b", &[(START, "b", "")]), ("c", &[(START, "c", "")])];
+    let streams: &[(&str, &[TestEntry<'_>])] = &[("b", &[(START, "b", "")]), ("c", &[(START, "c", "")])];
     let error = node.push("t", streams).await.unwrap_err();
     assert_eq!(error.kind, Kind::LimitExceeded);
-    let kept = [entry("a", START, "new"), entry("b", START, "b")];
-    assert_eq!(node.visible("t").await, kept);
+    let accepted = [entry("a", START, "new"), entry("b", START, "b")];
+    assert_eq!(node.visible("t").await, accepted);
     node.crash().await;
-    let node = Node::start_with(config(dir.path()), &table, limits).await;
-    assert_eq!(node.visible("t").await, kept);
+    let node = Node::start_with_limits(config(dir.path()), &table, limits).await;
+    assert_eq!(node.visible("t").await, accepted);
     let error = node.push("t", &[("a", &[(old, "old", "")])]).await.unwrap_err();
-    assert_eq!(error.kind, Kind::InvalidArgument, "the newest times are known from the replay");
+    assert_eq!(error.kind, Kind::InvalidArgument, "replay should restore the out-of-order window");
     node.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shutdown_refuses_pushes_and_flushes_on_demand() {
+async fn shutdown_flushes_if_configured_and_rejects_pushes() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let mut config = config(dir.path());
@@ -511,14 +520,14 @@ async fn shutdown_refuses_pushes_and_flushes_on_demand() {
     let node = Node::start(config, &table).await;
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     node.ingester.shutdown().await;
-    assert_eq!(table.at(&tenant("t"), 0), [entry("a", START, "one")]);
+    assert_eq!(table.entries_at(&tenant("t"), 0), [entry("a", START, "one")]);
     let error = node.push("t", &[("a", &[(START, "two", "")])]).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);
-    assert!(node.ingester.status().refusing.is_some());
+    assert!(node.ingester.status().rejection_reason.is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_log_everything_works_but_crashes() {
+async fn flushes_on_shutdown_when_wal_is_disabled() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let mut config = config(dir.path());
@@ -527,12 +536,12 @@ async fn without_a_log_everything_works_but_crashes() {
     node.push("t", &[("a", &[(START, "one", "")])]).await.unwrap();
     assert_eq!(node.visible("t").await.len(), 1);
     node.ingester.shutdown().await;
-    assert_eq!(table.at(&tenant("t"), 0).len(), 1, "shutdown flushes what no log keeps");
+    assert_eq!(table.entries_at(&tenant("t"), 0).len(), 1, "shutdown should flush when the WAL is disabled");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_beside_pushes_and_flushes_see_each_acknowledged_entry_once() {
+async fn concurrent_reads_see_acknowledged_entries_exactly_once() {
     let dir = tempfile::tempdir().unwrap();
     let table = Arc::new(MemoryTable::default());
     let mut config = config(dir.path());
@@ -557,9 +566,9 @@ async fn readers_beside_pushes_and_flushes_see_each_acknowledged_entry_once() {
         tokio::spawn(async move {
             for i in 0..40 {
                 if i % 3 == 0 {
-                    node.table.fail([[Fault::Lost, Fault::Refused][i % 2]]);
+                    node.table.inject_faults([[Fault::LostResponse, Fault::Rejected][i % 2]]);
                 }
-                // A refusal on purpose is an error here and comes again by itself.
+                // Injected faults surface as errors here; the flush is retried in the background.
                 let _ = node.ingester.flush(None).await;
             }
         })
@@ -569,8 +578,12 @@ async fn readers_beside_pushes_and_flushes_see_each_acknowledged_entry_once() {
         let before = acknowledged.load(std::sync::atomic::Ordering::SeqCst);
         let seen = node.visible("t").await;
         let distinct: std::collections::BTreeSet<_> = seen.iter().collect();
-        assert_eq!(distinct.len(), seen.len(), "nothing twice");
-        assert!(seen.len() as i64 >= 2 * before, "{} seen of {before} pushes acknowledged", seen.len());
+        assert_eq!(distinct.len(), seen.len(), "duplicate entries");
+        assert!(
+            seen.len() as i64 >= 2 * before,
+            "saw {} entries after {before} acknowledged pushes",
+            seen.len()
+        );
         reads += 1;
     }
     pusher.await.unwrap();
@@ -579,7 +592,7 @@ async fn readers_beside_pushes_and_flushes_see_each_acknowledged_entry_once() {
     node.ingester.stop().await;
 }
 
-/// An event in the life of a node.
+/// One step of a randomized test history.
 #[derive(Clone, Debug)]
 enum Step {
     Push(u8, i64),
@@ -602,7 +615,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn any_history_of_pushes_flushes_faults_and_crashes_shows_each_entry_once(steps in steps()) {
+    fn exactly_once_under_random_faults_and_crashes(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
@@ -617,7 +630,7 @@ proptest! {
                         expected.insert(entry(&app, START + time, &line));
                     }
                     Step::Flush => drop(node.ingester.flush(None).await),
-                    Step::Fault(lost) => table.fail([if *lost { Fault::Lost } else { Fault::Refused }]),
+                    Step::Fault(lost) => table.inject_faults([if *lost { Fault::LostResponse } else { Fault::Rejected }]),
                     Step::Crash => {
                         node.crash().await;
                         node = Node::start(config(dir.path()), &table).await;

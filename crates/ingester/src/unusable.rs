@@ -1,105 +1,109 @@
-//! The tenants whose tables can't be used: their logs are damaged, or somebody else has written them.
+//! Fault isolation for tenants whose table is unusable, for example because its Delta log is corrupt or was
+//! written by another application.
 //!
-//! Such a tenant costs nobody else anything. What its log has stays there, and its pushes are refused, because they would fill
-//! the memory of all and never leave it.
+//! Such a tenant's records stay in the WAL, and its pushes are rejected. They could never be flushed, so they
+//! would exhaust the memory budget that all tenants share.
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use skald_model::{Error, Kind, Result, TenantId};
 
-/// The tenants whose tables can't be used, with the reasons.
+/// The tenants whose table is unusable, with the cause.
 #[derive(Debug, Default)]
-pub(crate) struct UnusableTables(RwLock<FxHashMap<TenantId, Unusable>>);
+pub(crate) struct UnusableTables(RwLock<FxHashMap<TenantId, UnusableTable>>);
 
 #[derive(Debug)]
-struct Unusable {
+struct UnusableTable {
     reason: Error,
-    /// The lowest second of the records that the replay has left in the log, if there are any.
-    held_back_since: Option<i64>,
+    /// Oldest stamp, in Unix seconds, of the records that replay left in the WAL. `None` if there are none.
+    oldest_unreplayed: Option<i64>,
 }
 
 impl UnusableTables {
-    /// Fails if the table of `tenant` can't be used.
+    /// Fails if the tenant's table is unusable.
     pub(crate) fn check(&self, tenant: &TenantId) -> Result<()> {
         match self.0.read().get(tenant) {
             None => Ok(()),
-            Some(Unusable { reason, .. }) => Err(refusal(tenant, reason)),
+            Some(UnusableTable { reason, .. }) => Err(rejection(tenant, reason)),
         }
     }
 
-    /// Fails if entries of `tenant` are in the log and not in memory.
+    /// Fails if the tenant has WAL records that have not been replayed into memory.
     pub(crate) fn check_replayed(&self, tenant: &TenantId) -> Result<()> {
         match self.0.read().get(tenant) {
-            Some(Unusable { reason, held_back_since: Some(_) }) => Err(refusal(tenant, reason)),
+            Some(UnusableTable { reason, oldest_unreplayed: Some(_) }) => Err(rejection(tenant, reason)),
             _ => Ok(()),
         }
     }
 
-    /// Notes that a record from `second` stays in the log for `reason`.
-    pub(crate) fn hold_back(&self, tenant: &TenantId, reason: &Error, second: i64) {
-        let mut all = self.0.write();
-        let new = || Unusable { reason: reason.clone(), held_back_since: None };
-        let since = &mut all.entry(tenant.clone()).or_insert_with(new).held_back_since;
-        *since = Some(since.map_or(second, |known| known.min(second)));
+    /// Marks the table as unusable because of `reason`, and tracks a record stamped `second` that replay left
+    /// in the WAL.
+    pub(crate) fn mark_unreplayed(&self, tenant: &TenantId, reason: &Error, second: i64) {
+        let mut tables = self.0.write();
+        let new = || UnusableTable { reason: reason.clone(), oldest_unreplayed: None };
+        let oldest = &mut tables.entry(tenant.clone()).or_insert_with(new).oldest_unreplayed;
+        *oldest = Some(oldest.map_or(second, |oldest| oldest.min(second)));
     }
 
-    /// Notes that everything of `tenant` is in memory again.
-    pub(crate) fn release(&self, tenant: &TenantId) {
+    /// Marks the table as usable again, after all of the tenant's records were replayed.
+    pub(crate) fn mark_replayed(&self, tenant: &TenantId) {
         self.0.write().remove(tenant);
     }
 
-    /// Returns the tenants with records that stay in the log.
-    pub(crate) fn held_back(&self) -> Vec<TenantId> {
-        let all = self.0.read();
-        all.iter().filter(|(_, u)| u.held_back_since.is_some()).map(|(tenant, _)| tenant.clone()).collect()
+    /// Returns the tenants that have unreplayed WAL records.
+    pub(crate) fn unreplayed_tenants(&self) -> Vec<TenantId> {
+        let tables = self.0.read();
+        tables
+            .iter()
+            .filter(|(_, u)| u.oldest_unreplayed.is_some())
+            .map(|(tenant, _)| tenant.clone())
+            .collect()
     }
 
-    /// Returns the lowest second of the records that stay in the log.
-    pub(crate) fn oldest_second(&self) -> Option<i64> {
-        self.0.read().values().filter_map(|u| u.held_back_since).min()
+    /// Returns the oldest stamp of all unreplayed records, in Unix seconds.
+    pub(crate) fn oldest_unreplayed_second(&self) -> Option<i64> {
+        self.0.read().values().filter_map(|u| u.oldest_unreplayed).min()
     }
 
-    /// Notes the outcome of a flush. A store that is away for a moment does not make a table unusable.
-    pub(crate) fn flushed(&self, tenant: &TenantId, outcome: std::result::Result<(), &Error>) {
+    /// Records the outcome of a flush. Only a permanent error (`Kind::Internal`) makes a table unusable; a
+    /// transient store outage does not.
+    pub(crate) fn record_flush(&self, tenant: &TenantId, outcome: std::result::Result<(), &Error>) {
         match outcome {
             Err(error) if error.kind == Kind::Internal => {
-                let new = Unusable { reason: error.clone(), held_back_since: None };
+                let new = UnusableTable { reason: error.clone(), oldest_unreplayed: None };
                 self.0.write().entry(tenant.clone()).or_insert(new);
             }
             Err(_) => {}
             Ok(()) if self.0.read().is_empty() => {}
             Ok(()) => {
-                let mut all = self.0.write();
-                if all.get(tenant).is_some_and(|unusable| unusable.held_back_since.is_none()) {
-                    all.remove(tenant);
+                let mut tables = self.0.write();
+                if tables.get(tenant).is_some_and(|unusable| unusable.oldest_unreplayed.is_none()) {
+                    tables.remove(tenant);
                 }
             }
         }
     }
 }
 
-fn refusal(tenant: &TenantId, reason: &Error) -> Error {
-    Error::unavailable(format!("the table of tenant {tenant} can't be used: {reason}"))
+fn rejection(tenant: &TenantId, reason: &Error) -> Error {
+    Error::unavailable(format!("table of tenant {tenant} is unusable: {reason}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::tenant;
+    use crate::test_util::tenant;
 
     #[test]
-    fn only_lasting_faults_of_a_table_refuse_pushes_and_only_to_its_tenant() {
+    fn rejects_only_affected_tenant_on_permanent_error() {
         let (tables, id) = (UnusableTables::default(), tenant("t"));
-        tables.flushed(&id, Err(&Error::unavailable("the store is away")));
+        tables.record_flush(&id, Err(&Error::unavailable("store is unreachable")));
         assert!(tables.check(&id).is_ok());
-        tables.flushed(&id, Err(&Error::internal("commit 7 is empty")));
-        let refusal = tables.check(&id).unwrap_err();
-        assert!(
-            refusal.kind == Kind::Unavailable && refusal.message.contains("commit 7 is empty"),
-            "{refusal}"
-        );
+        tables.record_flush(&id, Err(&Error::internal("commit 7 is empty")));
+        let error = tables.check(&id).unwrap_err();
+        assert!(error.kind == Kind::Unavailable && error.message.contains("commit 7 is empty"), "{error}");
         assert!(tables.check(&tenant("u")).is_ok() && tables.check_replayed(&id).is_ok());
-        tables.flushed(&id, Ok(()));
+        tables.record_flush(&id, Ok(()));
         assert!(tables.check(&id).is_ok());
     }
 }

@@ -1,18 +1,21 @@
-//! The write-ahead log, which makes an acknowledgement durable.
+//! Write-ahead log (WAL): makes pushes durable before they are acknowledged.
 //!
-//! One log serves all tenants. One thread writes the records to one file after another (`00000000000000000007.wal`); it
-//! writes all that wait and syncs once for them. Each record has a log sequence number (LSN). LSNs only grow, and every
-//! opening of the log begins a new *term*, far above the last. So an LSN is never used twice, even if a power failure
-//! took the end of the log away. A file is deleted when the table has all records in it.
+//! All tenants share one WAL. A single thread appends records to numbered segment files
+//! (`00000000000000000007.wal`) using group commit: it writes all queued records and syncs once. A segment
+//! file is deleted when all of its records are flushed.
 //!
-//! The order of LSNs is the order of [`Wal::append`], so a caller that appends and changes its memory under one lock
-//! has both in the same order.
+//! Each record has a strictly increasing log sequence number (LSN). Every [`Wal::open`] starts a new *term*,
+//! a range of 2^40 LSNs above all earlier ones. An LSN is therefore never reused, even if a power failure
+//! truncated the WAL.
+//!
+//! LSNs are assigned in [`Wal::append`] order. A caller that appends and updates its memory under one lock
+//! keeps both in the same order.
 
 mod error;
 mod files;
 mod format;
-mod marks;
 mod replay;
+mod watermarks;
 mod writer;
 
 #[cfg(test)]
@@ -31,57 +34,57 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use tokio::sync::oneshot;
 
 pub use error::{Error, Result};
-pub use marks::Mark;
 pub use replay::{Record, Replay, count_unflushed};
+pub use watermarks::WalWatermark;
 
 use crate::metrics::WalMetrics;
-use files::Files;
+use files::SegmentFiles;
 use format::FileHeader;
-use writer::{Create, Job, LogQueue, Writer};
+use writer::{FileFactory, WriteQueue, WriteRequest, Writer};
 
-/// A log sequence number: the position of a record among all records of one log.
+/// A log sequence number: identifies and orders the records of one WAL.
 pub type Lsn = u64;
 
-/// The number of LSNs in a term; more than a process can ever use.
-const TERM: u64 = 1 << 40;
+/// Large enough that a process never exhausts its term.
+const LSNS_PER_TERM: u64 = 1 << 40;
 
-/// The reaction to damage that is not a torn tail.
+/// How replay handles corruption other than a torn tail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CorruptAction {
-    /// The ingester does not start. The error names file and offset.
+    /// Fail startup with an error that names the file and offset.
     #[default]
     Refuse,
-    /// The replay goes on behind the damage. The damaged records are lost; they are counted and logged.
+    /// Resume at the next valid record. The corrupt records are lost; each corruption is counted and logged.
     Skip,
 }
 
-/// Settings of the write-ahead log (`ingester.wal`).
+/// WAL configuration (`ingester.wal`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WalConfig {
-    /// Switches the log on. Without it a crash loses everything that was not flushed.
+    /// Enables the WAL. Without it, a crash loses all unflushed entries.
     pub enabled: bool,
-    /// Its directory, of this ingester alone.
+    /// The WAL directory. Must not be shared with another ingester.
     pub dir: PathBuf,
-    /// An acknowledgement waits until the disk has the record. Off is faster on slow disks; then a crash of the process
-    /// still loses nothing, but a power failure or a crash of the kernel loses acknowledged entries.
+    /// Sync records to disk before acknowledging them. Disabling this is faster on slow disks. A process
+    /// crash then still loses nothing, but a power failure or kernel crash loses acknowledged entries.
     pub fsync: bool,
-    /// Bytes of one file of the log. Smaller files are given back sooner and cost a few more file creations.
+    /// Target size of a segment file in bytes. Smaller files are deleted sooner, at the cost of more file
+    /// creations.
     #[serde(with = "skald_runtime::units::bytes")]
     pub segment_bytes: u64,
-    /// Bytes of pushes that may wait for the disk; more of them wait before they are taken in.
+    /// Capacity of the write queue in bytes. A full queue applies backpressure to pushes.
     #[serde(with = "skald_runtime::units::bytes")]
     pub queue_bytes: u64,
-    /// Above this many bytes of log, tenants that keep the oldest files are flushed out of turn.
+    /// Above this total size in bytes, the tenants that pin the oldest segment files are flushed early.
     #[serde(with = "skald_runtime::units::bytes")]
     pub size_target_bytes: u64,
-    /// The reaction at start to damage that a crash can't explain.
+    /// How to handle corruption at startup that a crash cannot explain.
     pub corrupt_action: CorruptAction,
-    /// Flush to the table before the process ends. Without it the next start replays the log.
+    /// Flush all entries at shutdown. Otherwise the next startup replays them from the WAL.
     pub flush_on_shutdown: bool,
-    /// While the log is replayed, flush when this many bytes are in memory; never more than three quarters of
-    /// `ingester.memory_budget`.
+    /// Memory usage in bytes that triggers a flush during replay. Capped at 75% of `ingester.memory_budget`.
     #[serde(with = "skald_runtime::units::bytes")]
     pub replay_memory_ceiling: u64,
 }
@@ -102,41 +105,41 @@ impl Default for WalConfig {
     }
 }
 
-/// The open log. Dropping it stops the writer without waiting; [`Wal::close`] waits.
+/// An open WAL. Dropping it stops the writer without waiting; [`Wal::close`] waits.
 #[derive(Debug)]
 pub struct Wal {
-    queue: Arc<LogQueue>,
-    files: Arc<Files>,
+    queue: Arc<WriteQueue>,
+    files: Arc<SegmentFiles>,
     metrics: WalMetrics,
-    /// Bounds the bytes of records that wait to be written.
+    /// Limits the total size of queued records.
     queue_memory: MemoryBudget,
-    writing: Mutex<Writing>,
-    writes_here: bool,
-    /// The number of the first file that this process has written.
+    writer_mode: Mutex<WriterMode>,
+    writes_inline: bool,
+    /// Sequence number of the first segment file that this process created.
     first_sequence: u64,
     first_lsn: Lsn,
 }
 
-/// The place where the writer of the log runs.
-enum Writing {
-    /// The writer runs on a thread of its own.
+/// Where the WAL writer runs.
+enum WriterMode {
+    /// On a dedicated thread.
     Thread(JoinHandle<()>),
-    /// Each append writes by itself, because a simulation allows no other thread.
-    Here(Box<Writer>),
+    /// Inside each append, because deterministic simulation allows no extra threads.
+    Inline(Box<Writer>),
     Closed,
 }
 
-impl std::fmt::Debug for Writing {
+impl std::fmt::Debug for WriterMode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Writing::Thread(_) => "Thread",
-            Writing::Here(_) => "Here",
-            Writing::Closed => "Closed",
+            WriterMode::Thread(_) => "Thread",
+            WriterMode::Inline(_) => "Inline",
+            WriterMode::Closed => "Closed",
         })
     }
 }
 
-/// A push in the format of the log. It is encoded, and its checksum made, outside of all locks.
+/// A push encoded as a WAL record payload. Encoding and checksumming happen outside all locks.
 #[derive(Debug)]
 pub struct EncodedRecord {
     prefix: Vec<u8>,
@@ -145,25 +148,28 @@ pub struct EncodedRecord {
     crc: u32,
 }
 
-/// A handle that tells when a record is on disk.
+/// A handle for awaiting a record's durability.
 #[derive(Debug)]
 pub struct Ack {
     receiver: oneshot::Receiver<skald_model::Result<()>>,
-    outcome: LogOutcome,
+    outcome: WriteOutcome,
 }
 
-/// Tells whether the log has a record, once that is known. Outcomes are known in the order of the records.
+/// A non-blocking view of whether a record's write succeeded. Outcomes resolve in LSN order.
 #[derive(Clone, Debug, Default)]
-pub struct LogOutcome(Arc<OnceLock<bool>>);
+pub struct WriteOutcome(Arc<OnceLock<bool>>);
 
 impl EncodedRecord {
-    /// Encodes `batch`. Nothing of its body is copied.
+    /// Encodes `batch` without copying its body.
+    ///
+    /// # Errors
+    /// Returns [`Error::TooLarge`] if the payload exceeds 512 MiB.
     pub fn new(tenant: &TenantId, stamp: &PushStamp, batch: &Batch) -> Result<Self> {
         let (head, body) = batch.encode();
         let prefix = format::encode_prefix(tenant, stamp);
         let len = prefix.len() + head.len() + body.len();
-        if len > format::PAYLOAD_LEN_MAX {
-            return Err(Error::TooLarge { len, max: format::PAYLOAD_LEN_MAX });
+        if len > format::MAX_PAYLOAD_LEN {
+            return Err(Error::TooLarge { len, max: format::MAX_PAYLOAD_LEN });
         }
         let mut crc = crc32fast::Hasher::new();
         crc.update(&prefix);
@@ -172,80 +178,88 @@ impl EncodedRecord {
         Ok(Self { prefix, head, body, crc: crc.finalize() })
     }
 
-    /// Returns the bytes of the payload.
+    /// Returns the payload size in bytes.
     pub fn payload_len(&self) -> usize {
         self.prefix.len() + self.head.len() + self.body.len()
     }
 }
 
 impl Ack {
-    /// Waits until the record is on disk.
+    /// Waits until the record is written and, if [`WalConfig::fsync`] is set, synced.
+    ///
+    /// # Errors
+    /// Fails if the write fails or the WAL is closed first.
     pub async fn wait(self) -> skald_model::Result<()> {
         self.receiver.await.unwrap_or_else(|_| Err(Error::Closed.into()))
     }
 
-    /// Returns a view of the outcome that does not wait.
-    pub fn outcome(&self) -> LogOutcome {
+    /// Returns a non-blocking view of the write's outcome.
+    pub fn outcome(&self) -> WriteOutcome {
         self.outcome.clone()
     }
 }
 
-impl LogOutcome {
-    /// Returns the outcome of a record that needs no log.
+impl WriteOutcome {
+    /// Returns an already successful outcome, for use when the WAL is disabled.
     pub(crate) fn logged() -> Self {
         Self(Arc::new(OnceLock::from(true)))
     }
 
-    /// Returns true if the log has the record, false if it never will, and `None` as long as nobody knows.
+    /// Returns whether the write succeeded, or `None` while it is in flight.
     pub fn is_logged(&self) -> Option<bool> {
         self.0.get().copied()
     }
 
     fn set(&self, is_logged: bool) {
-        // A record has one outcome.
+        // The outcome is set only once.
         let _ = self.0.set(is_logged);
     }
 }
 
 impl Wal {
-    /// Opens the log in `config.dir` for appending. Returns the records that an earlier process left in it, for replay.
+    /// Opens the WAL in `config.dir` for appending. Also returns a reader of the records left by earlier
+    /// processes.
     ///
-    /// Nothing may be appended before the replay has ended, because only the last file may have a torn tail.
+    /// Do not append until the replay has finished, because only the last file with records may have a torn
+    /// tail.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read, or a new segment file or the writer thread cannot be created.
     pub fn open(config: &WalConfig, metrics: &WalMetrics) -> Result<(Self, Replay)> {
-        Self::open_on(config, metrics, writer::on_disk())
+        Self::open_with(config, metrics, writer::disk_file_factory())
     }
 
-    fn open_on(config: &WalConfig, metrics: &WalMetrics, create: Create) -> Result<(Self, Replay)> {
+    fn open_with(
+        config: &WalConfig,
+        metrics: &WalMetrics,
+        file_factory: FileFactory,
+    ) -> Result<(Self, Replay)> {
         std::fs::create_dir_all(&config.dir).map_err(|e| Error::io("creating", &config.dir, e))?;
-        let files = Arc::new(Files::new(&config.dir));
+        let files = Arc::new(SegmentFiles::new(&config.dir));
         let replay = Replay::new(&files, config.corrupt_action, metrics)?;
-        let first_lsn = next_term(replay.headers(), files.highest_marked());
-        let queue = Arc::new(LogQueue::new(first_lsn));
-        if files.last_earlier() > replay.last_sequence() {
+        let first_lsn = next_term(replay.headers(), files.max_recovered_lsn());
+        let queue = Arc::new(WriteQueue::new(first_lsn));
+        if files.recovered_last_sequence() > replay.last_sequence() {
             metrics.corruptions.inc();
-            tracing::error!(dir = %config.dir.display(), "the newest file of the write-ahead log is missing; its unflushed entries are lost");
+            tracing::error!(dir = %config.dir.display(), "newest WAL segment file is missing, its unflushed entries are lost");
         }
-        let sequence = replay.last_sequence().max(files.last_earlier()).map_or(1, |s| s + 1);
-        let writer = Writer::new(config, sequence, create, &files, metrics, &queue)?;
-        let writing = match Deterministic::is_on() {
-            true => Writing::Here(Box::new(writer)),
-            false => {
-                let thread = std::thread::Builder::new().name("skald-wal".into());
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "the log owns its writer, and its end waits for it"
-                )]
-                let thread = thread.spawn(move || writer.run());
-                Writing::Thread(thread.map_err(|e| Error::io("starting the writer of", &config.dir, e))?)
-            }
+        let sequence = replay.last_sequence().max(files.recovered_last_sequence()).map_or(1, |s| s + 1);
+        let writer = Writer::new(config, sequence, file_factory, &files, metrics, &queue)?;
+        let writer_mode = if Deterministic::is_enabled() {
+            WriterMode::Inline(Box::new(writer))
+        } else {
+            let thread = std::thread::Builder::new().name("skald-wal".into());
+            #[expect(clippy::disallowed_methods, reason = "the WAL owns this thread and joins it on close")]
+            let thread = thread.spawn(move || writer.run());
+            WriterMode::Thread(thread.map_err(|e| Error::io("spawning the writer for", &config.dir, e))?)
         };
         let wal = Self {
             queue,
             files,
             metrics: metrics.clone(),
             queue_memory: MemoryBudget::new(config.queue_bytes.max(1) as usize),
-            writing: Mutex::new(writing),
-            writes_here: Deterministic::is_on(),
+            writer_mode: Mutex::new(writer_mode),
+            writes_inline: Deterministic::is_enabled(),
             first_sequence: sequence,
             first_lsn,
         };
@@ -257,90 +271,113 @@ impl Wal {
         self.first_lsn
     }
 
-    /// Asks the writer to start a new file unless the current one is empty, so that flushed records do not stay on disk.
+    /// Requests a new segment file unless the current one is empty, so that flushed records can be deleted.
     pub fn rotate(&self) {
         self.queue.request_rotation();
-        self.write_if_simulated();
+        self.write_if_inline();
     }
 
-    fn write_if_simulated(&self) {
-        if self.writes_here
-            && let Writing::Here(writer) = &mut *self.writing.lock()
+    fn write_if_inline(&self) {
+        if self.writes_inline
+            && let WriterMode::Inline(writer) = &mut *self.writer_mode.lock()
         {
-            writer.write_waiting();
+            writer.write_queued();
         }
     }
 
-    /// Returns the records again that an earlier process left, as far as their files are still there.
-    pub fn replay_again(&self) -> Result<Replay> {
-        Replay::again(&self.files, self.first_sequence, &self.metrics)
+    /// Returns a new reader of the records left by earlier processes, omitting files that were deleted since.
+    ///
+    /// # Errors
+    /// Fails if the segment files cannot be listed.
+    pub fn restart_replay(&self) -> Result<Replay> {
+        Replay::restart(&self.files, self.first_sequence, &self.metrics)
     }
 
-    /// Waits until the queue has room for `record`. A caller that gives up loses its place in the line.
-    pub async fn room_for(&self, record: &EncodedRecord) -> Reservation {
-        self.queue_memory.reserve_at_most_all(record.payload_len()).await
+    /// Reserves queue capacity for `record`, applying backpressure while the queue is full. A cancelled
+    /// caller loses its position among the waiters.
+    pub async fn reserve(&self, record: &EncodedRecord) -> Reservation {
+        self.queue_memory.reserve_clamped(record.payload_len()).await
     }
 
-    /// Gives the record its LSN and its place in the queue. Does not block.
-    pub fn append(&self, tenant: &TenantId, record: EncodedRecord, room: Reservation) -> Result<(Lsn, Ack)> {
+    /// Assigns the record an LSN and queues it for writing. Does not block.
+    ///
+    /// # Errors
+    /// Fails if the WAL is closed or an earlier write has failed.
+    pub fn append(
+        &self,
+        tenant: &TenantId,
+        record: EncodedRecord,
+        reservation: Reservation,
+    ) -> Result<(Lsn, Ack)> {
         let (sender, receiver) = oneshot::channel();
-        let outcome = LogOutcome::default();
-        let of_job = outcome.clone();
-        let job = |lsn| Job { lsn, tenant: tenant.clone(), record, ack: sender, outcome: of_job, room };
-        let lsn = self.queue.push(job)?;
-        self.write_if_simulated();
+        let outcome = WriteOutcome::default();
+        let request_outcome = outcome.clone();
+        let request = |lsn| WriteRequest {
+            lsn,
+            tenant: tenant.clone(),
+            record,
+            ack: sender,
+            outcome: request_outcome,
+            reservation,
+        };
+        let lsn = self.queue.push(request)?;
+        self.write_if_inline();
         Ok((lsn, Ack { receiver, outcome }))
     }
 
-    /// Notes that the table has some records of `tenant`.
-    pub fn cover(&self, tenant: &TenantId, mark: Mark) {
-        self.files.cover(tenant, mark);
+    /// Records that `tenant` is flushed up to `watermark`, which unpins its segment files up to that LSN.
+    pub fn mark_flushed(&self, tenant: &TenantId, watermark: WalWatermark) {
+        self.files.mark_flushed(tenant, watermark);
     }
 
-    /// Returns the mark that an earlier process has left for `tenant`. It holds if the table has its version.
-    pub fn earlier_mark(&self, tenant: &TenantId) -> Option<Mark> {
-        self.files.earlier_mark(tenant)
+    /// Returns the watermark that an earlier process persisted for `tenant`. It is valid only if the table is
+    /// at the watermark's version or later.
+    pub fn recovered_watermark(&self, tenant: &TenantId) -> Option<WalWatermark> {
+        self.files.recovered_watermark(tenant)
     }
 
-    /// Deletes the files that nobody needs any more, and returns how many. Writes down which records of the others are
-    /// covered, so that the next start does not replay them. Blocks on the file system.
-    pub fn remove_covered(&self) -> Result<usize> {
+    /// Deletes fully flushed segment files and returns their count. Also persists the flush watermarks, so
+    /// that the next startup skips the flushed records in the remaining files. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be deleted or the watermarks cannot be written.
+    pub fn remove_flushed(&self) -> Result<usize> {
         let removed = self.files.remove_unpinned(&self.metrics)?;
-        self.files.mark(false)?;
+        self.files.persist_watermarks(false)?;
         Ok(removed)
     }
 
-    /// Returns the bytes of the log on disk.
+    /// Returns the WAL's size on disk in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.bytes()
     }
 
-    /// Returns the tenants whose uncovered records keep the oldest files, as long as the log has more than `bytes_max`
-    /// bytes.
-    pub fn pinning_beyond(&self, bytes_max: u64) -> Vec<TenantId> {
-        self.files.pinning_beyond(bytes_max)
+    /// Returns the tenants to flush in order to shrink the WAL to `max_bytes`: those that pin the oldest
+    /// segment files.
+    pub fn tenants_pinning_excess(&self, max_bytes: u64) -> Vec<TenantId> {
+        self.files.tenants_pinning_excess(max_bytes)
     }
 
-    /// Returns the reason why the log refuses records, if it does.
+    /// Returns the failure reason if the WAL has failed and rejects writes.
     pub fn failure(&self) -> Option<String> {
         self.queue.failure()
     }
 
-    /// Writes and syncs the records that are queued, then stops. Later appends fail. Blocks until the writer has ended.
+    /// Writes and syncs the queued records, then stops the writer and waits for it. Later appends fail.
     pub fn close(&self) {
-        // Whoever waits for room gets it when the queue is written, and then learns that the log is closed.
+        // Callers blocked in `reserve` wake up as the queue drains, and their append then fails.
         self.queue.close();
-        match std::mem::replace(&mut *self.writing.lock(), Writing::Closed) {
-            Writing::Thread(thread) => {
+        match std::mem::replace(&mut *self.writer_mode.lock(), WriterMode::Closed) {
+            WriterMode::Thread(thread) => {
                 if thread.join().is_err() {
-                    tracing::error!("the writer of the write-ahead log panicked");
+                    tracing::error!("WAL writer panicked");
                 }
             }
-            Writing::Here(mut writer) => writer.finish(),
-            Writing::Closed => return,
+            WriterMode::Inline(mut writer) => writer.finish(),
+            WriterMode::Closed => return,
         }
-        if let Err(error) = self.files.mark(true) {
-            tracing::warn!(%error, "failed to write down where the log ends");
+        if let Err(error) = self.files.persist_watermarks(true) {
+            tracing::warn!(%error, "failed to persist WAL end position");
         }
     }
 }
@@ -351,23 +388,28 @@ impl Drop for Wal {
     }
 }
 
-/// Returns the table version at which each tenant was last flushed, as far as the log in `dir` remembers.
+/// Returns the table version of each tenant's last flush, according to the watermarks persisted in `dir`.
 pub fn flushed_versions(dir: &std::path::Path) -> Vec<(TenantId, i64)> {
-    let marks = marks::read(dir).covered.into_iter().filter(|(_, mark)| mark.version < i64::MAX);
-    marks.map(|(tenant, mark)| (tenant, mark.version)).collect()
+    let watermarks =
+        watermarks::read(dir).flushed.into_iter().filter(|(_, watermark)| watermark.version < i64::MAX);
+    watermarks.map(|(tenant, watermark)| (tenant, watermark.version)).collect()
 }
 
-/// Returns true if `dir` has files of a log.
+/// Returns `true` if `dir` contains WAL segment files.
+///
+/// # Errors
+/// Fails if the directory exists but cannot be listed.
 pub fn has_files(dir: &std::path::Path) -> Result<bool> {
     Ok(dir.exists() && !files::list(dir)?.is_empty())
 }
 
-/// Returns the first LSN of the next term. It lies above all LSNs of the files, and above those marked as covered, in
-/// case the files are gone. A file whose header can't be read may have begun a term of its own.
-fn next_term(headers: &[Option<FileHeader>], covered: Lsn) -> Lsn {
+/// Returns the first LSN of the next term. It exceeds every LSN in the segment files, and also `flushed_lsn`
+/// in case the files were lost. Each file with an unreadable header may have started a term, so one term is
+/// skipped for it.
+fn next_term(headers: &[Option<FileHeader>], flushed_lsn: Lsn) -> Lsn {
     let unreadable = headers.iter().filter(|h| h.is_none()).count() as u64;
-    // A file may run over the end of a term by the records that fit in it.
-    let known = headers.iter().flatten().map(|h| h.first_lsn).chain([covered]);
-    let highest = known.map(|lsn| lsn.saturating_add(1 << 32) / TERM).max().unwrap_or(0);
-    (highest + unreadable + 1) * TERM
+    // A file's records may cross into the next term, but by fewer than 2^32 LSNs.
+    let lsns = headers.iter().flatten().map(|h| h.first_lsn).chain([flushed_lsn]);
+    let highest = lsns.map(|lsn| lsn.saturating_add(1 << 32) / LSNS_PER_TERM).max().unwrap_or(0);
+    (highest + unreadable + 1) * LSNS_PER_TERM
 }

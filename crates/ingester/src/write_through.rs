@@ -1,9 +1,11 @@
-//! Pushes that no quorum of ingesters can keep. They are acknowledged when the table has them.
+//! Write-through: a push that lacks a quorum of ingesters is acknowledged only after it is committed to the
+//! table.
 //!
-//! Such a push goes to log and memory like any other, and then waits for the table. The tenants with waiting pushes take
-//! turns, one for each `write_through_interval`. A turn seals what the tenant has in memory and writes all of it, whatever
-//! other replicas may do. Pushes that come meanwhile wait for the tenant's next turn. So the store gets a few objects per
-//! second, however many pushes and tenants there are.
+//! Such a push goes to the WAL and to memory as usual, and then waits for a flush. Tenants with waiting
+//! pushes are served round-robin, one per `write_through_interval`. Each flush writes all of the tenant's
+//! buffered entries, regardless of replica rank. Pushes that arrive in the meantime are batched into the
+//! tenant's next flush. This limits the object store to a few writes per second, for any number of pushes and
+//! tenants.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,133 +22,133 @@ use crate::core::Core;
 use crate::tenant::Tenant;
 use crate::wal::Lsn;
 
-/// The tenants whose turn is to come, each once.
+/// FIFO queue of the tenants that wait for a write-through flush. Holds each tenant at most once.
 #[derive(Debug, Default)]
-pub(crate) struct WriteThrough {
-    line: Mutex<VecDeque<Arc<Tenant>>>,
-    arrived: Notify,
+pub(crate) struct WriteThroughQueue {
+    tenants: Mutex<VecDeque<Arc<Tenant>>>,
+    notify: Notify,
 }
 
-/// The pushes of a tenant that wait for the table.
+/// Tracks a tenant's pushes that wait for a write-through flush.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingPushes {
+pub(crate) struct WriteThroughWaiters {
     count: usize,
-    /// The newest record that one of them waits for.
-    last: Lsn,
-    /// The tenant is in line, or has its turn.
-    is_in_line: bool,
+    /// The highest LSN that a push waits for.
+    last_lsn: Lsn,
+    /// Whether the tenant is queued or being flushed.
+    is_queued: bool,
 }
 
-impl WaitingPushes {
-    /// Returns their number.
+impl WriteThroughWaiters {
     #[cfg(test)]
-    pub(crate) fn pushes(&self) -> usize {
+    pub(crate) fn waiter_count(&self) -> usize {
         self.count
     }
 
-    /// Adds the push with this record. Returns true if the tenant has to join the line.
-    fn enter(&mut self, lsn: Lsn) -> bool {
+    /// Registers a push that waits for `lsn`. Returns `true` if the caller must enqueue the tenant.
+    fn register(&mut self, lsn: Lsn) -> bool {
         self.count += 1;
-        self.last = self.last.max(lsn);
-        !std::mem::replace(&mut self.is_in_line, true)
+        self.last_lsn = self.last_lsn.max(lsn);
+        !std::mem::replace(&mut self.is_queued, true)
     }
 
-    /// Ends the tenant's turn, after which the table has its records up to `covered`. Returns true if the tenant has to join
-    /// the line again.
-    fn end_turn(&mut self, covered: Lsn) -> bool {
-        self.is_in_line = self.count > 0 && covered < self.last;
-        self.is_in_line
+    /// Records that a flush ended with the watermark at `flushed_lsn`. Returns `true` if the caller must
+    /// enqueue the tenant again.
+    fn finish_flush(&mut self, flushed_lsn: Lsn) -> bool {
+        self.is_queued = self.count > 0 && flushed_lsn < self.last_lsn;
+        self.is_queued
     }
 }
 
-impl WriteThrough {
-    fn join(&self, tenant: Arc<Tenant>) {
-        self.line.lock().push_back(tenant);
-        self.arrived.notify_one();
+impl WriteThroughQueue {
+    fn push(&self, tenant: Arc<Tenant>) {
+        self.tenants.lock().push_back(tenant);
+        self.notify.notify_one();
     }
 
-    async fn next(&self) -> Arc<Tenant> {
+    async fn pop(&self) -> Arc<Tenant> {
         loop {
-            let arrived = self.arrived.notified();
-            if let Some(tenant) = self.line.lock().pop_front() {
+            let notified = self.notify.notified();
+            if let Some(tenant) = self.tenants.lock().pop_front() {
                 return tenant;
             }
-            arrived.await;
+            notified.await;
         }
     }
 }
 
-/// A push that waits, until it is dropped.
-struct WaitingPush<'a>(&'a Tenant);
+/// Unregisters a waiting push on drop, including on cancellation.
+struct WaiterGuard<'a>(&'a Tenant);
 
-impl Drop for WaitingPush<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().count -= 1;
+        self.0.write_through_waiters.lock().count -= 1;
     }
 }
 
-/// Waits until the table has the tenant's record `lsn`, which is in memory.
+/// Waits until the tenant's record `lsn`, which must already be in memory, is committed to the table.
 ///
 /// # Errors
-/// `Kind::Timeout` if that takes longer than `write_through_wait`.
-pub(crate) async fn until_written(core: &Core, id: &TenantId, lsn: Lsn) -> Result<()> {
-    let tenant = core.tenant(id);
+/// Returns `Kind::Timeout` after `write_through_wait`.
+pub(crate) async fn wait_until_flushed(core: &Core, id: &TenantId, lsn: Lsn) -> Result<()> {
+    let tenant = core.get_or_create_tenant(id);
     let mut progress = tenant.progress();
-    let has_to_join = tenant.waiting.lock().enter(lsn);
-    let _waiting = WaitingPush(&tenant);
-    if has_to_join {
-        core.write_through.join(tenant.clone());
+    let should_enqueue = tenant.write_through_waiters.lock().register(lsn);
+    let _guard = WaiterGuard(&tenant);
+    if should_enqueue {
+        core.write_through.push(tenant.clone());
     }
-    let patience = core.config.write_through_wait;
-    let is_written = tokio::time::timeout(patience, progress.wait_for(|p| p.covered >= lsn)).await.is_ok();
-    if is_written {
+    let timeout = core.config.write_through_wait;
+    let is_flushed = tokio::time::timeout(timeout, progress.wait_for(|p| p.flushed_lsn >= lsn)).await.is_ok();
+    if is_flushed {
         return Ok(());
     }
     let failure = tenant.progress().borrow().error.clone();
-    let reason = failure.map_or("too many tenants wait, or the store is slow".to_owned(), |e| e.message);
+    let reason =
+        failure.map_or("too many tenants are queued, or the object store is slow".to_owned(), |e| e.message);
     Err(Error::new(
         Kind::Timeout,
         format!(
-            "no quorum of ingesters has the push, and the table did not get it within {patience:?} \
+            "push has no ingester quorum, and write-through timed out after {timeout:?} \
              (ingester.write_through_wait): {reason}"
         ),
     ))
 }
 
-/// Gives the tenants in line their turns until it is cancelled.
-pub(crate) async fn work(core: Arc<Core>, token: CancellationToken) {
-    let mut turns: FuturesUnordered<BoxFuture<'_, Arc<Tenant>>> = FuturesUnordered::new();
-    let mut next_at = Instant::now();
+/// Starts a flush for the next queued tenant at most once per `write_through_interval`, until canceled.
+pub(crate) async fn run_scheduler(core: Arc<Core>, token: CancellationToken) {
+    let mut in_flight: FuturesUnordered<BoxFuture<'_, Arc<Tenant>>> = FuturesUnordered::new();
+    let mut next_flush_at = Instant::now();
     loop {
         let next = async {
-            tokio::time::sleep_until(next_at).await;
-            core.write_through.next().await
+            tokio::time::sleep_until(next_flush_at).await;
+            core.write_through.pop().await
         };
         tokio::select! {
             biased;
             () = token.cancelled() => return,
-            Some(tenant) = turns.next() => {
-                let covered = tenant.progress().borrow().covered;
-                let has_to_join = tenant.waiting.lock().end_turn(covered);
-                if has_to_join {
-                    core.write_through.join(tenant);
+            Some(tenant) = in_flight.next() => {
+                let flushed_lsn = tenant.progress().borrow().flushed_lsn;
+                let should_enqueue = tenant.write_through_waiters.lock().finish_flush(flushed_lsn);
+                if should_enqueue {
+                    core.write_through.push(tenant);
                 }
             }
             tenant = next => {
-                next_at = Instant::now() + core.config.write_through_interval;
-                turns.push(Box::pin(turn(&core, tenant)));
+                next_flush_at = Instant::now() + core.config.write_through_interval;
+                in_flight.push(Box::pin(flush_tenant(&core, tenant)));
             }
         }
     }
 }
 
-/// Writes what the tenant has in memory. Ends when the table has it, or after a try that failed.
-async fn turn(core: &Core, tenant: Arc<Tenant>) -> Arc<Tenant> {
+/// Flushes the tenant's buffered entries. Returns after the commit, or after the first failed attempt.
+async fn flush_tenant(core: &Core, tenant: Arc<Tenant>) -> Arc<Tenant> {
     let mut progress = tenant.progress();
     let failures = progress.borrow().failures;
-    if let Some(last) = core.begin_write_through(&tenant) {
-        // The tenant is here, so its progress does not end.
-        let _ = progress.wait_for(|p| p.covered >= last || p.failures > failures).await;
+    if let Some(last_lsn) = core.begin_write_through(&tenant) {
+        // `tenant` owns the sender, so the watch channel cannot close.
+        let _ = progress.wait_for(|p| p.flushed_lsn >= last_lsn || p.failures > failures).await;
     }
     tenant
 }
@@ -156,14 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_is_in_line_once_and_as_long_as_somebody_waits_for_more() {
-        let mut waiting = WaitingPushes::default();
-        assert!(waiting.enter(5));
-        assert!(!waiting.enter(7), "it is in line already");
-        assert!(waiting.end_turn(5), "the second push came after the segment was sealed");
-        assert!(!waiting.end_turn(7));
-        assert!(waiting.enter(8));
-        waiting.count = 0;
-        assert!(!waiting.end_turn(7), "who waited has gone");
+    fn queues_tenant_once_and_requeues_while_waiters_remain() {
+        let mut waiters = WriteThroughWaiters::default();
+        assert!(waiters.register(5));
+        assert!(!waiters.register(7), "already queued");
+        assert!(waiters.finish_flush(5), "the second push arrived after the segment was sealed");
+        assert!(!waiters.finish_flush(7));
+        assert!(waiters.register(8));
+        waiters.count = 0;
+        assert!(!waiters.finish_flush(7), "no waiters remain");
     }
 }

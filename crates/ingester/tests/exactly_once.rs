@@ -1,5 +1,5 @@
-//! The ingester over a real log and a real Delta table in a directory, with a store that fails: after every step, what
-//! memory and table hold together is each acknowledged entry once.
+//! Randomized exactly-once test with a real WAL, a Delta table on the local file system, and injected store
+//! faults. After every step, memory and the table together must contain each acknowledged entry exactly once.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
@@ -27,12 +27,12 @@ use skald_storage::store::fault::FaultConfig;
 use skald_storage::store::{FilesystemConfig, StoreConfig, open};
 use skald_storage::table::{Catalog, CatalogConfig};
 
-/// Half an hour before midnight, so that entries fall on two days.
+/// Half an hour before midnight, so that entries span two days.
 const START: i64 = 20_469 * DAY - 1800 * SECOND;
 
 type Entry = (String, i64, String);
 
-/// A process: ingester and catalog over the directories of a test.
+/// A simulated process: an ingester and a catalog in the test directory.
 struct Process {
     ingester: Arc<Ingester>,
     catalog: Arc<Catalog>,
@@ -59,14 +59,14 @@ impl Process {
             ..Config::default()
         };
         let limits = Arc::new(Arc::new(Limits::default()));
-        let of_table = catalog.clone();
+        let table_catalog = catalog.clone();
         let ingester = Ingester::start(
             config,
             QueryMemory::default(),
             Arc::new(clock.clone()),
             limits,
             &registry,
-            |instance| Arc::new(DeltaTable::new(of_table, BlockOptions::default(), instance)),
+            |instance| Arc::new(DeltaTable::new(table_catalog, BlockOptions::default(), instance)),
             |_| None,
         );
         Self { ingester: ingester.await.unwrap(), catalog, clock }
@@ -79,8 +79,8 @@ impl Process {
         self.ingester.push(push).await.unwrap();
     }
 
-    /// All entries at the table's present version, sorted: those of the blocks and those in memory.
-    async fn everything(&self, dir: &Path) -> Vec<Entry> {
+    /// Returns the sorted entries in memory and in the blocks of the latest table version.
+    async fn visible_entries(&self, dir: &Path) -> Vec<Entry> {
         loop {
             let Ok(snapshot) = self.catalog.snapshot(&tenant()).await else { continue };
             let task = LogTask {
@@ -125,12 +125,12 @@ fn batch(entries: &[Entry]) -> Batch {
         for (_, timestamp, line) in entries {
             let (line_start, line_len) = (body.len() as u32, line.len() as u32);
             body.extend_from_slice(line.as_bytes());
-            let place =
+            let entry_ref =
                 EntryRef { timestamp: *timestamp, line_start, line_len, metadata_start: 0, metadata_len: 0 };
-            out.entries.refs.push(place);
+            out.entries.refs.push(entry_ref);
         }
         let labels = Labels::from_pairs([("app", app)]);
-        let id = StreamId::of(&tenant(), labels.as_ref());
+        let id = StreamId::new(&tenant(), labels.as_ref());
         out.streams.push(BatchStream { id, labels, entries: start..out.entries.refs.len() as u32 });
     }
     out.entries.compressed = Some(snap::raw::Encoder::new().compress_vec(&body).unwrap().into());
@@ -150,33 +150,33 @@ fn block_entries(file: Bytes, tail_offset: u64) -> Vec<Entry> {
     out
 }
 
-/// A small generator of numbers, so that a seed gives one history.
-struct Dice(u64);
+/// A linear congruential generator, so that each seed yields a reproducible history.
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl Rng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % sides
+        (self.0 >> 33) % bound
     }
 }
 
-async fn history(seed: u64, faults: Option<FaultConfig>) {
+async fn run_history(seed: u64, faults: Option<FaultConfig>) {
     let dir = tempfile::tempdir().unwrap();
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let mut process = Process::start(dir.path(), faults.clone()).await;
     let mut expected: Vec<Entry> = Vec::new();
     for step in 0..40 {
-        match dice.roll(10) {
+        match rng.below(10) {
             0..=5 => {
-                let entries: Vec<Entry> = (0..1 + dice.roll(40))
+                let entries: Vec<Entry> = (0..1 + rng.below(40))
                     .map(|i| {
-                        let time = START + (dice.roll(3600) as i64) * SECOND;
-                        (format!("app-{}", dice.roll(4)), time, format!("seed {seed} step {step} line {i}"))
+                        let time = START + (rng.below(3600) as i64) * SECOND;
+                        (format!("app-{}", rng.below(4)), time, format!("seed {seed} step {step} line {i}"))
                     })
                     .collect();
                 process.push(&entries).await;
-                if dice.roll(4) == 0 {
-                    // A client that did not hear the answer.
+                if rng.below(4) == 0 {
+                    // Simulate a client that retries after a lost response.
                     process.push(&entries).await;
                 }
                 expected.extend(entries);
@@ -188,28 +188,28 @@ async fn history(seed: u64, faults: Option<FaultConfig>) {
             }
         }
         expected.sort();
-        assert_eq!(process.everything(dir.path()).await, expected, "seed {seed}, step {step}");
+        assert_eq!(process.visible_entries(dir.path()).await, expected, "seed {seed}, step {step}");
     }
-    // Nothing fails for ever.
+    // Injected faults are transient, so a flush eventually succeeds.
     while process.ingester.flush(None).await.is_err() {}
-    assert_eq!(process.everything(dir.path()).await, expected, "seed {seed}, flushed");
+    assert_eq!(process.visible_entries(dir.path()).await, expected, "seed {seed}, flushed");
     let version = process.catalog.snapshot(&tenant()).await.map_or(i64::MAX, |s| s.version);
     let task = StreamsTask { tenant: tenant(), range: TimeRange::ALL, selectors: [].into(), removals: None };
-    if let Ok(held) = process.ingester.streams(task, version).await {
-        assert!(held.streams.is_empty(), "nothing is left in memory");
+    if let Ok(in_memory) = process.ingester.streams(task, version).await {
+        assert!(in_memory.streams.is_empty(), "flush should empty memory");
     }
     process.ingester.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn histories_over_a_sound_store_show_each_entry_once() {
+async fn exactly_once_with_healthy_store() {
     for seed in 1..4 {
-        history(seed, None).await;
+        run_history(seed, None).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn histories_over_a_failing_store_show_each_entry_once() {
+async fn exactly_once_with_faulty_store() {
     for seed in 11..14 {
         let faults = FaultConfig {
             seed,
@@ -217,8 +217,8 @@ async fn histories_over_a_failing_store_show_each_entry_once() {
             lost: 0.15,
             torn: 0.05,
             slow: 0.1,
-            slow_max: Duration::from_millis(5),
+            max_delay: Duration::from_millis(5),
         };
-        history(seed, Some(faults)).await;
+        run_history(seed, Some(faults)).await;
     }
 }

@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skald_push::{Answer, Authorization, Error, HttpClient, HttpSettings, Request, SecretSource};
+use skald_push::{Authorization, Error, HttpClient, HttpResponse, HttpSettings, Request, SecretSource};
 use skald_runtime::tls::{Pem, Trust, client_config};
 use url::Url;
 
@@ -77,7 +77,7 @@ impl Client {
         let tls = added.and_then(|()| client_config(Trust::SignedBy(roots), None));
         // Tokens are renewed, so the file is read for each request.
         let token = SecretSource::File(folder.join("token"));
-        let authorization = Authorization::Token { kind: "Bearer".into(), token };
+        let authorization = Authorization::Token { scheme: "Bearer".into(), token };
         let http = http_client(tls.map_err(|e| SetupError(e.to_string()))?)?;
         let namespace = fs::read_to_string(folder.join("namespace")).ok().map(|name| name.trim().to_owned());
         Ok(Self { http, server, authorization: Some(authorization), namespace })
@@ -108,9 +108,9 @@ impl Client {
         path: &str,
         body: Option<&(impl Serialize + Sync)>,
     ) -> Result<T, Error> {
-        let wrong = |reason: String| Error::Answer { path: path.to_owned(), reason };
+        let wrong = |reason: String| Error::InvalidResponse { path: path.to_owned(), reason };
         let body = body.map(serde_json::to_vec).transpose().map_err(|e| wrong(e.to_string()))?;
-        let answer = async { self.open(method, path, &[], body).await?.whole().await };
+        let answer = async { self.open(method, path, &[], body).await?.into_bytes().await };
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, answer).await;
         let answer = answer.map_err(|_| wrong(format!("no answer within {ANSWER_TIMEOUT:?}")))??;
         serde_json::from_slice(&answer).map_err(|e| wrong(format!("an answer that is not understood: {e}")))
@@ -118,8 +118,8 @@ impl Client {
 
     /// Asks for a page of a list.
     pub(crate) async fn page(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Bytes, Error> {
-        let answer = async { self.open(Method::GET, path, parameters, None).await?.whole().await };
-        let late = |_| Error::Answer {
+        let answer = async { self.open(Method::GET, path, parameters, None).await?.into_bytes().await };
+        let late = |_| Error::InvalidResponse {
             path: path.to_owned(),
             reason: format!("no whole answer within {ANSWER_TIMEOUT:?}"),
         };
@@ -133,7 +133,7 @@ impl Client {
         path: &str,
         parameters: &[(&str, &str)],
         body: Option<Vec<u8>>,
-    ) -> Result<Answer, Error> {
+    ) -> Result<HttpResponse, Error> {
         let mut url = self.server.clone();
         url.set_path(&format!("{}{path}", self.server.path().trim_end_matches('/')));
         if !parameters.is_empty() {
@@ -150,7 +150,7 @@ impl Client {
         }
         if let Some(authorization) = &self.authorization {
             let header = authorization.header().await;
-            let wrong = |e: skald_push::AuthorizationError| Error::Answer {
+            let wrong = |e: skald_push::AuthorizationError| Error::InvalidResponse {
                 path: path.to_owned(),
                 reason: e.to_string(),
             };
@@ -162,14 +162,13 @@ impl Client {
             && error.status() == Some(StatusCode::UNAUTHORIZED)
             && let Some(authorization) = &self.authorization
         {
-            authorization.refused().await;
+            authorization.invalidate_token().await;
         }
         result
     }
 }
 
 fn http_client(tls: ClientConfig) -> Result<HttpClient, SetupError> {
-    let settings =
-        HttpSettings { headers: HeaderMap::new(), tls, compress_answers: false, timeout: READ_TIMEOUT };
+    let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
     HttpClient::new(settings).map_err(|e| SetupError::of("failed to set up the HTTP client", e))
 }

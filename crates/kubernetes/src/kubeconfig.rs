@@ -98,7 +98,7 @@ impl File {
         let authority =
             pem("certificate-authority", cluster.certificate_authority, cluster.certificate_authority_data)?;
         let trust = match (cluster.insecure_skip_tls_verify, authority) {
-            (true, _) => Trust::Anybody,
+            (true, _) => Trust::SkipVerification,
             (false, None) => Trust::SignedBy(system_roots()),
             (false, Some(authority)) => {
                 let mut roots = RootCertStore::empty();
@@ -121,13 +121,13 @@ impl File {
                     .into(),
             );
         }
-        let bearer = |token| Authorization::Token { kind: "Bearer".into(), token };
+        let bearer = |token| Authorization::Token { scheme: "Bearer".into(), token };
         let authorization = match (user.token, user.token_file, user.username) {
-            (Some(token), ..) => Some(bearer(SecretSource::Text(token))),
+            (Some(token), ..) => Some(bearer(SecretSource::Inline(token))),
             (None, Some(file), _) => Some(bearer(SecretSource::File(folder.join(file)))),
             (None, None, Some(username)) => Some(Authorization::Basic {
-                username: SecretSource::Text(username),
-                password: SecretSource::Text(user.password.unwrap_or_default()),
+                username: SecretSource::Inline(username),
+                password: SecretSource::Inline(user.password.unwrap_or_default()),
             }),
             (None, None, None) => None,
         };
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!((context.server.as_str(), context.namespace.as_deref()), ("https://h:6443/", Some("n")));
         assert!(matches!(
             context.authorization,
-            Some(Authorization::Token { token: SecretSource::Text(t), .. }) if t == "abc"
+            Some(Authorization::Token { token: SecretSource::Inline(t), .. }) if t == "abc"
         ));
         assert!(read("{}").unwrap().authorization.is_none());
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skald_push::{Answer, Error};
+use skald_push::{Error, HttpResponse};
 use skald_runtime::{Backoff, random};
 
 use crate::client::Client;
@@ -17,7 +17,7 @@ use crate::object::{Metadata, Object, or_default};
 const PAGE_OBJECTS: &str = "500";
 
 /// The largest change in bytes. No API server stores objects that come near it.
-const CHANGE_BYTES_MAX: usize = 32 << 20;
+const MAX_CHANGE_BYTES: usize = 32 << 20;
 
 /// The pauses between tries.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
@@ -52,7 +52,7 @@ pub struct Watch<T> {
     version: Option<String>,
     /// True after the server has forgotten a place. Then its memory of older lists is of no use either.
     was_forgotten: bool,
-    open: Option<Answer>,
+    open: Option<HttpResponse>,
     /// The bytes that have come, without the changes that were returned.
     buffer: Vec<u8>,
     /// The number of bytes at the start of the buffer that belong to such changes.
@@ -138,7 +138,7 @@ impl<T: Object> Watch<T> {
                     continue;
                 }
             }
-            let pause = BACKOFF.pause(self.failures);
+            let pause = BACKOFF.delay(self.failures);
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             tracing::warn!(path = self.selection.path, %error, cause, ?pause, "failed to watch objects, will retry");
             tokio::time::sleep(pause).await;
@@ -187,9 +187,9 @@ impl<T: Object> Watch<T> {
             return event;
         }
         let Some(answer) = &mut self.open else { return Ok(None) };
-        match answer.next_part().await? {
-            Some(part) if self.buffer.len() + part.len() > CHANGE_BYTES_MAX => {
-                Err(self.wrong(format!("a change has more than {CHANGE_BYTES_MAX} bytes")))
+        match answer.next_chunk().await? {
+            Some(part) if self.buffer.len() + part.len() > MAX_CHANGE_BYTES => {
+                Err(self.wrong(format!("a change has more than {MAX_CHANGE_BYTES} bytes")))
             }
             Some(part) => {
                 self.buffer.extend_from_slice(&part);
@@ -270,7 +270,7 @@ impl<T: Object> Watch<T> {
     }
 
     fn wrong(&self, reason: String) -> Error {
-        Error::Answer { path: self.selection.path.clone(), reason }
+        Error::InvalidResponse { path: self.selection.path.clone(), reason }
     }
 }
 

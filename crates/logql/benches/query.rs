@@ -1,5 +1,5 @@
-//! Parsing, pipelines and range aggregations, in bytes of raw lines per second on one core. The search for a needle
-//! over the same lines calibrates the machine.
+//! Single-core throughput of the parser, pipelines and range aggregations, in input bytes per second. The
+//! `needle` case is a plain substring search that serves as the baseline.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -52,16 +52,16 @@ fn access_line(i: usize) -> String {
     )
 }
 
-/// Name, lines, query.
+/// Benchmark name, line generator and query.
 type Case = (&'static str, fn(usize) -> String, &'static str);
 
-fn lines(make: fn(usize) -> String) -> (Vec<Bytes>, u64) {
-    let lines: Vec<Bytes> = (0..LINES).map(|i| Bytes::from(make(i))).collect();
+fn generate_lines(make_line: fn(usize) -> String) -> (Vec<Bytes>, u64) {
+    let lines: Vec<Bytes> = (0..LINES).map(|i| Bytes::from(make_line(i))).collect();
     let bytes = lines.iter().map(|l| l.len() as u64).sum();
     (lines, bytes)
 }
 
-fn parsing(c: &mut Criterion) {
+fn bench_parse(c: &mut Criterion) {
     let query = r#"sum by (pod, level) (rate({app="mlflow", env=~"prod|dev"} |= "error" | json | status >= 500 | line_format "{{.msg}}" [5m])) / on (pod) group_left sum by (pod) (rate({app="mlflow"}[5m])) > 0.1"#;
     let _ = parse(query);
     let mut group = c.benchmark_group("parse");
@@ -70,7 +70,7 @@ fn parsing(c: &mut Criterion) {
     group.finish();
 }
 
-fn pipelines(c: &mut Criterion) {
+fn bench_pipelines(c: &mut Criterion) {
     let stream = Labels::from_pairs([("app", "a"), ("pod", "p-0"), ("namespace", "n")]);
     let cases: &[Case] = &[
         ("json all", json_line, r#"{app="a"} | json"#),
@@ -97,18 +97,18 @@ fn pipelines(c: &mut Criterion) {
         ("needle", json_line, r#"{app="a"} |= "no such needle""#),
     ];
     let mut group = c.benchmark_group("pipeline");
-    for (name, make, query) in cases {
-        let (lines, bytes) = lines(*make);
+    for (name, make_line, query) in cases {
+        let (lines, bytes) = generate_lines(*make_line);
         let Ok(Expr::Log(log)) = parse(query) else { continue };
         let query = LogQuery::compile(&log);
         group.throughput(Throughput::Bytes(bytes));
         group.bench_function(*name, |b| {
             let mut task = query.pipeline.as_ref().map(|p| p.task());
             b.iter(|| {
-                let mut found = 0usize;
+                let mut matches = 0usize;
                 for (i, line) in lines.iter().enumerate() {
                     if query.predicate.matches(line) {
-                        found += match &mut task {
+                        matches += match &mut task {
                             Some(t) => t
                                 .process(i as i64, line, &stream, LabelsRef::EMPTY)
                                 .is_ok_and(|p| p.is_some()) as usize,
@@ -116,14 +116,14 @@ fn pipelines(c: &mut Criterion) {
                         };
                     }
                 }
-                black_box(found)
+                black_box(matches)
             });
         });
     }
     group.finish();
 }
 
-fn ranges(c: &mut Criterion) {
+fn bench_range_aggregations(c: &mut Criterion) {
     let stream = Labels::from_pairs([("app", "a"), ("pod", "p-0"), ("namespace", "n")]);
     let cases: &[Case] = &[
         ("count", json_line, r#"sum by (pod) (count_over_time({app="a"}[5m]))"#),
@@ -143,8 +143,8 @@ fn ranges(c: &mut Criterion) {
     ];
     let steps = Steps::range(0, 3600 * SECOND, 60 * SECOND);
     let mut group = c.benchmark_group("range");
-    for (name, make, query) in cases {
-        let (lines, bytes) = lines(*make);
+    for (name, make_line, query) in cases {
+        let (lines, bytes) = generate_lines(*make_line);
         let Ok(Expr::Metric(metric)) = parse(query) else { continue };
         let Ok(query) = MetricQuery::compile(&metric) else { continue };
         let leaf = Arc::clone(&query.leaves()[0]);
@@ -156,12 +156,12 @@ fn ranges(c: &mut Criterion) {
                     let t = i as i64 * 3600 * SECOND / LINES as i64;
                     let _ = observer.observe(t, line, &stream, LabelsRef::EMPTY);
                 }
-                black_box(observer.finish().series())
+                black_box(observer.finish().series_count())
             });
         });
     }
     group.finish();
 }
 
-criterion_group!(benches, parsing, pipelines, ranges);
+criterion_group!(benches, bench_parse, bench_pipelines, bench_range_aggregations);
 criterion_main!(benches);

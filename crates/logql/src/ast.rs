@@ -1,16 +1,16 @@
-//! The tree of a query.
+//! Abstract syntax tree (AST) of LogQL.
 
 use skald_model::regex::Regex;
 use skald_model::{Matcher, Selector};
 
 use crate::functions::{RangeFunction, VectorFunction};
 
-/// Declares operators with their texts, so that none can be written that is not read.
+/// Declares an operator enum with its symbols, so that printing and parsing cannot diverge.
 macro_rules! operators {
-    ($(#[$about:meta])* $name:ident { $($(#[$variant_about:meta])* $variant:ident $text:literal,)* }) => {
-        $(#[$about])*
+    ($(#[$meta:meta])* $name:ident { $($(#[$variant_meta:meta])* $variant:ident $text:literal,)* }) => {
+        $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum $name { $($(#[$variant_about])* $variant),* }
+        pub enum $name { $($(#[$variant_meta])* $variant),* }
 
         impl $name {
             /// Returns the operator as Loki prints it.
@@ -18,40 +18,41 @@ macro_rules! operators {
                 match self { $($name::$variant => $text),* }
             }
 
-            /// Returns the operator that is written `text`.
-            pub(crate) fn find(text: &str) -> Option<Self> {
+            /// Parses an operator symbol.
+            pub(crate) fn parse(text: &str) -> Option<Self> {
                 match text { $($text => Some($name::$variant),)* _ => None }
             }
         }
     };
 }
 
-/// A whole query.
+/// The root of a parsed query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expr {
-    /// A query that gives entries.
+    /// A log query, which returns entries.
     Log(LogExpr),
-    /// A query that gives numbers.
+    /// A metric query, which returns samples.
     Metric(MetricExpr),
 }
 
-/// A selector with the stages that its entries run through.
+/// A stream selector followed by a pipeline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogExpr {
-    /// Selects the streams.
+    /// The stream selector.
     pub selector: Selector,
-    /// The stages that each entry runs through, in order.
+    /// The pipeline stages, in execution order.
     pub stages: Vec<Stage>,
-    /// A trailing `[range]` in nanoseconds, which Loki does not have: only the last part before the end is asked for.
+    /// A trailing `[range]` in nanoseconds (a Skald extension). It restricts the query to that duration
+    /// before its end time.
     pub range: Option<i64>,
 }
 
 /// One stage of a pipeline.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stage {
-    /// `|= "a" or "b"` and its relatives.
+    /// A line filter such as `|= "a" or "b"`.
     LineFilter(LineFilter),
-    /// `| json`, with the labels to extract if it names some.
+    /// `| json`, with the labels to extract. An empty list extracts all.
     Json(Vec<Extraction>),
     /// `| logfmt`.
     Logfmt {
@@ -59,7 +60,7 @@ pub enum Stage {
         strict: bool,
         /// `--keep-empty`: keys without a value are kept.
         keep_empty: bool,
-        /// The labels to extract; empty for all.
+        /// The labels to extract. An empty list extracts all.
         extractions: Vec<Extraction>,
     },
     /// `| regexp "…"`.
@@ -77,32 +78,32 @@ pub enum Stage {
     /// `| decolorize`.
     Decolorize,
     /// `| drop a, b="x"`.
-    Drop(Vec<LabelPick>),
+    Drop(Vec<NameOrMatcher>),
     /// `| keep a, b="x"`.
-    Keep(Vec<LabelPick>),
+    Keep(Vec<NameOrMatcher>),
 }
 
 operators! {
-    /// The operators of line filters.
+    /// Line filter operator.
     LineOp {
-        /// The line has the text.
+        /// The line contains the string.
         Contains "|=",
-        /// The line does not have the text.
+        /// The line does not contain the string.
         NotContains "!=",
-        /// The expression matches a part of the line.
+        /// The regex matches anywhere in the line.
         Matches "|~",
-        /// The expression matches no part of the line.
+        /// The regex matches nowhere in the line.
         NotMatches "!~",
-        /// The pattern fits the line.
+        /// The pattern matches the line.
         Pattern "|>",
-        /// The pattern does not fit the line.
+        /// The pattern does not match the line.
         NotPattern "!>",
     }
 }
 
 impl LineOp {
-    /// Returns true if lines that match are dropped.
-    pub fn is_negative(self) -> bool {
+    /// Returns `true` if the operator drops matching lines.
+    pub fn is_negated(self) -> bool {
         match self {
             LineOp::NotContains | LineOp::NotMatches | LineOp::NotPattern => true,
             LineOp::Contains | LineOp::Matches | LineOp::Pattern => false,
@@ -110,33 +111,34 @@ impl LineOp {
     }
 }
 
-/// A line filter with its alternatives.
+/// A line filter with one or more operands joined by `or`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LineFilter {
-    /// Operator.
+    /// The operator.
     pub op: LineOp,
-    /// Alternatives, at least one. One of them has to match, or none of them if the operator is negative.
+    /// The operands; never empty. A line passes if any of them matches or, for a negated operator, if none
+    /// does.
     pub alternatives: Vec<LineOperand>,
 }
 
 /// The operand of a line filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineOperand {
-    /// A text or pattern; see [`skald_gotext::strings`] for bytes that are not UTF-8. An expression that is not valid is a
-    /// text, too, until the filter is compiled.
+    /// A string or pattern; see [`skald_gotext::strings`] for non-UTF-8 bytes. An invalid regex is also
+    /// stored here, which defers its error until the filter is compiled.
     Text(String),
     /// A regular expression.
-    Expression(Regex),
+    Regex(Regex),
     /// `ip("…")`.
     Ip(String),
 }
 
-/// `name="expression"` of a `json` or `logfmt` stage; a name alone has itself as its expression.
+/// `name="expression"` in a `json` or `logfmt` stage. A bare `name` is short for `name="name"`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extraction {
-    /// The label to make.
+    /// The output label.
     pub name: String,
-    /// The expression that finds its value.
+    /// The JSON path or logfmt key to extract.
     pub expression: String,
 }
 
@@ -149,10 +151,10 @@ pub struct LabelFormat {
     pub value: LabelFormatValue,
 }
 
-/// The right side of a `label_format` assignment.
+/// The right-hand side of a `label_format` assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LabelFormatValue {
-    /// Takes the value of this label and removes it.
+    /// Moves the value from this source label, which is removed.
     Rename(String),
     /// A template.
     Template(String),
@@ -160,33 +162,33 @@ pub enum LabelFormatValue {
 
 /// An operand of `drop` and `keep`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LabelPick {
-    /// Every label of this name.
+pub enum NameOrMatcher {
+    /// Selects a label by name.
     Name(String),
-    /// The label, if its value passes.
+    /// Selects a label if its value matches.
     Matcher(Matcher),
 }
 
 operators! {
-    /// Comparisons of label filters with numbers.
+    /// Comparison operator of a numeric label filter.
     Comparison {
-        /// Also written `=`.
+        /// Equal; also written `=`.
         Equal "==",
-        /// Any other value.
+        /// Not equal.
         NotEqual "!=",
-        /// A greater value.
+        /// Greater than.
         Greater ">",
-        /// The same or a greater value.
+        /// Greater than or equal.
         GreaterOrEqual ">=",
-        /// A lesser value.
+        /// Less than.
         Less "<",
-        /// The same or a lesser value.
+        /// Less than or equal.
         LessOrEqual "<=",
     }
 }
 
 impl Comparison {
-    /// Compares two values.
+    /// Evaluates `a <op> b`.
     pub fn compare<T: PartialOrd>(self, a: &T, b: &T) -> bool {
         match self {
             Comparison::Equal => a == b,
@@ -199,11 +201,11 @@ impl Comparison {
     }
 }
 
-/// A condition on labels.
+/// A predicate on labels.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LabelFilter {
     /// `level=~"err.*"`
-    Text(Matcher),
+    Matcher(Matcher),
     /// `status >= 500`
     Number(String, Comparison, f64),
     /// `latency > 250ms`, in nanoseconds.
@@ -215,26 +217,26 @@ pub enum LabelFilter {
         /// Label name.
         name: String,
         /// `!=` instead of `=`.
-        negative: bool,
-        /// Address, range or network.
+        negated: bool,
+        /// An IP address, address range or CIDR block.
         pattern: String,
     },
-    /// Both.
+    /// Conjunction: `a and b`, `a, b` or `a b`.
     And(Box<LabelFilter>, Box<LabelFilter>),
-    /// Either.
+    /// Disjunction: `a or b`.
     Or(Box<LabelFilter>, Box<LabelFilter>),
 }
 
 impl LabelFilter {
-    /// Returns the names of the labels that the filter looks at.
-    pub(crate) fn names(&self) -> Vec<&str> {
+    /// Returns the names of the labels that the filter references.
+    pub(crate) fn label_names(&self) -> Vec<&str> {
         match self {
-            LabelFilter::Text(matcher) => vec![&matcher.name],
+            LabelFilter::Matcher(matcher) => vec![&matcher.name],
             LabelFilter::Number(name, ..)
             | LabelFilter::Duration(name, ..)
             | LabelFilter::Bytes(name, ..)
             | LabelFilter::Ip { name, .. } => vec![name],
-            LabelFilter::And(a, b) | LabelFilter::Or(a, b) => [a.names(), b.names()].concat(),
+            LabelFilter::And(a, b) | LabelFilter::Or(a, b) => [a.label_names(), b.label_names()].concat(),
         }
     }
 }
@@ -242,28 +244,28 @@ impl LabelFilter {
 /// `| unwrap …` with the filters that follow it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unwrap {
-    /// The label whose value is the sample.
+    /// The label that supplies the sample value.
     pub label: String,
-    /// The conversion of its value.
+    /// The conversion applied to the label value.
     pub conversion: Conversion,
-    /// Filters on the labels after unwrapping.
+    /// Label filters applied after the conversion.
     pub filters: Vec<LabelFilter>,
 }
 
-/// The conversion by which `unwrap` reads a value.
+/// How `unwrap` converts a label value to a sample value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conversion {
-    /// The value is a number.
+    /// Parses a floating-point number.
     Number,
-    /// `duration()`: the value is a duration, which becomes seconds.
+    /// `duration()`: parses a Go duration into seconds.
     Duration,
-    /// `duration_seconds()`: the same.
+    /// `duration_seconds()`: an alias of `duration()`.
     DurationSeconds,
-    /// `bytes()`: the value is a byte size.
+    /// `bytes()`: parses a byte size.
     Bytes,
 }
 
-/// A query that gives numbers.
+/// A metric query or one of its subexpressions.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetricExpr {
     /// `rate({…}[5m])`
@@ -277,25 +279,25 @@ pub enum MetricExpr {
     /// `label_replace(…)`
     LabelReplace(Box<LabelReplace>),
     /// `vector(5)`
-    VectorOf(f64),
+    VectorLiteral(f64),
 }
 
-/// An aggregation over the entries of a range.
+/// A range aggregation, which aggregates the entries in a sliding time window.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RangeAggregation {
-    /// The aggregation.
+    /// The aggregation function.
     pub function: &'static RangeFunction,
-    /// The quantile.
+    /// The quantile of `quantile_over_time`.
     pub parameter: Option<f64>,
-    /// The entries.
+    /// The input log query.
     pub log: LogExpr,
-    /// The label whose value is the sample; without it the entry itself counts.
+    /// The `unwrap` clause. Without one, the sample value is 1 or the line length, depending on the function.
     pub unwrap: Option<Unwrap>,
     /// Length of the range in nanoseconds.
     pub interval: i64,
-    /// The time by which the range is shifted back, in nanoseconds; may be negative.
+    /// The `offset` modifier in nanoseconds. A positive value shifts the window into the past.
     pub offset: i64,
-    /// Labels of the result.
+    /// The `by` or `without` clause.
     pub grouping: Option<Grouping>,
 }
 
@@ -308,16 +310,16 @@ pub struct Grouping {
     pub labels: Vec<String>,
 }
 
-/// An aggregation over series.
+/// A vector aggregation, which aggregates across series at each step.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VectorAggregation {
-    /// The aggregation.
+    /// The aggregation function.
     pub function: &'static VectorFunction,
-    /// The number of series that `topk` and its relatives keep.
+    /// The `k` of `topk`, `bottomk` and `approx_topk`.
     pub parameter: Option<i64>,
-    /// The series.
-    pub of: MetricExpr,
-    /// Labels of the result.
+    /// The input expression.
+    pub inner: MetricExpr,
+    /// The `by` or `without` clause.
     pub grouping: Option<Grouping>,
 }
 
@@ -343,7 +345,7 @@ operators! {
     }
 }
 
-/// Binary operators that work on sets of series and not on their values.
+/// The logical/set binary operators, which ignore sample values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SetOp {
     Or,
@@ -352,8 +354,8 @@ pub(crate) enum SetOp {
 }
 
 impl BinaryOp {
-    /// Returns the operator as one that works on sets; `None` if it works on values.
-    pub(crate) fn as_set(self) -> Option<SetOp> {
+    /// Returns the set operator, or `None` for arithmetic and comparison operators.
+    pub(crate) fn as_set_op(self) -> Option<SetOp> {
         match self {
             BinaryOp::Or => Some(SetOp::Or),
             BinaryOp::And => Some(SetOp::And),
@@ -366,7 +368,7 @@ impl BinaryOp {
         }
     }
 
-    /// Returns true if the operator compares values.
+    /// Returns `true` for comparison operators.
     pub fn is_comparison(self) -> bool {
         match self {
             BinaryOp::Equal | BinaryOp::NotEqual | BinaryOp::Greater => true,
@@ -379,10 +381,10 @@ impl BinaryOp {
     }
 }
 
-/// The side of a binary operation that may have several series for one of the other.
+/// The cardinality of vector matching.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cardinality {
-    /// Neither side.
+    /// No group modifier.
     OneToOne,
     /// `group_left`.
     ManyToOne,
@@ -390,22 +392,22 @@ pub enum Cardinality {
     OneToMany,
 }
 
-/// The way in which the series of both sides are matched.
+/// How a binary operation matches the series of its operands, as in PromQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Matching {
-    /// `on` or `ignoring` was given.
+pub struct VectorMatching {
+    /// Whether the query specifies `on` or `ignoring`.
     pub explicit: bool,
     /// `on` instead of `ignoring`.
     pub on: bool,
     /// The labels of `on` or `ignoring`.
     pub labels: Vec<String>,
-    /// `group_left` and `group_right`.
+    /// The cardinality, set by `group_left` or `group_right`.
     pub cardinality: Cardinality,
-    /// Labels to take over from the "one" side.
+    /// Labels to copy from the "one" side into the result.
     pub include: Vec<String>,
 }
 
-impl Default for Matching {
+impl Default for VectorMatching {
     fn default() -> Self {
         Self {
             explicit: false,
@@ -420,31 +422,31 @@ impl Default for Matching {
 /// A binary operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Binary {
-    /// Operator.
+    /// The operator.
     pub op: BinaryOp,
-    /// `bool`: comparisons give 0 and 1 instead of filtering.
+    /// The `bool` modifier: a comparison returns 0 or 1 instead of filtering.
     pub returns_bool: bool,
-    /// Matching of series.
-    pub matching: Matching,
-    /// Left side.
+    /// The vector matching modifiers.
+    pub matching: VectorMatching,
+    /// The left operand.
     pub left: MetricExpr,
-    /// Right side.
+    /// The right operand.
     pub right: MetricExpr,
 }
 
-/// `label_replace(of, destination, replacement, source, expression)`.
+/// `label_replace(inner, destination, replacement, source, pattern)`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LabelReplace {
-    /// The series.
-    pub of: MetricExpr,
+    /// The input expression.
+    pub inner: MetricExpr,
     /// The label to set.
     pub destination: String,
-    /// Its new value, with `$1` for groups.
+    /// The new value, in which `$1`, `$2`, … refer to capture groups.
     pub replacement: String,
     /// The label to match.
     pub source: String,
-    /// The expression, anchored.
-    pub expression: String,
-    /// The expression, compiled.
+    /// The regex as written in the query.
+    pub pattern: String,
+    /// The compiled regex, anchored at both ends.
     pub regex: skald_model::regex::Regex,
 }

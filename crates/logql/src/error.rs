@@ -1,36 +1,36 @@
-//! Errors of parsing and of evaluation.
+//! The parse error type.
 
 use std::fmt;
 
 use skald_model::Kind;
 
-/// The error of a text that is no LogQL query, in Loki's words.
+/// A lexical, syntax or semantic error in a query. It is displayed in Loki's format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ParseError {
-    /// Says what is wrong.
+    /// The error message, without the position.
     pub message: String,
-    /// Line of the offending token, from 1; 0 where Loki does not know it.
+    /// The 1-based line of the offending token, or 0 where Loki reports none.
     pub line: usize,
-    /// Column of the offending token in characters, from 1; 0 where Loki does not know it.
+    /// The 1-based column of the offending token in characters, or 0 where Loki reports none.
     pub column: usize,
 }
 
 impl ParseError {
-    /// Returns an error at a place in the text.
+    /// Creates an error at a source position.
     pub(crate) fn at(message: impl Into<String>, line: usize, column: usize) -> Self {
         Self { message: message.into(), line, column }
     }
-    /// Returns an error of the meaning, which has no place.
-    pub(crate) fn whole(message: impl Into<String>) -> Self {
+    /// Creates an error without a source position, such as a semantic error.
+    pub(crate) fn without_position(message: impl Into<String>) -> Self {
         Self::at(message, 0, 0)
     }
-    /// Returns an error that shows without the words "parse error".
-    pub(crate) fn bare(message: impl Into<String>) -> Self {
+    /// Creates an error that is displayed without the "parse error" prefix.
+    pub(crate) fn without_prefix(message: impl Into<String>) -> Self {
         Self { message: message.into(), line: 0, column: usize::MAX }
     }
-    /// Returns an error of a pipeline stage, which Loki finds when the stage is first used.
-    pub(crate) fn stage(stage: impl fmt::Display, reason: impl fmt::Display) -> Self {
-        Self::whole(format!("stage '{stage}' : {reason}"))
+    /// Creates an error for an invalid pipeline stage. Loki reports it only when the stage is first used.
+    pub(crate) fn invalid_stage(stage: impl fmt::Display, reason: impl fmt::Display) -> Self {
+        Self::without_position(format!("stage '{stage}' : {reason}"))
     }
 }
 

@@ -1,8 +1,8 @@
-//! The fields of entries, by which somebody who explores logs could filter.
+//! Field detection for Loki's `detected_fields` and `detected_field/{name}/values` endpoints.
 //!
-//! A field is a pair of structured metadata, a label that a stage of the query made, or what `json` finds in a line, or
-//! `logfmt` where `json` does not. Names are those that the parsers would give it. Values are counted by hash: exactly,
-//! but for collisions of 64 bits, in eight bytes each.
+//! A field is a structured metadata pair, a label produced by the query's pipeline, or a label that `json`
+//! extracts from the line. Lines that are not JSON fall back to `logfmt`. Fields are named as those parsers
+//! would name them. Cardinality is counted with 64-bit hashes, so it is exact except for hash collisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,44 +15,44 @@ use crate::ast::Stage;
 use crate::pipeline::{Pipeline, PipelineTask, json_paths};
 use crate::units;
 
-/// Bytes that the values of one field may take, as an answer.
-const VALUES_BYTES_MAX: usize = 4 << 20;
+/// Maximum total size of the values returned for one field.
+const MAX_VALUES_BYTES: usize = 4 << 20;
 
-/// A field that was found in entries.
+/// A detected field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its name as a label.
+    /// The label name of the field.
     pub name: String,
-    /// The kind of its last value.
+    /// The type inferred from the last value.
     pub kind: FieldKind,
-    /// Number of different values.
+    /// The number of distinct values.
     pub cardinality: u64,
-    /// The parsers that find it; none for structured metadata.
+    /// The parsers that extract the field. Empty for structured metadata.
     pub parsers: Vec<&'static str>,
-    /// The keys that lead to it in JSON lines; empty if it is not from one.
+    /// The key path of the field in JSON lines. Empty for other fields.
     pub json_path: Vec<String>,
 }
 
-/// The kind of a value.
+/// The inferred type of a field value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldKind {
-    /// Anything else.
+    /// A value that parses as no other type.
     String,
-    /// A whole number of 64 bits.
+    /// A signed 64-bit integer.
     Int,
-    /// Another number.
+    /// Any other number.
     Float,
-    /// True or false.
+    /// A boolean.
     Boolean,
-    /// A duration as Go writes it.
+    /// A Go duration such as `1m30s`.
     Duration,
     /// A byte size with a unit.
     Bytes,
 }
 
 impl FieldKind {
-    /// Returns the kind of `value`.
-    pub fn of(value: &str) -> Self {
+    /// Infers the type of `value`.
+    pub fn infer(value: &str) -> Self {
         const BOOLEANS: [&str; 10] = ["t", "T", "TRUE", "true", "True", "f", "F", "FALSE", "false", "False"];
         let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
         let is_int = digits.bytes().all(|b| b.is_ascii_digit()) && value.parse::<i64>().is_ok();
@@ -71,7 +71,7 @@ impl FieldKind {
         }
     }
 
-    /// Returns its name.
+    /// Returns the type name used in Loki's API.
     pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -84,98 +84,110 @@ impl FieldKind {
     }
 }
 
-/// Finds the fields of `entries`, sorted by name; at most `limit`, those that are met first.
+/// Returns the first `limit` fields detected in `entries`, sorted by name.
 pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
-    let mut found: BTreeMap<String, FieldValues> = BTreeMap::new();
-    let mut reader = FieldReader::default();
-    for entry in in_streams(entries) {
-        let (mut paths, mut names) = (None, Vec::new());
-        reader.read(entry, |name, value, parser| {
-            if !found.contains_key(name) {
-                if found.len() >= limit {
+    let mut fields: BTreeMap<String, FieldStats> = BTreeMap::new();
+    let mut extractor = FieldExtractor::default();
+    for entry in sort_by_stream(entries) {
+        let (mut paths, mut missing_paths) = (None, Vec::new());
+        extractor.for_each_field(entry, |name, value, parser| {
+            if !fields.contains_key(name) {
+                if fields.len() >= limit {
                     return;
                 }
-                found.insert(name.to_owned(), FieldValues::default());
+                fields.insert(name.to_owned(), FieldStats::default());
             }
-            let Some(field) = found.get_mut(name) else { return };
-            field.last = value.to_owned();
-            field.values.insert(xxh3_64(value.as_bytes()));
+            let Some(field) = fields.get_mut(name) else { return };
+            field.last_value = value.to_owned();
+            field.value_hashes.insert(xxh3_64(value.as_bytes()));
             if let Some(parser) = parser {
                 if !field.parsers.contains(&parser) {
                     field.parsers.push(parser);
                 }
                 if parser == JSON && field.json_path.is_empty() {
-                    names.push(name.to_owned());
+                    missing_paths.push(name.to_owned());
                 }
             }
         });
-        // Only lines with a name that is new as one from JSON are walked again for where it lies.
-        for name in names {
+        // Parse the line a second time only if one of its JSON fields has no path yet.
+        for name in missing_paths {
             let paths = paths.get_or_insert_with(|| json_paths(&entry.line));
             let EntryLabels { stream, structured_metadata, .. } = &*entry.labels;
-            let is_taken = |name: &str| stream.get(name).or_else(|| structured_metadata.get(name)).is_some();
-            let base = name.strip_suffix(EXTRACTED).filter(|base| is_taken(base));
+            let is_existing_label =
+                |name: &str| stream.get(name).or_else(|| structured_metadata.get(name)).is_some();
+            let base = name.strip_suffix(EXTRACTED_SUFFIX).filter(|base| is_existing_label(base));
             let path = paths.get(&name).or_else(|| base.and_then(|base| paths.get(base)));
-            if let (Some(path), Some(field)) = (path, found.get_mut(&name)) {
+            if let (Some(path), Some(field)) = (path, fields.get_mut(&name)) {
                 field.json_path.clone_from(path);
             }
         }
     }
-    found.into_iter().map(|(name, f)| f.finish(name)).collect()
+    fields.into_iter().map(|(name, f)| f.finish(name)).collect()
 }
 
-/// Returns the values of the field `name` in `entries`, sorted; at most `limit`, those that are met first.
+/// Returns the first `limit` distinct values of the field `name` in `entries`, sorted. Collection stops at 4
+/// MiB.
 pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
-    let mut reader = FieldReader::default();
-    let (mut found, mut bytes) = (BTreeSet::new(), 0);
+    let mut extractor = FieldExtractor::default();
+    let (mut values, mut bytes) = (BTreeSet::new(), 0);
     for entry in entries {
-        reader.read(entry, |n, value, _| {
-            if n == name && found.len() < limit && bytes < VALUES_BYTES_MAX && !found.contains(value) {
+        extractor.for_each_field(entry, |n, value, _| {
+            if n == name && values.len() < limit && bytes < MAX_VALUES_BYTES && !values.contains(value) {
                 bytes += value.len();
-                found.insert(value.to_owned());
+                values.insert(value.to_owned());
             }
         });
     }
-    found.into_iter().collect()
+    values.into_iter().collect()
 }
 
 const JSON: &str = "json";
 const LOGFMT: &str = "logfmt";
-/// The suffix that a parser appends to a name that the stream or the metadata has already.
-const EXTRACTED: &str = "_extracted";
+/// The suffix that a parser appends to a name that collides with a stream label or structured metadata.
+const EXTRACTED_SUFFIX: &str = "_extracted";
 
 #[derive(Default)]
-struct FieldValues {
-    values: FxHashSet<u64>,
-    last: String,
+struct FieldStats {
+    value_hashes: FxHashSet<u64>,
+    last_value: String,
     parsers: Vec<&'static str>,
     json_path: Vec<String>,
 }
 
-impl FieldValues {
+impl FieldStats {
     fn finish(self, name: String) -> Field {
-        let Self { values, last, parsers, json_path } = self;
-        Field { name, kind: FieldKind::of(&last), cardinality: values.len() as u64, parsers, json_path }
+        let Self { value_hashes, last_value, parsers, json_path } = self;
+        Field {
+            name,
+            kind: FieldKind::infer(&last_value),
+            cardinality: value_hashes.len() as u64,
+            parsers,
+            json_path,
+        }
     }
 }
 
-/// Returns the entries stream by stream, in order of labels: Loki looks at them so, and the last value tells the kind.
-fn in_streams(entries: &[LogEntry]) -> Vec<&LogEntry> {
+/// Stably sorts entries by stream labels. Loki uses this order, and it matters because the last value
+/// determines the field type.
+fn sort_by_stream(entries: &[LogEntry]) -> Vec<&LogEntry> {
     let mut sorted: Vec<&LogEntry> = entries.iter().collect();
-    sorted.sort_by(|a, b| match Arc::ptr_eq(&a.labels, &b.labels) {
-        true => std::cmp::Ordering::Equal,
-        false => a.labels.stream.cmp(&b.labels.stream),
+    sorted.sort_by(|a, b| {
+        if Arc::ptr_eq(&a.labels, &b.labels) {
+            std::cmp::Ordering::Equal
+        } else {
+            a.labels.stream.cmp(&b.labels.stream)
+        }
     });
     sorted
 }
 
-/// Reads the fields of one entry after the other.
-struct FieldReader {
+/// Extracts fields from entries, reusing the parser state.
+struct FieldExtractor {
     json: Option<PipelineTask>,
     logfmt: Option<PipelineTask>,
 }
 
-impl Default for FieldReader {
+impl Default for FieldExtractor {
     fn default() -> Self {
         let task = |stage| Pipeline::compile(&[stage], &None).ok().map(|p| p.task());
         Self {
@@ -185,32 +197,32 @@ impl Default for FieldReader {
     }
 }
 
-impl FieldReader {
-    /// Calls `each` with name, value and parser of each field.
-    fn read(&mut self, entry: &LogEntry, mut each: impl FnMut(&str, &str, Option<&'static str>)) {
+impl FieldExtractor {
+    /// Calls `visit` with the name, value and parser of each field.
+    fn for_each_field(&mut self, entry: &LogEntry, mut visit: impl FnMut(&str, &str, Option<&'static str>)) {
         let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
-        structured_metadata.iter().for_each(|(name, value)| each(name, value, None));
-        let (labels, parser) = match run(&mut self.json, entry) {
+        structured_metadata.iter().for_each(|(name, value)| visit(name, value, None));
+        let (labels, parser) = match run_parser(&mut self.json, entry) {
             Some(labels) => (Some(labels), JSON),
-            None => (run(&mut self.logfmt, entry), LOGFMT),
+            None => (run_parser(&mut self.logfmt, entry), LOGFMT),
         };
-        let of_line = labels.as_ref().map_or(LabelsRef::EMPTY, |l| l.parsed.as_ref());
+        let line_labels = labels.as_ref().map_or(LabelsRef::EMPTY, |l| l.parsed.as_ref());
         for (name, value) in parsed.iter().filter(|(_, value)| !value.is_empty()) {
-            each(name, value, Some(parser));
+            visit(name, value, Some(parser));
         }
-        for (name, value) in of_line.iter().filter(|(_, value)| !value.is_empty()) {
+        for (name, value) in line_labels.iter().filter(|(_, value)| !value.is_empty()) {
             if stream.get(name).is_none() {
-                each(name, value, Some(parser));
+                visit(name, value, Some(parser));
             }
         }
     }
 }
 
-/// Returns the labels that the stage makes of an entry; `None` if it fails.
-fn run(task: &mut Option<PipelineTask>, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
+/// Returns the labels that a parser stage extracts from `entry`, or `None` if parsing fails.
+fn run_parser(task: &mut Option<PipelineTask>, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
     let task = task.as_mut()?;
-    // Metadata is left out: together with a value of the same name in the line it is one field.
-    // An entry that has too much for the parser has no fields.
+    // Omit the metadata, so that a metadata key and a line field with the same name count as one field. An
+    // entry that exceeds the parser's limits has no fields.
     task.run(entry.timestamp, &entry.line, &entry.labels.stream, LabelsRef::EMPTY)?;
     if task.state.has_error() { None } else { Some(task.state.finish()) }
 }
@@ -224,15 +236,15 @@ mod tests {
     use skald_model::{EntryHash, Labels, StreamId};
 
     /// Pod, metadata, line.
-    type Stored<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str);
+    type StoredEntry<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str);
 
-    /// Returns the entries of `query` over what is stored, newest first.
-    fn entries(query: &str, stored: &[Stored<'_>]) -> Vec<LogEntry> {
-        let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("a log query") };
+    /// Runs `query` over `stored` and returns the resulting entries in input order.
+    fn run_query(query: &str, stored: &[StoredEntry<'_>]) -> Vec<LogEntry> {
+        let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
         let query = LogQuery::compile(&log);
         let mut plain = crate::PlainLabels::default();
         let mut task = query.pipeline.as_ref().map(|p| p.task());
-        let entry = |(pod, metadata, line): &Stored<'_>| {
+        let entry = |(pod, metadata, line): &StoredEntry<'_>| {
             let stream = Labels::from_pairs([("app", "a"), ("pod", pod)]);
             let metadata = Labels::from_pairs(metadata.iter().copied());
             let line = Bytes::from((*line).to_owned());
@@ -243,24 +255,24 @@ mod tests {
                     (p.line, p.labels)
                 }
             };
-            let identity = EntryHash::of(0, &line, metadata.as_ref());
+            let identity = EntryHash::new(0, &line, metadata.as_ref());
             Some(LogEntry { timestamp: 0, line, labels, stream: StreamId(1), identity })
         };
         stored.iter().filter_map(entry).collect()
     }
 
-    fn shown(fields: &[Field]) -> Vec<String> {
-        let show = |f: &Field| {
+    fn format_fields(fields: &[Field]) -> Vec<String> {
+        let format_field = |f: &Field| {
             let (parsers, path) = (f.parsers.join("+"), f.json_path.join("/"));
             format!("{} {} {} [{parsers}] {path}", f.name, f.kind.name(), f.cardinality)
         };
-        fields.iter().map(show).collect()
+        fields.iter().map(format_field).collect()
     }
 
     const SELECTOR: &str = r#"{app="a"}"#;
 
     #[test]
-    fn kinds_of_values() {
+    fn infers_field_kinds() {
         for (value, kind) in [
             ("-5", FieldKind::Int),
             ("12345678901234567890", FieldKind::Float),
@@ -271,13 +283,13 @@ mod tests {
             ("1.2.3.4", FieldKind::String),
             ("", FieldKind::String),
         ] {
-            assert_eq!(FieldKind::of(value), kind, "{value}");
+            assert_eq!(FieldKind::infer(value), kind, "{value}");
         }
     }
 
     #[test]
-    fn lines_are_json_or_else_logfmt() {
-        let stored: [Stored<'_>; 3] = [
+    fn falls_back_from_json_to_logfmt() {
+        let stored: [StoredEntry<'_>; 3] = [
             (
                 "p",
                 &[("trace", "t1"), ("pod", "q")],
@@ -294,33 +306,34 @@ mod tests {
             "req_t_y duration 1 [json] req/t y",
             "trace string 3 [json] trace",
         ];
-        assert_eq!(shown(&detect(&entries(SELECTOR, &stored), 1000)), expected);
+        assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), expected);
     }
 
     #[test]
-    fn labels_of_the_query_are_fields_of_the_line_s_parser() {
-        let stored: [Stored<'_>; 1] = [("p", &[], "10.0.0.1 GET b=2")];
+    fn attributes_pipeline_labels_to_line_parser() {
+        let stored: [StoredEntry<'_>; 1] = [("p", &[], "10.0.0.1 GET b=2")];
         let query = r#"{app="a"} | pattern "<ip> <method> <_>""#;
         assert_eq!(
-            shown(&detect(&entries(query, &stored), 1000)),
+            format_fields(&detect(&run_query(query, &stored), 1000)),
             ["b int 1 [logfmt] ", "ip string 1 [logfmt] ", "method string 1 [logfmt] "]
         );
     }
 
     #[test]
-    fn the_last_value_of_the_last_stream_tells_the_kind() {
-        let stored: [Stored<'_>; 3] = [("p2", &[], "v=1"), ("p1", &[], "v=x"), ("p2", &[], "v=2.5")];
-        assert_eq!(shown(&detect(&entries(SELECTOR, &stored), 1000)), ["v float 3 [logfmt] "]);
+    fn infers_kind_from_last_value_in_stream_order() {
+        let stored: [StoredEntry<'_>; 3] = [("p2", &[], "v=1"), ("p1", &[], "v=x"), ("p2", &[], "v=2.5")];
+        assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), ["v float 3 [logfmt] "]);
     }
 
     #[test]
-    fn fields_and_values_are_limited_to_those_met_first() {
-        let stored: [Stored<'_>; 3] = [("p", &[], "v=3 a=1"), ("p", &[], "v=1 b=1"), ("p", &[], "v=2 c=1")];
-        let entries = entries(SELECTOR, &stored);
+    fn limits_keep_first_fields_and_values() {
+        let stored: [StoredEntry<'_>; 3] =
+            [("p", &[], "v=3 a=1"), ("p", &[], "v=1 b=1"), ("p", &[], "v=2 c=1")];
+        let entries = run_query(SELECTOR, &stored);
         let names: Vec<String> = detect(&entries, 2).into_iter().map(|f| f.name).collect();
         assert_eq!(names, ["a", "v"]);
         assert_eq!(values(&entries, "v", 2), ["1", "3"]);
         assert_eq!(values(&entries, "v", 100), ["1", "2", "3"]);
-        assert!(values(&entries, "app", 100).is_empty(), "a label of the stream is no field");
+        assert!(values(&entries, "app", 100).is_empty(), "stream labels are not fields");
     }
 }

@@ -1,157 +1,170 @@
-//! The aggregations of LogQL, each in one row.
+//! Registry of LogQL's range and vector aggregation functions.
 //!
-//! Lexer, grammar, checks, printer and evaluation read these tables. So a new aggregation is a new row, and a function
-//! for its value if none here fits.
+//! The lexer, grammar, semantic checks, printer and evaluator are all driven by these tables. To add an
+//! aggregation, add a row and, if none of the existing ones fits, a finalizer.
 
-use crate::metric::state::{BucketState, Fold};
-use crate::metric::value::{self, Group, Window};
+use self::SampleSource::{Entries, EntriesOrUnwrapped, LineLengths, Unwrapped};
+use crate::metric::aggregate::{Accumulator, AccumulatorKind};
+use crate::metric::finalize::{self, GroupStats, Window};
 
-/// The aggregations over the entries of a range.
+/// All range aggregation functions.
 pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
-    range("rate", "RATE", Samples::EntriesOrValues, Fold::Sum, value::per_second)
-        .combined_by(Combination::Sum),
-    range("rate_counter", "RATE_COUNTER", Samples::Values, Fold::Samples, value::counter_rate),
-    range("count_over_time", "COUNT_OVER_TIME", Samples::Entries, Fold::Sum, value::whole)
-        .combined_by(Combination::Sum),
-    range("bytes_rate", "BYTES_RATE", Samples::Lengths, Fold::Sum, value::per_second)
-        .combined_by(Combination::Sum),
-    range("bytes_over_time", "BYTES_OVER_TIME", Samples::Lengths, Fold::Sum, value::whole)
-        .combined_by(Combination::Sum),
-    range("sum_over_time", "SUM_OVER_TIME", Samples::Values, Fold::Sum, value::whole)
-        .combined_by(Combination::Sum),
-    range("avg_over_time", "AVG_OVER_TIME", Samples::Values, Fold::Moments, value::mean).grouping(),
-    range("min_over_time", "MIN_OVER_TIME", Samples::Values, Fold::Min, value::whole)
-        .grouping()
-        .combined_by(Combination::Min),
-    range("max_over_time", "MAX_OVER_TIME", Samples::Values, Fold::Max, value::whole)
-        .grouping()
-        .combined_by(Combination::Max),
-    range("stdvar_over_time", "STDVAR_OVER_TIME", Samples::Values, Fold::Moments, value::variance).grouping(),
-    range("stddev_over_time", "STDDEV_OVER_TIME", Samples::Values, Fold::Moments, value::deviation)
-        .grouping(),
-    range("quantile_over_time", "QUANTILE_OVER_TIME", Samples::Values, Fold::Values, value::quantile)
-        .grouping()
+    range("rate", "RATE", EntriesOrUnwrapped, AccumulatorKind::Sum, finalize::per_second)
+        .with_combiner(Combiner::Sum),
+    range("rate_counter", "RATE_COUNTER", Unwrapped, AccumulatorKind::Samples, finalize::counter_rate),
+    range("count_over_time", "COUNT_OVER_TIME", Entries, AccumulatorKind::Sum, finalize::identity)
+        .with_combiner(Combiner::Sum),
+    range("bytes_rate", "BYTES_RATE", LineLengths, AccumulatorKind::Sum, finalize::per_second)
+        .with_combiner(Combiner::Sum),
+    range("bytes_over_time", "BYTES_OVER_TIME", LineLengths, AccumulatorKind::Sum, finalize::identity)
+        .with_combiner(Combiner::Sum),
+    range("sum_over_time", "SUM_OVER_TIME", Unwrapped, AccumulatorKind::Sum, finalize::identity)
+        .with_combiner(Combiner::Sum),
+    range("avg_over_time", "AVG_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::mean)
+        .with_grouping(),
+    range("min_over_time", "MIN_OVER_TIME", Unwrapped, AccumulatorKind::Min, finalize::identity)
+        .with_grouping()
+        .with_combiner(Combiner::Min),
+    range("max_over_time", "MAX_OVER_TIME", Unwrapped, AccumulatorKind::Max, finalize::identity)
+        .with_grouping()
+        .with_combiner(Combiner::Max),
+    range("stdvar_over_time", "STDVAR_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::variance)
+        .with_grouping(),
+    range("stddev_over_time", "STDDEV_OVER_TIME", Unwrapped, AccumulatorKind::Moments, finalize::stddev)
+        .with_grouping(),
+    range("quantile_over_time", "QUANTILE_OVER_TIME", Unwrapped, AccumulatorKind::Values, finalize::quantile)
+        .with_grouping()
         .with_parameter(),
-    range("first_over_time", "FIRST_OVER_TIME", Samples::Values, Fold::First, value::whole).grouping(),
-    range("last_over_time", "LAST_OVER_TIME", Samples::Values, Fold::Last, value::whole).grouping(),
-    range("absent_over_time", "ABSENT_OVER_TIME", Samples::EntriesOrValues, Fold::Sum, value::whole)
-        .of_absence(),
+    range("first_over_time", "FIRST_OVER_TIME", Unwrapped, AccumulatorKind::First, finalize::identity)
+        .with_grouping(),
+    range("last_over_time", "LAST_OVER_TIME", Unwrapped, AccumulatorKind::Last, finalize::identity)
+        .with_grouping(),
+    range(
+        "absent_over_time",
+        "ABSENT_OVER_TIME",
+        EntriesOrUnwrapped,
+        AccumulatorKind::Sum,
+        finalize::identity,
+    )
+    .absent(),
 ];
 
-/// The aggregations over series.
+/// All vector aggregation functions.
 pub(crate) const VECTOR_FUNCTIONS: &[VectorFunction] = &[
-    vector("sum", "SUM", VectorResult::Fold(|group| group.sum)).combined_by(Combination::Sum),
-    vector("avg", "AVG", VectorResult::Fold(|group| group.mean)),
-    vector("max", "MAX", VectorResult::Fold(|group| group.greatest)).combined_by(Combination::Max),
-    vector("min", "MIN", VectorResult::Fold(|group| group.least)).combined_by(Combination::Min),
-    vector("count", "COUNT", VectorResult::Fold(|group| group.count)),
-    vector("stddev", "STDDEV", VectorResult::Fold(|group| group.variance().sqrt())),
-    vector("stdvar", "STDVAR", VectorResult::Fold(Group::variance)),
-    vector("bottomk", "BOTTOMK", VectorResult::Top { greatest: false, approximate: false }),
-    vector("topk", "TOPK", VectorResult::Top { greatest: true, approximate: false }),
-    vector("approx_topk", "APPROX_TOPK", VectorResult::Top { greatest: true, approximate: true }),
-    vector("sort", "SORT", VectorResult::Sort { descending: false }),
-    vector("sort_desc", "SORT_DESC", VectorResult::Sort { descending: true }),
+    vector("sum", "SUM", VectorKind::Reduce(|group| group.sum)).with_combiner(Combiner::Sum),
+    vector("avg", "AVG", VectorKind::Reduce(|group| group.mean)),
+    vector("max", "MAX", VectorKind::Reduce(|group| group.max)).with_combiner(Combiner::Max),
+    vector("min", "MIN", VectorKind::Reduce(|group| group.min)).with_combiner(Combiner::Min),
+    vector("count", "COUNT", VectorKind::Reduce(|group| group.count)),
+    vector("stddev", "STDDEV", VectorKind::Reduce(|group| group.variance().sqrt())),
+    vector("stdvar", "STDVAR", VectorKind::Reduce(GroupStats::variance)),
+    vector("bottomk", "BOTTOMK", VectorKind::TopK { descending: false, approximate: false }),
+    vector("topk", "TOPK", VectorKind::TopK { descending: true, approximate: false }),
+    vector("approx_topk", "APPROX_TOPK", VectorKind::TopK { descending: true, approximate: true }),
+    vector("sort", "SORT", VectorKind::Sort { descending: false }),
+    vector("sort_desc", "SORT_DESC", VectorKind::Sort { descending: true }),
 ];
 
-/// An aggregation over the entries of a range, such as `rate`.
+/// A range aggregation function, such as `rate`.
 pub struct RangeFunction {
-    /// The name as it is written.
+    /// The function name in LogQL.
     pub name: &'static str,
-    /// The name in the grammar, which syntax errors show.
+    /// The token name shown in syntax errors.
     pub(crate) token: &'static str,
-    /// The samples that are aggregated.
-    pub(crate) samples: Samples,
-    /// A number stands before the range.
+    pub(crate) sample_source: SampleSource,
+    /// Whether the first argument is a scalar parameter.
     pub(crate) has_parameter: bool,
-    /// `by` and `without` may follow.
-    pub(crate) may_group: bool,
-    /// The state that is kept of the samples.
-    pub(crate) fold: Fold,
-    /// Computes the value of a window from its state.
-    pub(crate) value: fn(&BucketState, &Window) -> f64,
-    /// The way in which values of several series add up to that of all of them.
-    pub(crate) combination: Option<Combination>,
-    /// The result is 1 where there are no samples, and nothing where there are some.
-    pub(crate) is_of_absence: bool,
+    /// Whether a `by` or `without` clause is allowed.
+    pub(crate) allows_grouping: bool,
+    pub(crate) accumulator: AccumulatorKind,
+    /// Computes the result from the merged accumulator of a window.
+    pub(crate) finalize: fn(&Accumulator, &Window) -> f64,
+    /// Combines the results of several series into the result over all their samples, if that is possible.
+    pub(crate) combiner: Option<Combiner>,
+    /// Whether this is `absent_over_time`, which returns 1 for an empty window and no sample otherwise.
+    pub(crate) is_absent: bool,
 }
 
-/// The samples that a range aggregation takes.
+/// The source of a range aggregation's sample values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Samples {
+pub(crate) enum SampleSource {
     /// Each entry counts as 1.
     Entries,
     /// Each entry counts as the length of its line.
-    Lengths,
-    /// Values that `unwrap` reads.
-    Values,
-    /// Values that `unwrap` reads; without it each entry counts as 1.
-    EntriesOrValues,
+    LineLengths,
+    /// The value produced by `unwrap`, which is required.
+    Unwrapped,
+    /// The value produced by `unwrap` if there is one, otherwise 1 per entry.
+    EntriesOrUnwrapped,
 }
 
-impl Samples {
-    /// Returns true if `unwrap` may precede the aggregation.
-    pub(crate) fn may_unwrap(self) -> bool {
+impl SampleSource {
+    /// Returns `true` if the aggregation accepts an `unwrap` clause.
+    pub(crate) fn allows_unwrap(self) -> bool {
         match self {
-            Samples::Values | Samples::EntriesOrValues => true,
-            Samples::Entries | Samples::Lengths => false,
+            SampleSource::Unwrapped | SampleSource::EntriesOrUnwrapped => true,
+            SampleSource::Entries | SampleSource::LineLengths => false,
         }
     }
 }
 
-/// Aggregations that may run in two steps: the maximum of maxima is the maximum of all.
+/// The combiner of a decomposable aggregation: for example, the maximum of partial maxima is the overall
+/// maximum.
+///
+/// If a vector aggregation and its range aggregation have the same combiner, the planner pushes the grouping
+/// down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Combination {
+pub(crate) enum Combiner {
     Sum,
     Min,
     Max,
 }
 
-/// An aggregation over series, such as `sum`.
+/// A vector aggregation function, such as `sum`.
 pub struct VectorFunction {
-    /// The name as it is written.
+    /// The function name in LogQL.
     pub name: &'static str,
-    /// The name in the grammar, which syntax errors show.
+    /// The token name shown in syntax errors.
     pub(crate) token: &'static str,
-    pub(crate) result: VectorResult,
-    /// The way in which the aggregation may run in two steps.
-    pub(crate) combination: Option<Combination>,
+    pub(crate) kind: VectorKind,
+    /// Set if the aggregation is decomposable.
+    pub(crate) combiner: Option<Combiner>,
 }
 
-/// The series that an aggregation over series gives.
+/// How a vector aggregation derives its output series.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum VectorResult {
-    /// One for each group.
-    Fold(fn(&Group) -> f64),
-    /// The greatest or the least ones of each group, as many as the parameter says.
-    Top { greatest: bool, approximate: bool },
-    /// All in the order of their values.
+pub(crate) enum VectorKind {
+    /// Reduces each group to one series.
+    Reduce(fn(&GroupStats) -> f64),
+    /// Keeps the `k` largest (`descending`) or smallest samples of each group.
+    TopK { descending: bool, approximate: bool },
+    /// Sorts all series by value.
     Sort { descending: bool },
 }
 
 const fn range(
     name: &'static str,
     token: &'static str,
-    samples: Samples,
-    fold: Fold,
-    value: fn(&BucketState, &Window) -> f64,
+    sample_source: SampleSource,
+    accumulator: AccumulatorKind,
+    finalize: fn(&Accumulator, &Window) -> f64,
 ) -> RangeFunction {
     RangeFunction {
         name,
         token,
-        samples,
+        sample_source,
         has_parameter: false,
-        may_group: false,
-        fold,
-        value,
-        combination: None,
-        is_of_absence: false,
+        allows_grouping: false,
+        accumulator,
+        finalize,
+        combiner: None,
+        is_absent: false,
     }
 }
 
 impl RangeFunction {
-    /// Returns the aggregation that the grammar calls `token`.
-    pub(crate) fn of_token(token: &str) -> Option<&'static Self> {
+    /// Looks up a function by its token name.
+    pub(crate) fn from_token(token: &str) -> Option<&'static Self> {
         RANGE_FUNCTIONS.iter().find(|f| f.token == token)
     }
 
@@ -159,31 +172,31 @@ impl RangeFunction {
         Self { has_parameter: true, ..self }
     }
 
-    const fn grouping(self) -> Self {
-        Self { may_group: true, ..self }
+    const fn with_grouping(self) -> Self {
+        Self { allows_grouping: true, ..self }
     }
 
-    const fn combined_by(self, combination: Combination) -> Self {
-        Self { combination: Some(combination), ..self }
+    const fn with_combiner(self, combiner: Combiner) -> Self {
+        Self { combiner: Some(combiner), ..self }
     }
 
-    const fn of_absence(self) -> Self {
-        Self { is_of_absence: true, ..self }
+    const fn absent(self) -> Self {
+        Self { is_absent: true, ..self }
     }
 }
 
-const fn vector(name: &'static str, token: &'static str, result: VectorResult) -> VectorFunction {
-    VectorFunction { name, token, result, combination: None }
+const fn vector(name: &'static str, token: &'static str, kind: VectorKind) -> VectorFunction {
+    VectorFunction { name, token, kind, combiner: None }
 }
 
 impl VectorFunction {
-    /// Returns the aggregation that the grammar calls `token`.
-    pub(crate) fn of_token(token: &str) -> Option<&'static Self> {
+    /// Looks up a function by its token name.
+    pub(crate) fn from_token(token: &str) -> Option<&'static Self> {
         VECTOR_FUNCTIONS.iter().find(|f| f.token == token)
     }
 
-    const fn combined_by(self, combination: Combination) -> Self {
-        Self { combination: Some(combination), ..self }
+    const fn with_combiner(self, combiner: Combiner) -> Self {
+        Self { combiner: Some(combiner), ..self }
     }
 }
 

@@ -1,17 +1,35 @@
-//! LogQL: from text to answers.
+//! LogQL parser, planner and evaluator.
 //!
-//! This crate owns the query language: lexer, parser and printer ([`syntax`]), the tree ([`ast`]), the aggregations
-//! ([`functions`]), the pipelines that entries run through ([`pipeline`]) with their templates ([`template`]), the
-//! [`fields`] that entries have, what a query needs from storage ([`plan`]) and the evaluation of metric queries over
-//! mergeable partial states ([`metric`]). It promises Loki's answers and Loki's words for errors; where Skald does more
-//! on purpose, [`syntax::ParseOptions`] turns it off. It is pure: no I/O and no tasks, and it knows neither HTTP nor
-//! blocks. Only the template function `now` looks at a clock.
+//! [`parse`] turns a query string into an [`Expr`]. [`LogQuery::compile`] splits a log query into predicates
+//! that can be pushed down to storage and a [`Pipeline`] that processes the remaining entries.
+//! [`MetricQuery::compile`] plans a metric query as a two-phase aggregation over mergeable
+//! [`PartialAggregate`]s.
+//!
+//! Results and error messages match Loki's. [`ParseOptions::loki_strict`] disables Skald's language
+//! extensions.
+//!
+//! The crate performs no I/O, spawns no tasks, and is independent of HTTP and the block format. Only the
+//! template function `now` reads the clock.
+//!
+//! # Examples
+//! ```
+//! use skald_logql::{Expr, LogQuery, parse};
+//!
+//! let expr = parse(r#"{app="api"} |= "timeout" | logfmt"#)?;
+//! let Expr::Log(log) = expr else { panic!("expected a log query") };
+//! let query = LogQuery::compile(&log);
+//!
+//! // The line filter is pushed down. The parser stage stays in the pipeline.
+//! assert!(query.predicate.matches(b"level=error msg=timeout"));
+//! assert!(query.pipeline.is_some());
+//! # Ok::<(), skald_logql::ParseError>(())
+//! ```
 
 pub mod ast;
 pub mod error;
 pub mod fields;
 pub mod functions;
-pub mod guard;
+pub mod limits;
 pub mod metric;
 pub mod pipeline;
 pub mod plan;
@@ -24,14 +42,14 @@ mod used_fields;
 
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
-pub use metric::{MetricQuery, PartialState, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
+pub use metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
 pub use pipeline::{
     FieldFilter, FieldFilterTask, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, field_readers,
 };
-pub use plan::{LogQuery, StoredFilters};
+pub use plan::{LogQuery, PushdownFilters};
 pub use skald_gotext::units;
 pub use syntax::{
-    ParseOptions, canonical, format_query, one_line, parse, parse_selector, parse_selector_within,
-    parse_with, parse_within,
+    ParseOptions, canonical, format_one_line, format_query, parse, parse_selector,
+    parse_selector_with_budget, parse_with, parse_with_budget,
 };
 pub use used_fields::used_fields;

@@ -1,50 +1,53 @@
-//! Metric queries: compiled to range aggregations, which tasks compute apart as mergeable partial states, and an outer
-//! part, which is evaluated over the merged states.
+//! Metric query planning and evaluation, as a two-phase aggregation.
+//!
+//! The leaves of the plan are range aggregations. In the partial phase, independent tasks compute a
+//! [`PartialAggregate`] per leaf. In the final phase, the partial aggregates are merged and the rest of the
+//! plan is evaluated over them.
 //!
 //! ```text
-//! MetricQuery::compile ── per leaf and task: observer() ── observe(entry)… ── finish() ── PartialState
-//!                                                   merge(PartialState, PartialState) ── evaluate() ── QueryValue
+//! partial, per leaf and task:  RangeLeaf::observer → observe(entry)… → finish → PartialAggregate
+//! final:                       PartialAggregate::merge → MetricQuery::evaluate → QueryValue
 //! ```
 
+pub(crate) mod aggregate;
+mod alignment;
 mod encode;
 mod evaluate;
+pub(crate) mod finalize;
 mod observe;
-mod place;
 mod plan;
 mod sketch;
-pub(crate) mod state;
-pub(crate) mod value;
 mod window;
 
+pub use aggregate::PartialAggregate;
+pub use alignment::StepAlignment;
 pub use encode::PartialDecodeError;
 pub use evaluate::{QueryLimits, QueryValue, Sample, Series};
 pub use observe::RangeObserver;
-pub use place::BlockPlace;
 pub use plan::{MetricQuery, RangeLeaf};
-pub use state::PartialState;
 pub use window::Steps;
 
 use crate::ast::BinaryOp;
 
-/// Applies an operation to two numbers. Comparisons give 1 or 0.
-pub(crate) fn fold_literals(op: BinaryOp, left: f64, right: f64) -> f64 {
-    let truth = |b: bool| f64::from(u8::from(b));
+/// Applies a binary operator to two scalars. Comparisons return 1 or 0.
+pub(crate) fn apply_binary_op(op: BinaryOp, left: f64, right: f64) -> f64 {
+    let from_bool = |b: bool| f64::from(u8::from(b));
     match op {
         BinaryOp::Add => left + right,
         BinaryOp::Sub => left - right,
         BinaryOp::Mul => left * right,
-        // Loki gives NaN for a division by zero, where IEEE has infinities.
+        // Loki returns NaN for division by zero, unlike IEEE 754.
         BinaryOp::Div | BinaryOp::Mod if right == 0.0 => f64::NAN,
         BinaryOp::Div => left / right,
         BinaryOp::Mod => left % right,
         BinaryOp::Pow => left.powf(right),
-        BinaryOp::Equal => truth(left == right),
-        BinaryOp::NotEqual => truth(left != right),
-        BinaryOp::Greater => truth(left > right),
-        BinaryOp::GreaterOrEqual => truth(left >= right),
-        BinaryOp::Less => truth(left < right),
-        BinaryOp::LessOrEqual => truth(left <= right),
-        // Set operations have no numbers as operands; the parser has refused them.
+        BinaryOp::Equal => from_bool(left == right),
+        BinaryOp::NotEqual => from_bool(left != right),
+        BinaryOp::Greater => from_bool(left > right),
+        BinaryOp::GreaterOrEqual => from_bool(left >= right),
+        BinaryOp::Less => from_bool(left < right),
+        BinaryOp::LessOrEqual => from_bool(left <= right),
+        // The parser rejects set operators with scalar operands.
         BinaryOp::Or | BinaryOp::And | BinaryOp::Unless => left,
     }
 }

@@ -1,25 +1,27 @@
-//! Pipelines: the stages that an entry runs through between the store and the answer.
+//! LogQL pipeline execution: line filters, parsers, label filters and formatting stages.
 //!
-//! A [`Pipeline`] is compiled once per query and shared; each task runs it through a [`PipelineTask`] of its own, which
-//! holds the buffers and caches. Parsers extract only the labels that later stages or the answer name.
+//! A [`Pipeline`] is compiled once per query and shared between tasks. Each task runs it through its own
+//! [`PipelineTask`], which holds the mutable buffers and caches. Parsers extract only the labels that later
+//! stages or the result require (projection pushdown), and evaluate simple label filters while parsing
+//! (predicate pushdown).
 
 mod compile;
 mod extract;
+mod field_filter;
 mod field_reader;
 mod filter;
 mod ip;
 mod json_paths;
 mod json_scan;
 mod keys;
-mod known_fields;
 pub(crate) mod labels;
 pub(crate) mod line;
 mod logfmt_scan;
 mod parsers;
 mod path;
 pub(crate) mod pattern;
-mod reduce;
-mod skim;
+mod prefilter;
+mod simplify;
 
 use std::sync::Arc;
 
@@ -27,41 +29,41 @@ use bytes::Bytes;
 use skald_gotext::{Budget, BudgetExceeded, Meter, Template};
 use skald_model::regex::{Mode, Regex, RegexBudget};
 use skald_model::{
-    Cancellation, EntryLabels, Error, Labels, LabelsRef, LineFilter, Matcher, MetadataNeeds, QueryBounds,
-    Timestamp,
+    Cancellation, EntryLabels, Error, Labels, LabelsRef, LineFilter, Matcher, MetadataProjection,
+    QueryBounds, Timestamp,
 };
 
-pub(crate) use compile::{Needs, unwrap_labels};
+pub(crate) use compile::{RequiredLabels, unwrap_labels};
+pub(crate) use field_filter::write_synthetic_line;
+pub use field_filter::{FieldFilter, FieldFilterTask};
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;
 pub(crate) use json_paths::json_paths;
-pub(crate) use known_fields::write_stand_in;
-pub use known_fields::{FieldFilter, FieldFilterTask};
 pub(crate) use labels::{Category, DUPLICATE_SUFFIX, EntryState, NameId, pack, sanitize};
 pub use labels::{ERROR, ERROR_DETAILS};
 use parsers::{Parser, ParserCache};
-use skim::Skim;
+use prefilter::Prefilter;
 
 use crate::template::{TemplateEntry, execute};
 
-/// The value of `__error__` if a template fails.
+/// The value of `__error__` when a template fails.
 const TEMPLATE_ERROR: &str = "TemplateFormatErr";
 
 /// A compiled pipeline.
 #[derive(Debug)]
 pub struct Pipeline {
     stages: Vec<Op>,
-    /// Names that stages know by number.
+    /// The label names that the stages reference, indexed by [`NameId`].
     names: Vec<String>,
-    parsers: usize,
+    parser_count: usize,
     decolorize: Option<Regex>,
-    /// A stage may drop entries.
+    /// Whether any stage can drop entries.
     has_filters: bool,
-    /// The labels that the stages and the answer read of an entry before any stage has run; `None` for all.
-    reads: Needs,
-    /// A stage reads or changes the line, or reads the time.
+    /// The input labels that the stages or the result read; `None` means all.
+    input_labels: RequiredLabels,
+    /// Whether any stage reads or rewrites the line, or reads the timestamp.
     reads_line: bool,
-    /// A filter looks at `__error__`. Only then do templates see the error of an entry without labels of its own.
+    /// Whether a filter references `__error__`. See [`EntryState::template_errors`].
     filters_errors: bool,
 }
 
@@ -74,12 +76,12 @@ enum Op {
     LineFormat(Template),
     LabelFormat(Vec<(NameId, Assignment)>),
     Decolorize,
-    Drop(Vec<Pick>),
-    Keep(Vec<Pick>),
+    Drop(Vec<NamedMatcher>),
+    Keep(Vec<NamedMatcher>),
 }
 
 impl Op {
-    /// Returns true if the stage reads or changes the line, or reads the time.
+    /// Returns `true` if the stage reads or rewrites the line, or reads the timestamp.
     fn reads_line(&self) -> bool {
         match self {
             Op::Line(_) | Op::Parse(_) | Op::LineFormat(_) | Op::Decolorize => true,
@@ -89,123 +91,128 @@ impl Op {
     }
 }
 
-/// A parser with what is known of the stages after it.
+/// A parser, with the projection and filters pushed down from later stages.
 #[derive(Debug)]
 struct ParserStage {
     parser: Parser,
-    hints: Hints,
+    hints: ParserHints,
     probe: Option<Probe>,
-    skims: Vec<Skim>,
+    prefilters: Vec<Prefilter>,
 }
 
+/// The right-hand side of a `label_format` assignment.
 #[derive(Debug)]
 enum Assignment {
     Rename(NameId),
     Template(Template),
 }
 
+/// An operand of `drop` or `keep`: a label name and an optional condition on its value.
 #[derive(Debug)]
-struct Pick {
+struct NamedMatcher {
     id: NameId,
     matcher: Option<Matcher>,
 }
 
-/// The labels that a parser may leave out, and filters that it applies itself.
+/// The projection and filters pushed down into a parser.
 #[derive(Debug, Default)]
-pub(crate) struct Hints {
-    /// The labels that later stages or the answer read; `None` for all.
-    needs: Option<Vec<NameId>>,
-    /// Simple filters on single labels that come later: when one fails on a fresh label, the line is done for.
+pub(crate) struct ParserHints {
+    /// The labels that later stages or the result read; `None` means all.
+    required: Option<Vec<NameId>>,
+    /// Single-label filters from later stages. The parser drops the line as soon as it extracts a label that
+    /// fails one.
     filters: Vec<(NameId, Filter)>,
 }
 
-/// A first run of a parser for nothing but the labels of simple filters, where most lines are expected to fail one:
-/// those that pass are parsed again for everything.
+/// A cheap first parsing pass that extracts only the labels of pushed-down filters. Lines that pass are
+/// parsed again in full, so probing pays off only with selective filters.
 #[derive(Debug)]
 pub(crate) struct Probe {
     labels: Vec<NameId>,
-    hints: Hints,
+    hints: ParserHints,
 }
 
-/// Counts probes, to stop those that do not pay.
+/// Tracks a probe's selectivity. Suspends the probe if it drops fewer than 7/8 of the lines in a window.
 #[derive(Debug, Default)]
-struct ProbeCounts {
-    tried: u32,
+struct ProbeStats {
+    attempts: u32,
     dropped: u32,
-    /// Lines not to be probed, because too many passed.
-    paused: u32,
+    /// Lines to skip before probing resumes.
+    backoff_lines: u32,
 }
 
-impl ProbeCounts {
-    const ROUND: u32 = 256;
-    const PAUSE: u32 = 16 * 1024;
+impl ProbeStats {
+    const WINDOW_LINES: u32 = 256;
+    const BACKOFF_LINES: u32 = 16 * 1024;
 
-    fn is_due(&mut self) -> bool {
-        if self.paused > 0 {
-            self.paused -= 1;
+    fn should_probe(&mut self) -> bool {
+        if self.backoff_lines > 0 {
+            self.backoff_lines -= 1;
             return false;
         }
-        if self.tried == Self::ROUND {
-            if self.dropped < Self::ROUND / 8 * 7 {
-                self.paused = Self::PAUSE;
+        if self.attempts == Self::WINDOW_LINES {
+            if self.dropped < Self::WINDOW_LINES / 8 * 7 {
+                self.backoff_lines = Self::BACKOFF_LINES;
             }
-            (self.tried, self.dropped) = (0, 0);
+            (self.attempts, self.dropped) = (0, 0);
         }
-        self.paused == 0
+        self.backoff_lines == 0
     }
 }
 
-/// An entry behind the pipeline.
+/// An entry that has passed through the pipeline.
 #[derive(Clone, Debug)]
 pub struct ProcessedEntry {
-    /// The line as the stages left it.
+    /// The line after all stages.
     pub line: Bytes,
-    /// Its labels; entries with equal sets share them.
+    /// The resulting labels. Entries with equal label sets usually share one allocation.
     pub labels: Arc<EntryLabels>,
 }
 
-/// A pipeline at work in one task, with its buffers and caches.
+/// The per-task execution state of a [`Pipeline`]: its buffers and caches.
 #[derive(Debug)]
 pub struct PipelineTask {
     pipeline: Arc<Pipeline>,
     pub(crate) state: EntryState,
-    /// Two for each parser: for its probe, and for itself.
+    /// The probe's cache and the full parse's cache, per parser stage.
     caches: Vec<(ParserCache, ParserCache)>,
-    probes: Vec<ProbeCounts>,
-    /// The line, once a stage has changed it.
+    probe_stats: Vec<ProbeStats>,
+    /// The rewritten line. Valid only after a stage has changed the line.
     line: Vec<u8>,
-    spare: Vec<u8>,
+    scratch: Vec<u8>,
     bounds: QueryBounds,
     cancellation: Cancellation,
-    /// The reason why the last entry was not run to its end.
+    /// The error that aborted the last entry.
     failure: Option<Error>,
 }
 
 impl Pipeline {
-    /// Returns the structured metadata that the stages and the answer look at.
-    pub(crate) fn metadata_needs(&self) -> MetadataNeeds {
-        metadata_needs(&self.reads)
+    /// Returns the structured metadata that the stages or the result read.
+    pub(crate) fn required_metadata(&self) -> MetadataProjection {
+        metadata_projection(&self.input_labels)
     }
 
-    /// Returns true if a stage reads or changes the line, or reads the time. If not, entries with the same labels fare alike.
+    /// Returns `true` if any stage reads or rewrites the line, or reads the timestamp. Otherwise the result
+    /// depends only on an entry's labels.
     pub(crate) fn reads_line(&self) -> bool {
         self.reads_line
     }
 
-    /// Returns true if any stage is left to run.
+    /// Returns `true` if any stage remains after pushdown.
     pub(crate) fn has_stages(&self) -> bool {
         !self.stages.is_empty()
     }
 
-    /// Returns a task that runs this pipeline. [`PipelineTask::hold_to`] says how long.
+    /// Creates a task that runs this pipeline. Use [`PipelineTask::set_bounds`] to set its limits and
+    /// cancellation.
     pub fn task(self: &Arc<Self>) -> PipelineTask {
         let mut task = PipelineTask {
             pipeline: self.clone(),
             state: EntryState::default(),
             caches: vec![],
-            probes: vec![],
+            probe_stats: vec![],
             line: vec![],
-            spare: vec![],
+            scratch: vec![],
             bounds: QueryBounds::default(),
             cancellation: Cancellation::default(),
             failure: None,
@@ -215,43 +222,46 @@ impl Pipeline {
     }
 }
 
-/// Returns the names under which a label may be stored: its own, and those without the suffix that it gets beside another label.
-pub(crate) fn origins(label: &str) -> impl Iterator<Item = &str> {
+/// Returns the stored names that `label` may derive from: itself, then each name left by stripping one more
+/// `_extracted` suffix.
+pub(crate) fn source_names(label: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(label), |name| name.strip_suffix(DUPLICATE_SUFFIX))
 }
 
-/// Returns the structured metadata that labels with these names may come from. A label that would hide one of the stream gets
-/// another name.
-pub(crate) fn metadata_needs(labels: &Needs) -> MetadataNeeds {
-    let Some(labels) = labels else { return MetadataNeeds::All };
-    let mut names: Vec<String> = labels.iter().flat_map(|label| origins(label)).map(str::to_owned).collect();
+/// Returns the structured metadata needed to compute `labels`. Metadata whose name collides with a stream
+/// label gets a suffix, so the projection includes the unsuffixed names.
+pub(crate) fn metadata_projection(labels: &RequiredLabels) -> MetadataProjection {
+    let Some(labels) = labels else { return MetadataProjection::All };
+    let mut names: Vec<String> =
+        labels.iter().flat_map(|label| source_names(label)).map(str::to_owned).collect();
     names.sort();
     names.dedup();
-    MetadataNeeds::Names(names.into())
+    MetadataProjection::Names(names.into())
 }
 
 impl PipelineTask {
     fn reset(&mut self) {
-        self.state = self.state.successor();
-        self.state.shows_errors = self.pipeline.filters_errors;
+        self.state = self.state.next_epoch();
+        self.state.always_expose_errors = self.pipeline.filters_errors;
         for name in &self.pipeline.names {
-            self.state.names.id(name);
+            self.state.names.intern(name);
         }
-        self.caches = (0..self.pipeline.parsers).map(|_| Default::default()).collect();
-        self.probes = (0..self.pipeline.parsers).map(|_| ProbeCounts::default()).collect();
+        self.caches = (0..self.pipeline.parser_count).map(|_| Default::default()).collect();
+        self.probe_stats = (0..self.pipeline.parser_count).map(|_| ProbeStats::default()).collect();
     }
 
-    /// Sets the bounds of what the stages may make of an entry, and the sign that ends the task. Without it the bounds are
-    /// those of [`QueryBounds::default`], and nothing ends the task.
-    pub fn hold_to(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
+    /// Sets the per-entry resource limits and the cancellation token. A new task uses
+    /// [`QueryBounds::default`] and cannot be cancelled.
+    pub fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
         self.bounds = bounds;
         self.cancellation = cancellation.clone();
     }
 
-    /// Returns true if no filter of the pipeline drops the entry.
+    /// Returns `true` if the entry passes all filters.
     ///
     /// # Errors
-    /// Fails if the entry takes more than the bounds allow (unless there is no filter), and once the task is cancelled.
+    /// Fails if the task is cancelled or the entry exceeds the per-entry limits. A pipeline without filters
+    /// is not run, so it never exceeds them.
     pub fn accepts(
         &mut self,
         timestamp: Timestamp,
@@ -264,14 +274,14 @@ impl PipelineTask {
         }
         match self.run(timestamp, line, stream, metadata) {
             Some(_) => Ok(true),
-            None => self.dropped().map(|()| false),
+            None => self.take_failure().map(|()| false),
         }
     }
 
-    /// Runs an entry through the pipeline; `None` if a filter dropped it.
+    /// Runs an entry through the pipeline. Returns `None` if a filter drops it.
     ///
     /// # Errors
-    /// Fails as [`PipelineTask::accepts`] does.
+    /// Fails if the task is cancelled or the entry exceeds the per-entry limits.
     pub fn process(
         &mut self,
         timestamp: Timestamp,
@@ -280,19 +290,23 @@ impl PipelineTask {
         metadata: LabelsRef<'_>,
     ) -> Result<Option<ProcessedEntry>, Error> {
         let Some(changed) = self.run(timestamp, line, stream, metadata) else {
-            return self.dropped().map(|()| None);
+            return self.take_failure().map(|()| None);
         };
         let line = if changed { Bytes::copy_from_slice(&self.line) } else { line.clone() };
         Ok(Some(ProcessedEntry { line, labels: self.state.finish() }))
     }
 
-    /// Returns an error if it was no filter that dropped the last entry.
-    pub(crate) fn dropped(&mut self) -> Result<(), Error> {
+    /// Takes the error that aborted the last [`PipelineTask::run`]. Returns `Ok` if a filter dropped the
+    /// entry instead.
+    pub(crate) fn take_failure(&mut self) -> Result<(), Error> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Runs an entry through the pipeline and leaves its labels in `state`. Returns true if a stage has changed the
-    /// line, and `None` if a filter dropped the entry or [`PipelineTask::dropped`] knows why.
+    /// Runs an entry through the pipeline, leaves its labels in `state`, and returns whether the line
+    /// changed.
+    ///
+    /// Returns `None` if the entry was filtered out or aborted; [`PipelineTask::take_failure`] distinguishes
+    /// the two.
     pub(crate) fn run(
         &mut self,
         timestamp: Timestamp,
@@ -300,61 +314,72 @@ impl PipelineTask {
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Option<bool> {
-        if self.state.is_overgrown() {
+        if self.state.should_reset() {
             self.reset();
         }
         if let Err(cancelled) = self.cancellation.check() {
             self.failure = Some(cancelled);
             return None;
         }
-        let Self { pipeline, state, caches, probes, line: own_line, spare, bounds, cancellation, failure } =
-            self;
-        state.begin(stream, metadata);
-        state.make_room(bounds.entry_bytes.saturating_add(2 * input.len()));
-        // All templates of the pipeline share the entry's budget.
+        let Self {
+            pipeline,
+            state,
+            caches,
+            probe_stats,
+            line: rewritten,
+            scratch,
+            bounds,
+            cancellation,
+            failure,
+        } = self;
+        state.start_entry(stream, metadata);
+        state.set_value_budget(bounds.entry_bytes.saturating_add(2 * input.len()));
+        // All templates in the pipeline share one per-entry budget.
         let mut meter = None;
         let mut changed = false;
-        let mut parser = 0;
+        let mut parser_index = 0;
         for stage in &pipeline.stages {
-            let line: &[u8] = if changed { own_line } else { input };
+            let line: &[u8] = if changed { rewritten } else { input };
             match stage {
                 Op::Line(filter) => {
                     if !filter.matches(line) {
                         return None;
                     }
                 }
-                Op::Parse(ParserStage { parser: p, hints, probe, skims }) => {
-                    let (probe_cache, cache) = &mut caches[parser];
-                    let counts = &mut probes[parser];
-                    parser += 1;
-                    let fresh = |s: &Skim| !state.is_touched(s.label) && !state.base_has(s.label);
-                    if !skims.is_empty()
+                Op::Parse(ParserStage { parser, hints, probe, prefilters }) => {
+                    let (probe_cache, cache) = &mut caches[parser_index];
+                    let stats = &mut probe_stats[parser_index];
+                    parser_index += 1;
+                    let is_unset = |label| !state.is_touched(label) && !state.has_stream_label(label);
+                    if !prefilters.is_empty()
                         && !state.has_error()
-                        && state.details().is_empty()
-                        && skims.iter().any(|s| fresh(s) && s.rejects(line))
+                        && state.error_details().is_empty()
+                        && prefilters.iter().any(|p| is_unset(p.label) && p.rejects(line))
                     {
                         return None;
                     }
                     if let Some(probe) = probe
                         && !state.has_error()
-                        && state.details().is_empty()
+                        && state.error_details().is_empty()
                         && !probe.labels.iter().any(|id| state.is_touched(*id))
-                        && counts.is_due()
+                        && stats.should_probe()
                     {
-                        counts.tried += 1;
-                        let mark = state.mark();
-                        if let parsers::Outcome::Drop = p.run(line, state, probe_cache, &probe.hints, spare) {
-                            counts.dropped += 1;
+                        stats.attempts += 1;
+                        let savepoint = state.savepoint();
+                        if let parsers::Outcome::Drop =
+                            parser.run(line, state, probe_cache, &probe.hints, scratch)
+                        {
+                            stats.dropped += 1;
                             return None;
                         }
-                        state.roll_back(mark);
+                        state.rollback(savepoint);
                     }
-                    spare.clear();
-                    match p.run(line, state, cache, hints, spare) {
+                    scratch.clear();
+                    match parser.run(line, state, cache, hints, scratch) {
                         parsers::Outcome::Done => {}
                         parsers::Outcome::Drop => return None,
-                        parsers::Outcome::NewLine => {
-                            std::mem::swap(own_line, spare);
+                        parsers::Outcome::LineReplaced => {
+                            std::mem::swap(rewritten, scratch);
                             changed = true;
                         }
                     }
@@ -365,79 +390,79 @@ impl PipelineTask {
                     }
                 }
                 Op::LineFormat(template) => {
-                    spare.clear();
-                    let meter = meter.get_or_insert_with(|| meter_of(bounds, input));
+                    scratch.clear();
+                    let meter = meter.get_or_insert_with(|| template_meter(bounds, input));
                     match execute(
                         template,
                         state,
                         TemplateEntry { line, timestamp, cancellation },
                         meter,
-                        spare,
+                        scratch,
                     ) {
                         Ok(()) => {
-                            std::mem::swap(own_line, spare);
+                            std::mem::swap(rewritten, scratch);
                             changed = true;
                         }
-                        Err(e) => state.fail(TEMPLATE_ERROR, Some(&e)),
+                        Err(e) => state.set_error(TEMPLATE_ERROR, Some(&e)),
                     }
                 }
                 Op::LabelFormat(formats) => {
-                    let meter = meter.get_or_insert_with(|| meter_of(bounds, input));
+                    let meter = meter.get_or_insert_with(|| template_meter(bounds, input));
                     label_format(
                         state,
                         formats,
                         TemplateEntry { line, timestamp, cancellation },
                         meter,
-                        spare,
+                        scratch,
                     );
                 }
                 Op::Decolorize => {
                     if let Some(regex) = &pipeline.decolorize
                         && memchr::memchr2(0x1b, 0xc2, line).is_some()
                     {
-                        spare.clear();
+                        scratch.clear();
                         let mut end = 0;
                         for found in regex.engine().find_iter(line) {
-                            spare.extend_from_slice(&line[end..found.start()]);
+                            scratch.extend_from_slice(&line[end..found.start()]);
                             end = found.end();
                         }
-                        spare.extend_from_slice(&line[end..]);
-                        std::mem::swap(own_line, spare);
+                        scratch.extend_from_slice(&line[end..]);
+                        std::mem::swap(rewritten, scratch);
                         changed = true;
                     }
                 }
-                Op::Drop(picks) => drop_labels(state, picks),
-                Op::Keep(picks) => keep_labels(state, picks),
+                Op::Drop(targets) => drop_labels(state, targets),
+                Op::Keep(targets) => keep_labels(state, targets),
             }
             if let Some(exceeded) = meter.as_ref().and_then(Meter::exceeded) {
                 *failure = Some(template_error(bounds, exceeded));
                 return None;
             }
         }
-        if state.is_full() {
-            *failure = Some(bounds.entry_error());
+        if state.is_over_budget() {
+            *failure = Some(bounds.entry_bytes_error());
             return None;
         }
         Some(changed)
     }
 
-    /// Returns the line as the last [`PipelineTask::run`] left it, if it said that it changed it.
+    /// Returns the rewritten line. Valid only if the last [`PipelineTask::run`] returned `Some(true)`.
     pub(crate) fn line(&self) -> &[u8] {
         &self.line
     }
 }
 
-/// Returns a meter for the templates that run over one entry. They may copy a long line several times.
-fn meter_of(bounds: &QueryBounds, line: &[u8]) -> Meter {
+/// Creates the meter for one entry's templates. The byte budget allows several extra copies of the line.
+fn template_meter(bounds: &QueryBounds, line: &[u8]) -> Meter {
     let bytes = bounds.entry_bytes.saturating_add(8 * line.len());
-    Meter::new(Budget { steps: bounds.entry_steps, depth: Budget::DEPTH_MAX, bytes })
+    Meter::new(Budget { steps: bounds.entry_steps, depth: Budget::MAX_DEPTH, bytes })
 }
 
 fn template_error(bounds: &QueryBounds, exceeded: BudgetExceeded) -> Error {
     match exceeded {
-        BudgetExceeded::Steps(_) => bounds.steps_error(),
-        BudgetExceeded::Bytes(_) => bounds.entry_error(),
-        BudgetExceeded::Depth(_) => Error::invalid(format!("a template of the query fails: {exceeded}")),
+        BudgetExceeded::Steps(_) => bounds.entry_steps_error(),
+        BudgetExceeded::Bytes(_) => bounds.entry_bytes_error(),
+        BudgetExceeded::Depth(_) => Error::invalid(format!("failed to execute query template: {exceeded}")),
     }
 }
 
@@ -446,13 +471,13 @@ fn label_format(
     formats: &[(NameId, Assignment)],
     entry: TemplateEntry<'_>,
     meter: &mut Meter,
-    spare: &mut Vec<u8>,
+    scratch: &mut Vec<u8>,
 ) {
-    // Templates see the labels as they were before the stage set any.
+    // Buffer the results, so that a template does not see the output of earlier templates in this stage.
     let mut results: smallvec::SmallVec<[(NameId, Vec<u8>); 2]> = Default::default();
-    let mut failed = None;
-    for (id, assign) in formats {
-        match assign {
+    let mut error = None;
+    for (id, assignment) in formats {
+        match assignment {
             Assignment::Rename(source) => {
                 for (id, value) in results.drain(..) {
                     state.set(Category::Parsed, id, &value);
@@ -460,11 +485,11 @@ fn label_format(
                 state.rename(*source, *id);
             }
             Assignment::Template(template) => {
-                spare.clear();
-                match execute(template, state, entry, meter, spare) {
-                    Ok(()) if formats.len() == 1 => state.set(Category::Parsed, *id, spare),
-                    Ok(()) => results.push((*id, spare.clone())),
-                    Err(e) => failed = Some(e),
+                scratch.clear();
+                match execute(template, state, entry, meter, scratch) {
+                    Ok(()) if formats.len() == 1 => state.set(Category::Parsed, *id, scratch),
+                    Ok(()) => results.push((*id, scratch.clone())),
+                    Err(e) => error = Some(e),
                 }
             }
         }
@@ -472,65 +497,67 @@ fn label_format(
     for (id, value) in results {
         state.set(Category::Parsed, id, &value);
     }
-    if let Some(e) = failed {
-        state.fail(TEMPLATE_ERROR, Some(&e));
+    if let Some(e) = error {
+        state.set_error(TEMPLATE_ERROR, Some(&e));
     }
 }
 
-fn drop_labels(state: &mut EntryState, picks: &[Pick]) {
-    for pick in picks {
-        let passes = |value: &str| pick.matcher.as_ref().is_none_or(|m| m.matches(value));
-        match state.names.name(pick.id) {
+fn drop_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
+    for target in targets {
+        let is_match = |value: &str| target.matcher.as_ref().is_none_or(|m| m.matches(value));
+        match state.names.name(target.id) {
             ERROR => {
-                if passes(state.error()) {
+                if is_match(state.error()) {
                     state.clear_error();
                 }
             }
             ERROR_DETAILS => {
-                if passes(state.details()) {
-                    state.clear_details();
+                if is_match(state.error_details()) {
+                    state.clear_error_details();
                 }
             }
             _ => {
-                if state.get(pick.id).is_some_and(passes) {
-                    state.remove(pick.id);
+                if state.get(target.id).is_some_and(is_match) {
+                    state.remove(target.id);
                 }
             }
         }
     }
 }
 
-fn keep_labels(state: &mut EntryState, picks: &[Pick]) {
-    let keeps = |id: NameId| {
-        picks.iter().any(|p| {
-            p.id == id && p.matcher.as_ref().is_none_or(|m| m.matches(state.get(id).unwrap_or_default()))
+fn keep_labels(state: &mut EntryState, targets: &[NamedMatcher]) {
+    let should_keep = |id: NameId| {
+        targets.iter().any(|target| {
+            target.id == id
+                && target.matcher.as_ref().is_none_or(|m| m.matches(state.get(id).unwrap_or_default()))
         })
     };
-    let gone: smallvec::SmallVec<[NameId; 32]> = state.ids().filter(|id| !keeps(*id)).collect();
-    for id in gone {
+    let removed: smallvec::SmallVec<[NameId; 32]> =
+        state.label_ids().filter(|id| !should_keep(*id)).collect();
+    for id in removed {
         state.remove(id);
     }
 }
 
-/// The labels of entries that no stage touches: the stream's and the metadata's, where a name that both have gets a
-/// suffix, as Loki does.
+/// Builds entry labels for queries without a pipeline by combining stream labels and structured metadata. As
+/// in Loki, metadata whose name collides with a stream label gets the suffix `_extracted`.
 #[derive(Debug, Default)]
 pub struct PlainLabels {
     state: EntryState,
 }
 
 impl PlainLabels {
-    /// Returns the labels of an entry of `stream` with `metadata`; equal sets are shared.
+    /// Returns the labels of an entry of `stream` with `metadata`. Equal label sets are cached and shared.
     pub fn labels(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Arc<EntryLabels> {
-        if self.state.is_overgrown() {
+        if self.state.should_reset() {
             self.state = EntryState::default();
         }
-        self.state.begin(stream, metadata);
+        self.state.start_entry(stream, metadata);
         self.state.finish()
     }
 }
 
-/// Checks the expression of a `regexp` stage; the error has Loki's words.
+/// Compiles and validates the expression of a `regexp` stage. Error messages match Loki's.
 pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result<Regex, String> {
     let regex = budget.compile(expression, Mode::Search)?;
     let mut names = std::collections::BTreeSet::new();
@@ -545,9 +572,9 @@ pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result
     Ok(regex)
 }
 
-/// Checks the expression of a `pattern` stage; the error has Loki's words.
+/// Compiles and validates the expression of a `pattern` stage. Error messages match Loki's.
 pub(crate) fn check_pattern(expression: &str) -> Result<pattern::Pattern, String> {
-    pattern::Pattern::parser(expression)
+    pattern::Pattern::for_parser(expression)
 }
 
 #[cfg(test)]

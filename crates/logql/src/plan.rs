@@ -1,4 +1,4 @@
-//! Log queries, compiled for those who hold entries.
+//! Log query planner: predicate pushdown and pipeline compilation.
 
 use std::sync::Arc;
 
@@ -6,127 +6,140 @@ use skald_model::{LabelCondition, LinePredicate, MatchOp, Selector};
 
 use crate::ast::{LabelFilter, LogExpr, Stage};
 use crate::error::ParseError;
-use crate::pipeline::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, FieldFilter, Filter, Needs, Pipeline, line};
+use crate::pipeline::{
+    DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, FieldFilter, Filter, Pipeline, RequiredLabels, line,
+};
 
-/// A compiled log query: conditions on streams and lines, and the pipeline for the entries that are left.
+/// A compiled log query: filters that are pushed down to storage, and a pipeline for the entries that pass
+/// them.
 #[derive(Clone, Debug)]
 pub struct LogQuery {
-    /// Selects the streams.
+    /// The stream selector.
     pub selector: Selector,
-    /// Conditions on the stored line, to be applied as early as possible.
+    /// Line filters on the stored line. They are not part of the pipeline, so callers must apply them.
     pub predicate: LinePredicate,
-    /// Conditions on stored labels that every entry of the answer fulfils. The pipeline has them, too.
+    /// Conditions on stored labels that every result satisfies. They are only for pruning, since the pipeline
+    /// rechecks them.
     pub conditions: Arc<[LabelCondition]>,
-    /// The other stages; `None` if there are none, and then [`crate::pipeline::PlainLabels`] gives the labels.
+    /// The remaining stages. If `None`, use [`crate::pipeline::PlainLabels`] to build the labels of an entry.
     pub pipeline: Option<Arc<Pipeline>>,
-    /// The first filters of the pipeline, if known fields of a line can decide them.
+    /// The leading filters of the pipeline, if they can be evaluated on field columns.
     pub field_filter: Option<FieldFilter>,
-    /// Only the last so many nanoseconds before the end are asked for (a trailing `[range]`).
+    /// The trailing `[range]` in nanoseconds, which restricts the query to that duration before its end time.
     pub range: Option<i64>,
-    /// The error of a stage that is not valid. Loki notices it when the stage first meets an entry, so the query fails
-    /// as soon as a stream matches the selector, and not before. The predicate then passes every line.
-    pub invalid: Option<ParseError>,
+    /// The error of an invalid stage. Loki builds stages lazily, so the query must fail only once a stream
+    /// matches the selector. If this is set, `predicate` matches every line.
+    pub deferred_error: Option<ParseError>,
 }
 
 impl LogQuery {
-    /// Compiles a log query whose entries are returned with all their labels.
+    /// Compiles a log query that returns entries with all their labels.
     pub fn compile(expr: &LogExpr) -> Self {
         Self::compile_with(expr, &[], &None)
     }
 
-    /// Compiles the entries of a query that looks only at the labels `needs`. `names` get the first numbers among the
-    /// labels of its pipeline, in order.
-    pub(crate) fn compile_with(expr: &LogExpr, names: &[&str], needs: &Needs) -> Self {
-        let (mut filters, stages, mut invalid) = StoredFilters::divide(&expr.stages);
+    /// Compiles a log query whose output is projected to the labels in `needs`. The pipeline interns `names`
+    /// first, in order.
+    pub(crate) fn compile_with(expr: &LogExpr, names: &[&str], needs: &RequiredLabels) -> Self {
+        let (mut filters, stages, mut deferred_error) = PushdownFilters::split(&expr.stages);
         let mut pipeline = None;
         if !stages.is_empty() || !names.is_empty() {
             match Pipeline::compile_with(&stages, names, needs) {
                 Ok(compiled) => pipeline = Some(compiled),
                 Err(e) => {
-                    invalid.get_or_insert(e);
+                    deferred_error.get_or_insert(e);
                 }
             }
         }
-        if invalid.is_some() {
-            filters = StoredFilters::default();
+        if deferred_error.is_some() {
+            filters = PushdownFilters::default();
         }
-        let StoredFilters { predicate, conditions } = filters;
+        let PushdownFilters { predicate, conditions } = filters;
         let (selector, range) = (expr.selector.clone(), expr.range);
-        let field_filter = FieldFilter::new(&stages).filter(|_| invalid.is_none());
-        Self { selector, predicate, conditions: conditions.into(), pipeline, field_filter, range, invalid }
+        let field_filter = FieldFilter::new(&stages).filter(|_| deferred_error.is_none());
+        Self {
+            selector,
+            predicate,
+            conditions: conditions.into(),
+            pipeline,
+            field_filter,
+            range,
+            deferred_error,
+        }
     }
 }
 
-/// The filters of a log query that can be tried on what is stored.
+/// The filters of a log query that can be evaluated on stored data.
 #[derive(Debug, Default)]
-pub struct StoredFilters {
+pub struct PushdownFilters {
     /// See [`LogQuery::predicate`].
     pub predicate: LinePredicate,
     /// See [`LogQuery::conditions`].
     pub conditions: Vec<LabelCondition>,
 }
 
-impl StoredFilters {
-    /// Returns the filters without compiling the other stages.
-    pub fn of(expr: &LogExpr) -> Self {
-        Self::divide(&expr.stages).0
+impl PushdownFilters {
+    /// Extracts the filters without compiling the pipeline.
+    pub fn from_expr(expr: &LogExpr) -> Self {
+        Self::split(&expr.stages).0
     }
 
-    /// Divides stages into the filters and the stages that are left for the pipeline. Returns the error of a filter that is not
-    /// valid, too.
-    fn divide(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
-        let (mut predicate, mut left) = (LinePredicate::default(), vec![]);
-        let mut line_is_stored = true;
-        // The first `decolorize` that no other change of the line follows.
-        let mut decolorize = None;
-        let mut invalid = None;
+    /// Splits `stages` into pushdown filters and residual stages. Also returns the first error of an invalid
+    /// line filter.
+    fn split(stages: &[Stage]) -> (Self, Vec<Stage>, Option<ParseError>) {
+        let mut predicate = LinePredicate::default();
+        let mut residual = vec![];
+        let mut line_is_unmodified = true;
+        // Position of the first `decolorize` since the last stage that rewrote the line.
+        let mut decolorize_index = None;
+        let mut deferred_error = None;
         for stage in stages {
             match stage {
-                // Filters commute with all stages that leave the line alone.
-                Stage::LineFilter(filter) if line_is_stored => match line::lower(filter) {
+                // Line filters commute with all stages that do not rewrite the line.
+                Stage::LineFilter(filter) if line_is_unmodified => match line::lower(filter) {
                     Ok(filters) => predicate.all.extend(filters),
                     Err(reason) => {
-                        invalid.get_or_insert_with(|| ParseError::stage(stage, reason));
+                        deferred_error.get_or_insert_with(|| ParseError::invalid_stage(stage, reason));
                     }
                 },
-                // They see the colors that `decolorize` removes, as in Loki.
-                Stage::LineFilter(_) => match &mut decolorize {
-                    Some(place) => {
-                        left.insert(*place, stage.clone());
-                        *place += 1;
+                // As in Loki, line filters move ahead of `decolorize` and therefore see the color codes.
+                Stage::LineFilter(_) => match &mut decolorize_index {
+                    Some(index) => {
+                        residual.insert(*index, stage.clone());
+                        *index += 1;
                     }
-                    None => left.push(stage.clone()),
+                    None => residual.push(stage.clone()),
                 },
                 stage => {
                     if let Stage::Decolorize = stage {
-                        decolorize.get_or_insert(left.len());
+                        decolorize_index.get_or_insert(residual.len());
                     } else if let Stage::LineFormat(_) | Stage::Unpack = stage {
-                        (line_is_stored, decolorize) = (false, None);
+                        (line_is_unmodified, decolorize_index) = (false, None);
                     }
-                    left.push(stage.clone());
+                    residual.push(stage.clone());
                 }
             }
         }
-        (Self { predicate, conditions: conditions(stages) }, left, invalid)
+        (Self { predicate, conditions: pushdown_conditions(stages) }, residual, deferred_error)
     }
 }
 
-/// Returns the conditions of the label filters that come before any stage which changes labels.
-fn conditions(stages: &[Stage]) -> Vec<LabelCondition> {
-    fn add(filter: &LabelFilter, out: &mut Vec<LabelCondition>) {
+/// Collects conditions from the label filters that precede the first stage that can modify labels.
+fn pushdown_conditions(stages: &[Stage]) -> Vec<LabelCondition> {
+    fn collect_conjuncts(filter: &LabelFilter, out: &mut Vec<LabelCondition>) {
         match filter {
             LabelFilter::And(a, b) => {
-                add(a, out);
-                add(b, out);
+                collect_conjuncts(a, out);
+                collect_conjuncts(b, out);
             }
-            // Labels with this suffix may come from metadata with another name.
-            LabelFilter::Text(m)
+            // A label with the duplicate suffix may be stored in metadata under another name.
+            LabelFilter::Matcher(m)
                 if *m.name != *ERROR && *m.name != *ERROR_DETAILS && !m.name.ends_with(DUPLICATE_SUFFIX) =>
             {
                 if m.op == MatchOp::Equal {
                     out.push(LabelCondition::equal(&m.name, &m.value));
                 } else if let Ok(compiled) = Filter::compile(filter, &mut |_| 0) {
-                    out.push(LabelCondition::new(&m.name, move |value| !compiled.fails_on(value)));
+                    out.push(LabelCondition::new(&m.name, move |value| !compiled.rejects_value(value)));
                 }
             }
             _ => {}
@@ -135,7 +148,7 @@ fn conditions(stages: &[Stage]) -> Vec<LabelCondition> {
     let mut out = Vec::new();
     for stage in stages {
         match stage {
-            Stage::LabelFilter(filter) => add(filter, &mut out),
+            Stage::LabelFilter(filter) => collect_conjuncts(filter, &mut out),
             Stage::LineFilter(_) => {}
             _ => break,
         }

@@ -1,90 +1,90 @@
-//! Random queries over odd entries, for tests and for `cargo system-test fuzz-queries`.
+//! Grammar-based query fuzzer, used by property tests and `cargo system-test fuzz-queries`.
 //!
-//! A number decides everything: the text of a query that is valid for the most part, the entries, and the times. The query
-//! runs as in a querier and a frontend, with small bounds. It must not panic, and must keep the laws that [`check`] knows.
-//! The caller measures time and memory.
+//! A seed determines the query, which is usually valid, the adversarial entries, and the timestamps. The
+//! query runs as it would in a querier and a frontend, but with small resource limits. It must not panic or
+//! violate the invariants of [`check`]. The caller is responsible for measuring time and memory.
 
 mod entries;
-mod text;
+mod queries;
 
 use skald_model::{Cancellation, Error, Kind, Labels, LabelsRef, QueryBounds, Result, Timestamp};
 
-use crate::metric::{MetricQuery, PartialState, QueryLimits, Steps};
+use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, Steps};
 use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
 
-/// The bounds of a random query.
+/// The resource limits for fuzzed queries.
 pub const BOUNDS: QueryBounds =
     QueryBounds { expression_bytes: 4 << 20, entry_bytes: 100_000, entry_steps: 20_000 };
 
-/// Numbers that follow from the first one.
+/// A deterministic SplitMix64 random number generator.
 #[derive(Clone, Debug)]
-pub struct Choices(u64);
+pub struct Rng(u64);
 
-impl Choices {
-    /// Returns the choices that `seed` stands for.
+impl Rng {
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Returns a number below `count`, which must not be 0.
-    pub fn below(&mut self, count: usize) -> usize {
-        // This is SplitMix64.
+    /// Returns a number in `0..n`. Panics if `n` is 0.
+    pub fn below(&mut self, n: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.0;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((x ^ (x >> 31)) % count as u64) as usize
+        ((x ^ (x >> 31)) % n as u64) as usize
     }
 
-    /// Returns true one time of `count`.
-    pub fn one_of(&mut self, count: usize) -> bool {
-        self.below(count) == 0
+    /// Returns `true` with probability `1 / n`.
+    pub fn one_in(&mut self, n: usize) -> bool {
+        self.below(n) == 0
     }
 
-    /// Returns one of `all`.
-    pub fn pick<'a, T: ?Sized>(&mut self, all: &[&'a T]) -> &'a T {
-        all[self.below(all.len())]
+    /// Returns a random element of `items`.
+    pub fn choose<'a, T: ?Sized>(&mut self, items: &[&'a T]) -> &'a T {
+        items[self.below(items.len())]
     }
 }
 
-/// Returns the text of the query that `seed` stands for.
+/// Generates the query for `seed`.
 pub fn query(seed: u64) -> String {
-    text::query(&mut Choices::new(seed))
+    queries::query(&mut Rng::new(seed))
 }
 
-/// Runs the query that `seed` stands for.
+/// Runs the query for `seed`. Checks that its canonical form round-trips, that the output per entry is
+/// bounded, and that only expected kinds of errors occur.
 ///
 /// # Errors
-/// Says which law is broken.
+/// Returns a description of the violated invariant.
 pub fn check(seed: u64) -> std::result::Result<(), String> {
-    let mut choices = Choices::new(seed);
-    let text = text::query(&mut choices);
-    let options = ParseOptions { loki_strict: choices.one_of(2) };
+    let mut rng = Rng::new(seed);
+    let text = queries::query(&mut rng);
+    let options = ParseOptions { loki_strict: rng.one_in(2) };
     let Ok(expr) = parse_with(&text, options) else { return Ok(()) };
     let printed = canonical(&expr);
     match parse_with(&printed, ParseOptions::default()) {
-        Ok(again) if canonical(&again) == printed => {}
-        Ok(again) => return Err(format!("{printed} is read as {}", canonical(&again))),
-        Err(e) if e.message.contains("too long") || e.message.contains("take more than") => {}
-        Err(e) => return Err(format!("{printed} is not read again: {e}")),
+        Ok(reparsed) if canonical(&reparsed) == printed => {}
+        Ok(reparsed) => return Err(format!("{printed} reparses as {}", canonical(&reparsed))),
+        Err(e) if e.message.contains("too long") || e.message.contains("exceed the memory limit") => {}
+        Err(e) => return Err(format!("failed to reparse {printed}: {e}")),
     }
     let _ = format_query(&expr);
-    let entries = entries::all(&mut choices);
-    let outcome = match &expr {
+    let entries = entries::generate(&mut rng);
+    let result = match &expr {
         Expr::Log(log) => run_log(&LogQuery::compile(log), &entries),
         Expr::Metric(metric) => {
-            MetricQuery::compile(metric).and_then(|query| run_metric(&query, &entries, &mut choices))
+            MetricQuery::compile(metric).and_then(|query| run_metric(&query, &entries, &mut rng))
         }
     };
-    match outcome {
+    match result {
         Err(e) if !matches!(e.kind, Kind::InvalidArgument | Kind::Internal) => {
-            Err(format!("{text} fails with {:?}: {e}", e.kind))
+            Err(format!("{text} failed with {:?}: {e}", e.kind))
         }
         _ => Ok(()),
     }
 }
 
-/// An entry of a stream.
+/// Stream labels, timestamp, line and structured metadata.
 type Entry = (Labels, Timestamp, bytes::Bytes, Labels);
 
 fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
@@ -98,24 +98,26 @@ fn run_log(query: &LogQuery, entries: &[Entry]) -> Result<()> {
             plain.labels(stream, metadata.as_ref());
             continue;
         };
-        task.hold_to(BOUNDS, &Cancellation::default());
-        let Some(done) = task.process(*timestamp, line, stream, metadata.as_ref())? else { continue };
-        // What a template writes may be copied to the labels, and there are names besides values.
-        let most = 20 * (BOUNDS.entry_bytes + 8 * line.len()) + (1 << 20);
-        let bytes = done.line.len() + done.labels.parsed.packed().len() + done.labels.stream.packed().len();
-        if bytes > most {
+        task.set_bounds(BOUNDS, &Cancellation::default());
+        let Some(processed) = task.process(*timestamp, line, stream, metadata.as_ref())? else { continue };
+        // Leave headroom for label names and for template output that is copied into labels.
+        let max_bytes = 20 * (BOUNDS.entry_bytes + 8 * line.len()) + (1 << 20);
+        let bytes = processed.line.len()
+            + processed.labels.parsed.packed().len()
+            + processed.labels.stream.packed().len();
+        if bytes > max_bytes {
             return Err(Error::new(
                 Kind::LimitExceeded,
-                format!("{bytes} bytes of one entry, at most {most}"),
+                format!("processed entry has {bytes} bytes, expected at most {max_bytes}"),
             ));
         }
     }
     Ok(())
 }
 
-fn run_metric(query: &MetricQuery, entries: &[Entry], choices: &mut Choices) -> Result<()> {
+fn run_metric(query: &MetricQuery, entries: &[Entry], rng: &mut Rng) -> Result<()> {
     const SECOND: i64 = 1_000_000_000;
-    let steps = match choices.below(4) {
+    let steps = match rng.below(4) {
         0 => Steps::instant(20 * SECOND),
         1 => Steps::range(0, 40 * SECOND, SECOND),
         2 => Steps::range(i64::MIN / 2, i64::MAX / 2, i64::MAX / 50),
@@ -123,25 +125,25 @@ fn run_metric(query: &MetricQuery, entries: &[Entry], choices: &mut Choices) -> 
     };
     let mut merged = Vec::new();
     for leaf in query.leaves() {
-        let mut state = leaf.empty();
-        // As two tasks would.
+        let mut partial = leaf.empty_aggregate();
+        // Simulate two tasks.
         for half in entries.chunks(entries.len().div_ceil(2).max(1)) {
             let mut observer = leaf.observer(steps)?;
-            observer.hold_to(BOUNDS, &Cancellation::default());
+            observer.set_bounds(BOUNDS, &Cancellation::default());
             for (stream, timestamp, line, metadata) in half {
                 if leaf.selector.matches(stream.as_ref()) && leaf.predicate.matches(line) {
-                    let needs_some = !leaf.metadata_needs().is_nothing();
-                    let metadata = if needs_some { metadata.as_ref() } else { LabelsRef::EMPTY };
+                    let needs_metadata = !leaf.required_metadata().is_empty();
+                    let metadata = if needs_metadata { metadata.as_ref() } else { LabelsRef::EMPTY };
                     observer.observe(*timestamp, line, stream, metadata)?;
                 }
             }
             let encoded = observer.finish().encode();
-            let malformed = |_| Error::new(Kind::Unavailable, "a state cannot be decoded");
-            state.merge(PartialState::decode(&encoded).map_err(malformed)?);
+            let malformed = |_| Error::new(Kind::Unavailable, "failed to decode partial aggregate");
+            partial.merge(PartialAggregate::decode(&encoded).map_err(malformed)?);
         }
-        merged.push(state);
+        merged.push(partial);
     }
-    if query.evaluation_bytes(&merged, steps) > 64 << 20 {
+    if query.estimate_evaluation_bytes(&merged, steps) > 64 << 20 {
         return Ok(());
     }
     query.evaluate(&merged, steps, QueryLimits { max_series: 500 }).map(drop)
@@ -161,7 +163,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
         #[test]
-        fn random_queries_keep_to_their_bounds(seed: u64) {
+        fn random_queries_satisfy_invariants(seed: u64) {
             prop_assert_eq!(check(seed), Ok(()));
         }
     }

@@ -1,4 +1,4 @@
-//! LogQL as text: lexer, grammar, parser and printer.
+//! LogQL syntax: lexer, grammar, LALR(1) parser and printer.
 
 mod build;
 mod grammar;
@@ -6,123 +6,133 @@ mod lalr;
 mod lex;
 mod print;
 
-pub use print::{canonical, format_query, one_line};
+pub use print::{canonical, format_one_line, format_query};
 
 use skald_model::regex::RegexBudget;
 use skald_model::{QueryBounds, Selector};
 
 use crate::ast::{Expr, LogExpr, MetricExpr};
 use crate::error::ParseError;
-use crate::functions::VectorResult;
+use crate::functions::VectorKind;
 use grammar::Grammar;
 use lalr::Action;
 
-/// The longest query in bytes.
+/// The maximum query length in bytes.
 pub const MAX_INPUT_BYTES: usize = 131_072;
-/// The deepest nesting of a query's tree; parentheses that change nothing do not count.
+/// The maximum depth of the AST. Redundant parentheses do not count.
 pub const MAX_DEPTH: u32 = 600;
 
-/// Options of the parser.
+/// Parser options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ParseOptions {
-    /// Refuses what Loki refuses: selectors that match everything, log queries with a trailing range. Byte sizes are
-    /// rounded to two or three digits, because Loki rounds them on the way from its frontend to its queriers.
+    /// Rejects Skald's extensions: selectors without a non-empty matcher, and log queries with a trailing
+    /// range. Also rounds byte sizes to two or three significant digits, as Loki does when its frontend
+    /// forwards a query to its queriers.
     pub loki_strict: bool,
 }
 
-/// Makes the tables of the parser. Otherwise the first query waits for them, some milliseconds.
-pub fn prepare() {
+/// Builds the parse tables eagerly. Otherwise the first query spends a few milliseconds building them.
+pub fn init_tables() {
     Grammar::extended();
 }
 
-/// Parses a query with Skald's additions to the language.
+/// Parses a query with Skald's language extensions enabled.
+///
+/// # Errors
+/// Fails if the query is invalid or exceeds the limits on length, depth or regex memory.
 pub fn parse(query: &str) -> Result<Expr, ParseError> {
     parse_with(query, ParseOptions::default())
 }
 
-/// Parses a query.
+/// Like [`parse`], with explicit options.
 pub fn parse_with(query: &str, options: ParseOptions) -> Result<Expr, ParseError> {
-    parse_within(query, options, &mut expression_budget())
+    parse_with_budget(query, options, &mut default_regex_budget())
 }
 
-fn expression_budget() -> RegexBudget {
+fn default_regex_budget() -> RegexBudget {
     RegexBudget::new(QueryBounds::default().expression_bytes)
 }
 
-/// Parses a query whose regular expressions may take no more memory than `expressions` has left.
-pub fn parse_within(
+/// Like [`parse_with`], but charges compiled regexes to `regex_budget` and fails if it is exceeded.
+pub fn parse_with_budget(
     query: &str,
     options: ParseOptions,
-    expressions: &mut RegexBudget,
+    regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     if query.len() > MAX_INPUT_BYTES {
-        return Err(ParseError::whole(format!("input size too long ({} > {MAX_INPUT_BYTES})", query.len())));
+        return Err(ParseError::without_position(format!(
+            "input size too long ({} > {MAX_INPUT_BYTES})",
+            query.len()
+        )));
     }
     let grammar = if options.loki_strict { Grammar::strict() } else { Grammar::extended() };
-    let expr = run(grammar, query, options, expressions);
-    if expressions.is_exceeded() {
-        let message = format!("the regular expressions take more than {} bytes of memory", expressions.max());
-        return Err(ParseError::whole(message));
+    let expr = run_parser(grammar, query, options, regex_budget);
+    if regex_budget.is_exceeded() {
+        let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
+        return Err(ParseError::without_position(message));
     }
     let expr = expr?;
-    check_sorting(&expr)?;
-    check_aggregated(&expr)?;
+    check_sort_grouping(&expr)?;
+    check_aggregation_operands(&expr)?;
     if options.loki_strict {
-        each_selector(&expr, &mut |s| check_selector(s))?;
+        try_for_each_selector(&expr, &mut |s| check_selector(s))?;
     }
     Ok(expr)
 }
 
-/// Parses a selector as the label and series endpoints take it: matchers only. Strict parsing refuses one that every
-/// stream passes, except `{}` itself if `allow_empty`.
+/// Parses a bare stream selector, as accepted by the label and series endpoints.
+///
+/// # Errors
+/// Fails if `text` is anything but a selector. Strict mode also rejects a selector whose matchers all match
+/// the empty string, except for `{}` if `allow_empty` is set.
 pub fn parse_selector(text: &str, options: ParseOptions, allow_empty: bool) -> Result<Selector, ParseError> {
-    parse_selector_within(text, options, allow_empty, &mut expression_budget())
+    parse_selector_with_budget(text, options, allow_empty, &mut default_regex_budget())
 }
 
-/// Parses one of several selectors of a request, whose regular expressions share a budget; see [`parse_selector`].
-pub fn parse_selector_within(
+/// Like [`parse_selector`], but lets the selectors of one request share `regex_budget`.
+pub fn parse_selector_with_budget(
     text: &str,
     options: ParseOptions,
     allow_empty: bool,
-    expressions: &mut RegexBudget,
+    regex_budget: &mut RegexBudget,
 ) -> Result<Selector, ParseError> {
     let relaxed = ParseOptions { loki_strict: false };
-    match parse_within(text, relaxed, expressions)? {
+    match parse_with_budget(text, relaxed, regex_budget)? {
         Expr::Log(LogExpr { selector, stages, range: None }) if stages.is_empty() => {
             if options.loki_strict && !(allow_empty && selector.matchers.is_empty()) {
                 check_selector(&selector)?;
             }
             Ok(selector)
         }
-        _ => Err(ParseError::bare("only label matchers are supported")),
+        _ => Err(ParseError::without_prefix("only label matchers are supported")),
     }
 }
 
-/// Runs the parser's tables over the text.
-fn run(
+/// Runs the table-driven shift-reduce loop.
+fn run_parser(
     grammar: &Grammar,
     query: &str,
     options: ParseOptions,
-    expressions: &mut RegexBudget,
+    regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     let mut lexer = lex::Lexer::new(grammar, query);
-    let mut builder = build::Builder::new(grammar, options.loki_strict, expressions);
+    let mut builder = build::AstBuilder::new(grammar, options.loki_strict, regex_budget);
     let mut states: Vec<u16> = vec![0];
-    let mut lexeme = lexer.next()?;
+    let mut lexeme = lexer.next_lexeme()?;
     loop {
         let state = states.last().copied().unwrap_or(0);
         match grammar.tables.action(state, lexeme.token) {
             Some(Action::Shift(target)) => {
                 states.push(target);
                 builder.shift(lexeme);
-                lexeme = lexer.next()?;
+                lexeme = lexer.next_lexeme()?;
             }
             Some(Action::Reduce(rule)) => {
-                let len = grammar.rules[rule as usize].right.len();
+                let len = grammar.rules[rule as usize].rhs.len();
                 states.truncate(states.len() - len);
                 builder.reduce(rule, len)?;
                 let from = states.last().copied().unwrap_or(0);
-                states.push(grammar.tables.goto(from, grammar.rules[rule as usize].left));
+                states.push(grammar.tables.goto(from, grammar.rules[rule as usize].lhs));
             }
             Some(Action::Accept) => return builder.finish(),
             Some(Action::Default) | None => {
@@ -138,18 +148,18 @@ fn run(
 }
 
 fn check_selector(selector: &Selector) -> Result<(), ParseError> {
-    if selector.matchers.iter().any(|m| !m.matches_empty()) { Ok(()) } else { Err(no_selector()) }
+    if selector.matchers.iter().any(|m| !m.matches_empty()) { Ok(()) } else { Err(empty_selector_error()) }
 }
 
-/// Refuses to aggregate a number, as in `sum(5)`.
-fn check_aggregated(expr: &Expr) -> Result<(), ParseError> {
+/// Rejects aggregations of a scalar, such as `sum(5)`.
+fn check_aggregation_operands(expr: &Expr) -> Result<(), ParseError> {
     fn check(expr: &MetricExpr, is_aggregated: bool) -> Result<(), ParseError> {
         match expr {
-            MetricExpr::Vector(v) => check(&v.of, true),
-            MetricExpr::LabelReplace(r) => check(&r.of, true),
+            MetricExpr::Vector(v) => check(&v.inner, true),
+            MetricExpr::LabelReplace(r) => check(&r.inner, true),
             MetricExpr::Binary(b) => check(&b.left, false).and_then(|()| check(&b.right, false)),
-            MetricExpr::Literal(_) if is_aggregated => Err(no_selector()),
-            MetricExpr::Literal(_) | MetricExpr::Range(_) | MetricExpr::VectorOf(_) => Ok(()),
+            MetricExpr::Literal(_) if is_aggregated => Err(empty_selector_error()),
+            MetricExpr::Literal(_) | MetricExpr::Range(_) | MetricExpr::VectorLiteral(_) => Ok(()),
         }
     }
     match expr {
@@ -158,50 +168,53 @@ fn check_aggregated(expr: &Expr) -> Result<(), ParseError> {
     }
 }
 
-fn no_selector() -> ParseError {
-    ParseError::whole(
+fn empty_selector_error() -> ParseError {
+    ParseError::without_position(
         "queries require at least one regexp or equality matcher that does not have an empty-compatible value. For \
          instance, app=~\".*\" does not meet this requirement, but app=~\".+\" will",
     )
 }
 
-/// Calls `f` with every selector of a query.
-pub fn each_selector<E>(expr: &Expr, f: &mut impl FnMut(&Selector) -> Result<(), E>) -> Result<(), E> {
+/// Calls `f` on every selector of a query, stopping at the first error.
+pub fn try_for_each_selector<E>(
+    expr: &Expr,
+    f: &mut impl FnMut(&Selector) -> Result<(), E>,
+) -> Result<(), E> {
     match expr {
         Expr::Log(log) => f(&log.selector),
-        Expr::Metric(metric) => each_range(metric, &mut |range| f(&range.log.selector)),
+        Expr::Metric(metric) => try_for_each_range(metric, &mut |range| f(&range.log.selector)),
     }
 }
 
-/// Calls `f` with every range aggregation of a metric query, left before right.
-pub fn each_range<'a, E>(
+/// Calls `f` on every range aggregation from left to right, stopping at the first error.
+pub fn try_for_each_range<'a, E>(
     expr: &'a MetricExpr,
     f: &mut impl FnMut(&'a crate::ast::RangeAggregation) -> Result<(), E>,
 ) -> Result<(), E> {
     match expr {
         MetricExpr::Range(range) => f(range),
-        MetricExpr::Vector(v) => each_range(&v.of, f),
+        MetricExpr::Vector(v) => try_for_each_range(&v.inner, f),
         MetricExpr::Binary(b) => {
-            each_range(&b.left, f)?;
-            each_range(&b.right, f)
+            try_for_each_range(&b.left, f)?;
+            try_for_each_range(&b.right, f)
         }
-        MetricExpr::LabelReplace(r) => each_range(&r.of, f),
-        MetricExpr::Literal(_) | MetricExpr::VectorOf(_) => Ok(()),
+        MetricExpr::LabelReplace(r) => try_for_each_range(&r.inner, f),
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
     }
 }
 
-fn check_sorting(expr: &Expr) -> Result<(), ParseError> {
+fn check_sort_grouping(expr: &Expr) -> Result<(), ParseError> {
     fn check(expr: &MetricExpr) -> Result<(), ParseError> {
         match expr {
             MetricExpr::Vector(v) => {
-                if matches!(v.function.result, VectorResult::Sort { .. }) && v.grouping.is_some() {
-                    return Err(ParseError::whole("sort and sort_desc doesn't allow grouping by"));
+                if matches!(v.function.kind, VectorKind::Sort { .. }) && v.grouping.is_some() {
+                    return Err(ParseError::without_position("sort and sort_desc doesn't allow grouping by"));
                 }
-                check(&v.of)
+                check(&v.inner)
             }
             MetricExpr::Binary(b) => check(&b.left).and_then(|()| check(&b.right)),
-            MetricExpr::LabelReplace(r) => check(&r.of),
-            MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorOf(_) => Ok(()),
+            MetricExpr::LabelReplace(r) => check(&r.inner),
+            MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
         }
     }
     match expr {

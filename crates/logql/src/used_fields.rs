@@ -1,92 +1,94 @@
-//! The fields of lines that a query looks at.
+//! Static analysis of the line fields that a query references.
 
 use std::collections::BTreeSet;
 
 use skald_model::Selector;
 
-use crate::ast::{Expr, Grouping, LabelFormatValue, LabelPick, LogExpr, MetricExpr, Stage};
-use crate::pipeline::origins;
+use crate::ast::{Expr, Grouping, LabelFormatValue, LogExpr, MetricExpr, NameOrMatcher, Stage};
+use crate::pipeline::source_names;
 
-/// Most labels that are followed at a time. So the time grows only with the length of the query.
-const LABELS_MAX: usize = 64;
+/// Maximum number of labels tracked at once. This keeps the analysis linear in the query length.
+const MAX_LABELS: usize = 64;
 
-/// Returns the fields of JSON and logfmt lines that a query looks at, by the names that the stages `json` and `logfmt` give
-/// them. What the query says to be a label of the streams is left out. Other labels can't be told from fields.
+/// Returns the JSON and logfmt fields that a query references, named as the `json` and `logfmt` stages name
+/// them.
 ///
-/// Stages that extract single fields (`json a="b"`) and templates always read lines, so what they look at is left out, too.
+/// Labels that appear in the stream selector are excluded. Other stream labels are indistinguishable from
+/// fields. Fields used by explicit extractions (`json a="b"`) or templates are also excluded, because those
+/// stages always read the line.
 pub fn used_fields(expr: &Expr) -> BTreeSet<&str> {
     let mut used = BTreeSet::new();
     match expr {
-        Expr::Log(log) => add_log(log, BTreeSet::new(), &mut used),
-        Expr::Metric(metric) => add_metric(metric, BTreeSet::new(), &mut used),
+        Expr::Log(log) => visit_log(log, BTreeSet::new(), &mut used),
+        Expr::Metric(metric) => visit_metric(metric, BTreeSet::new(), &mut used),
     }
     used
 }
 
-/// Adds the fields of an expression of which the labels `needed` are looked at.
-fn add_metric<'q>(expr: &'q MetricExpr, mut needed: BTreeSet<&'q str>, used: &mut BTreeSet<&'q str>) {
-    let kept = |grouping: &'q Option<Grouping>| {
+/// Collects the fields used by `expr`, given the output labels `needed` by its parent.
+fn visit_metric<'q>(expr: &'q MetricExpr, mut needed: BTreeSet<&'q str>, used: &mut BTreeSet<&'q str>) {
+    let by_labels = |grouping: &'q Option<Grouping>| {
         let labels = grouping.iter().filter(|grouping| !grouping.without);
         labels.flat_map(|grouping| grouping.labels.iter().map(String::as_str))
     };
     match expr {
         MetricExpr::Range(range) => {
-            add(&mut needed, kept(&range.grouping));
+            extend_capped(&mut needed, by_labels(&range.grouping));
             if let Some(unwrap) = &range.unwrap {
-                add(&mut needed, [unwrap.label.as_str()]);
-                add(&mut needed, unwrap.filters.iter().flat_map(|filter| filter.names()));
+                extend_capped(&mut needed, [unwrap.label.as_str()]);
+                extend_capped(&mut needed, unwrap.filters.iter().flat_map(|filter| filter.label_names()));
             }
-            add_log(&range.log, needed, used);
+            visit_log(&range.log, needed, used);
         }
         MetricExpr::Vector(vector) => {
-            add(&mut needed, kept(&vector.grouping));
-            add_metric(&vector.of, needed, used);
+            extend_capped(&mut needed, by_labels(&vector.grouping));
+            visit_metric(&vector.inner, needed, used);
         }
         MetricExpr::Binary(binary) => {
-            add_metric(&binary.left, needed.clone(), used);
-            add_metric(&binary.right, needed, used);
+            visit_metric(&binary.left, needed.clone(), used);
+            visit_metric(&binary.right, needed, used);
         }
         MetricExpr::LabelReplace(replace) => {
             needed.remove(&*replace.destination);
-            add(&mut needed, [replace.source.as_str()]);
-            add_metric(&replace.of, needed, used);
+            extend_capped(&mut needed, [replace.source.as_str()]);
+            visit_metric(&replace.inner, needed, used);
         }
-        MetricExpr::Literal(_) | MetricExpr::VectorOf(_) => {}
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {}
     }
 }
 
-/// Adds the fields of the lines of a log query, of whose entries the labels `needed` are looked at.
-fn add_log<'q>(log: &'q LogExpr, mut needed: BTreeSet<&'q str>, used: &mut BTreeSet<&'q str>) {
+/// Collects the fields used by a log query, propagating the `needed` labels backward through its stages.
+fn visit_log<'q>(log: &'q LogExpr, mut needed: BTreeSet<&'q str>, used: &mut BTreeSet<&'q str>) {
     for stage in log.stages.iter().rev() {
         match stage {
             Stage::Json(extractions) | Stage::Logfmt { extractions, .. } if extractions.is_empty() => {
-                used.extend(needed.iter().filter_map(|label| field(label, &log.selector)));
+                used.extend(needed.iter().filter_map(|label| source_field(label, &log.selector)));
             }
             Stage::Json(extractions) | Stage::Logfmt { extractions, .. } => {
-                needed.retain(|label| extractions.iter().all(|made| made.name != **label));
+                needed.retain(|label| extractions.iter().all(|extraction| extraction.name != **label));
             }
-            Stage::LabelFilter(filter) => add(&mut needed, filter.names()),
+            Stage::LabelFilter(filter) => extend_capped(&mut needed, filter.label_names()),
             Stage::LabelFormat(formats) => {
                 needed.retain(|label| formats.iter().all(|format| format.name != **label));
                 let renamed = formats.iter().filter_map(|format| match &format.value {
                     LabelFormatValue::Rename(source) => Some(source.as_str()),
                     LabelFormatValue::Template(_) => None,
                 });
-                add(&mut needed, renamed);
+                extend_capped(&mut needed, renamed);
             }
-            Stage::Keep(picks) => {
-                let kept = picks.iter().map(|pick| match pick {
-                    LabelPick::Name(name) => name.as_str(),
-                    LabelPick::Matcher(matcher) => &*matcher.name,
+            Stage::Keep(operands) => {
+                let kept = operands.iter().map(|operand| match operand {
+                    NameOrMatcher::Name(name) => name.as_str(),
+                    NameOrMatcher::Matcher(matcher) => &*matcher.name,
                 });
-                add(&mut needed, kept);
+                extend_capped(&mut needed, kept);
             }
-            Stage::Drop(picks) => {
-                let tried = picks.iter().filter_map(|pick| match pick {
-                    LabelPick::Name(_) => None,
-                    LabelPick::Matcher(matcher) => Some(&*matcher.name),
+            Stage::Drop(operands) => {
+                let matched = operands.iter().filter_map(|operand| match operand {
+                    NameOrMatcher::Name(_) => None,
+                    NameOrMatcher::Matcher(matcher) => Some(&*matcher.name),
                 });
-                add(&mut needed, tried);
+                extend_capped(&mut needed, matched);
             }
             Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => {}
             Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {}
@@ -94,36 +96,36 @@ fn add_log<'q>(log: &'q LogExpr, mut needed: BTreeSet<&'q str>, used: &mut BTree
     }
 }
 
-fn add<'q>(needed: &mut BTreeSet<&'q str>, labels: impl IntoIterator<Item = &'q str>) {
+fn extend_capped<'q>(needed: &mut BTreeSet<&'q str>, labels: impl IntoIterator<Item = &'q str>) {
     for label in labels {
-        if needed.len() < LABELS_MAX {
+        if needed.len() < MAX_LABELS {
             needed.insert(label);
         }
     }
 }
 
-/// Returns the field that a label comes from; `None` if it is known to come from elsewhere.
-fn field<'q>(label: &'q str, selector: &Selector) -> Option<&'q str> {
-    // Names like `__error__` are made by the stages themselves, and each entry has its level as structured metadata.
+/// Returns the field that `label` is extracted from, or `None` if it cannot come from a field.
+fn source_field<'q>(label: &'q str, selector: &Selector) -> Option<&'q str> {
+    // Stages generate labels such as `__error__`, and `detected_level` is structured metadata on every entry.
     if label.starts_with("__") || label == "detected_level" {
         return None;
     }
-    let is_of_stream = selector.matchers.iter().any(|matcher| *matcher.name == *label);
-    // A field that has the name of such a label gets a suffix.
-    origins(label).last().filter(|_| !is_of_stream)
+    let is_stream_label = selector.matchers.iter().any(|matcher| *matcher.name == *label);
+    // A field that collides with a stream label is extracted under a suffixed name.
+    source_names(label).last().filter(|_| !is_stream_label)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn used(query: &str) -> String {
+    fn format_used_fields(query: &str) -> String {
         let expr = crate::parse(query).unwrap();
         used_fields(&expr).into_iter().collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn finds_the_fields_that_stages_look_at() {
+    fn finds_fields_used_by_stages() {
         for (stages, expected) in [
             ("", ""),
             ("| json", ""),
@@ -138,12 +140,12 @@ mod tests {
             ("| logfmt | json a=`b.c` | a=`1` | d=`2`", "d"),
             ("| regexp `(?P<a>.)` | a=`b`", ""),
         ] {
-            assert_eq!(used(&format!("{{app=\"a\"}} {stages}")), expected, "{stages}");
+            assert_eq!(format_used_fields(&format!("{{app=\"a\"}} {stages}")), expected, "{stages}");
         }
     }
 
     #[test]
-    fn finds_the_fields_that_aggregations_look_at() {
+    fn finds_fields_used_by_aggregations() {
         for (query, expected) in [
             ("sum by (app, pod, level) (count_over_time({app=`a`} | json [1m]))", "level pod"),
             ("sum without (pod) (count_over_time({app=`a`} | json [1m]))", ""),
@@ -156,7 +158,7 @@ mod tests {
             ("topk(5, sum by (path) (rate({a=`b`} | json [1m])))", "path"),
             ("vector(1)", ""),
         ] {
-            assert_eq!(used(query), expected, "{query}");
+            assert_eq!(format_used_fields(query), expected, "{query}");
         }
     }
 }

@@ -1,10 +1,9 @@
-//! The query cases of the conformance corpus, from text to answer in memory: parse, plan, run, evaluate, and compare as
-//! the corpus' runner does. What needs HTTP (parameters, headers, other endpoints) is not covered here.
-//!
-//! The corpus is `conformance/server`.
+//! Runs the query cases of the conformance corpus (`conformance/server`) in memory: parse, plan, execute, and
+//! compare as the corpus runner does. Cases that depend on HTTP parameter handling, headers or other
+//! endpoints are skipped.
 
-#![expect(clippy::unwrap_used, reason = "what the corpus holds is known; a test may fail on it")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a malformed corpus should fail the test")]
+#![expect(clippy::disallowed_methods, reason = "the test reads its case filter from the environment")]
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -18,8 +17,8 @@ use skald_logql::units::format_float;
 use skald_logql::*;
 use skald_model::{EntryLabels, Error, Kind, Labels, Limits, TenantId};
 
-/// Categories of other endpoints and of HTTP itself.
-const SKIPPED: &[&str] = &[
+/// Categories that test other endpoints or the HTTP layer.
+const SKIPPED_CATEGORIES: &[&str] = &[
     "detected_fields",
     "detected_labels",
     "headers",
@@ -38,19 +37,19 @@ const SKIPPED: &[&str] = &[
     "volume_range",
 ];
 
-/// An entry of the data set.
+/// An entry of the dataset.
 struct Row {
     timestamp: i64,
     line: Bytes,
     metadata: Labels,
 }
 
-/// All entries by stream, each in the order of time and then of arrival.
-struct Data {
+/// All entries by stream, sorted by timestamp and then by arrival order.
+struct Dataset {
     streams: Vec<(Labels, Vec<Row>)>,
 }
 
-impl Data {
+impl Dataset {
     fn load(path: &std::path::Path) -> Self {
         let file = std::fs::File::open(path.join("dataset.jsonl.gz")).unwrap();
         let mut text = String::new();
@@ -59,27 +58,27 @@ impl Data {
         let names = Limits::default().discover_service_name;
         for line in text.lines().filter(|l| !l.is_empty()) {
             let row: Value = serde_json::from_str(line).unwrap();
-            let mut labels = pairs(&row["labels"]);
+            let mut labels = string_map(&row["labels"]);
             if !labels.contains_key("service_name") {
                 let found = names.iter().find_map(|n| labels.get(n).cloned());
                 labels.insert("service_name".into(), found.unwrap_or("unknown_service".into()));
             }
             let labels = Labels::from_pairs(labels.iter().map(|(k, v)| (k.as_str(), v.as_str())));
-            // Ingestion makes names of structured metadata label names.
-            let name = |k: String| k.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+            // Ingestion sanitizes structured metadata keys into label names.
+            let sanitize = |k: String| k.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
             let metadata: BTreeMap<_, _> =
-                pairs(&row["metadata"]).into_iter().map(|(k, v)| (name(k), v)).collect();
+                string_map(&row["metadata"]).into_iter().map(|(k, v)| (sanitize(k), v)).collect();
             let rows = streams.entry(labels).or_default();
             let entry = Row {
                 timestamp: row["ts"].as_str().unwrap().parse().unwrap(),
                 line: Bytes::from(row["line"].as_str().unwrap().to_owned()),
                 metadata: Labels::from_pairs(metadata.iter().map(|(k, v)| (k.as_str(), v.as_str()))),
             };
-            // An entry with the same time, line and metadata is stored once; so is one too far behind never.
-            let same = |r: &Row| {
+            // Ingestion deduplicates entries with equal timestamp, line and metadata.
+            let is_duplicate = |r: &Row| {
                 r.timestamp == entry.timestamp && r.line == entry.line && r.metadata == entry.metadata
             };
-            if !rows.iter().rev().any(same) {
+            if !rows.iter().rev().any(is_duplicate) {
                 rows.push(entry);
             }
         }
@@ -90,12 +89,13 @@ impl Data {
     }
 }
 
-fn pairs(value: &Value) -> BTreeMap<String, String> {
+fn string_map(value: &Value) -> BTreeMap<String, String> {
     let Some(map) = value.as_object() else { return BTreeMap::new() };
     map.iter().map(|(k, v)| (k.clone(), v.as_str().unwrap().to_owned())).collect()
 }
 
-/// The parameters of a case, form before URL, the first of each name.
+/// Returns the request parameters of a case. Form values take precedence over URL parameters, and the first
+/// value wins.
 fn parameters(case: &Value) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
     for part in ["form", "params"] {
@@ -107,8 +107,8 @@ fn parameters(case: &Value) -> BTreeMap<String, String> {
     out
 }
 
-/// A point of time as the cases write it; `None` for what only HTTP handles.
-fn time(text: &str) -> Option<i64> {
+/// Parses a timestamp parameter into nanoseconds. Returns `None` for inputs that are left to the HTTP layer.
+fn parse_timestamp(text: &str) -> Option<i64> {
     match text.parse::<i64>() {
         Ok(n) if text.len() <= 10 => Some(n * 1_000_000_000),
         Ok(n) => Some(n),
@@ -119,7 +119,7 @@ fn time(text: &str) -> Option<i64> {
     }
 }
 
-fn duration(text: &str) -> Option<i64> {
+fn parse_duration(text: &str) -> Option<i64> {
     match text.parse::<f64>() {
         Ok(seconds) => Some((seconds * 1e9) as i64),
         Err(_) => units::parse_prometheus_duration(text).ok(),
@@ -129,105 +129,108 @@ fn duration(text: &str) -> Option<i64> {
 /// Loki's default `max_query_length`.
 const MAX_RANGE: i64 = 721 * 3600 * 1_000_000_000;
 
-enum Answer {
+enum Response {
     Body(Value),
     Error(u16, String),
-    /// Not for this test.
+    /// The case needs the HTTP layer.
     Skip,
 }
 
-fn failed(e: &Error) -> Answer {
-    Answer::Error(if e.kind == Kind::InvalidArgument { 400 } else { 500 }, e.message.clone())
+fn error_response(e: &Error) -> Response {
+    Response::Error(if e.kind == Kind::InvalidArgument { 400 } else { 500 }, e.message.clone())
 }
 
-fn answer(case: &Value, data: &Data, strict: bool) -> Answer {
+fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     let path = case["path"].as_str().unwrap();
-    let p = parameters(case);
-    let query = p.get("query").map_or("", String::as_str);
+    let params = parameters(case);
+    let query = params.get("query").map_or("", String::as_str);
     let expr = match parse_with(query, ParseOptions { loki_strict: strict }) {
         Ok(expr) => expr,
         Err(e) if path.ends_with("format_query") => {
-            return Answer::Body(json!({"status": "invalid-query", "error": e.to_string()}));
+            return Response::Body(json!({"status": "invalid-query", "error": e.to_string()}));
         }
-        Err(e) => return Answer::Error(400, e.to_string()),
+        Err(e) => return Response::Error(400, e.to_string()),
     };
     if path.ends_with("/format_query") {
-        return Answer::Body(json!({"status": "success", "data": format_query(&expr)}));
+        return Response::Body(json!({"status": "success", "data": format_query(&expr)}));
     }
     let categorize = case["headers"].as_object().is_some_and(|h| {
         h.iter().any(|(k, v)| {
             k.eq_ignore_ascii_case("X-Loki-Response-Encoding-Flags") && v == "categorize-labels"
         })
     });
-    let bad = |name: &str, ok: &dyn Fn(&str) -> bool| p.get(name).is_some_and(|v| !ok(v));
-    if bad("step", &|v| duration(v).is_some_and(|s| s > 0 && s < i64::MAX))
-        || bad("limit", &|v| v.parse().is_ok_and(|l: u32| l > 0))
+    let is_invalid = |name: &str, ok: &dyn Fn(&str) -> bool| params.get(name).is_some_and(|v| !ok(v));
+    if is_invalid("step", &|v| parse_duration(v).is_some_and(|s| s > 0 && s < i64::MAX))
+        || is_invalid("limit", &|v| v.parse().is_ok_and(|l: u32| l > 0))
     {
-        return Answer::Skip;
+        return Response::Skip;
     }
-    let unusual = ["since", "interval", "regexp", "shards", "direction"].iter().any(|n| {
-        p.get(*n).is_some_and(|v| {
+    let has_unsupported_params = ["since", "interval", "regexp", "shards", "direction"].iter().any(|n| {
+        params.get(*n).is_some_and(|v| {
             *n != "direction" || !matches!(v.to_lowercase().as_str(), "forward" | "backward")
         })
     });
-    let other_headers = case["headers"].as_object().is_some_and(|h| !h.is_empty()) && !categorize;
-    if unusual || other_headers {
-        return Answer::Skip;
+    let has_unsupported_headers = case["headers"].as_object().is_some_and(|h| !h.is_empty()) && !categorize;
+    if has_unsupported_params || has_unsupported_headers {
+        return Response::Skip;
     }
     if path.ends_with("/query") {
-        let Some(at) = p.get("time").and_then(|t| time(t)) else { return Answer::Skip };
+        let Some(at) = params.get("time").and_then(|t| parse_timestamp(t)) else { return Response::Skip };
         return match &expr {
-            Expr::Log(_) => Answer::Error(
+            Expr::Log(_) => Response::Error(
                 400,
                 "log queries are not supported as an instant query type, please change your query to a range query type"
                     .into(),
             ),
-            Expr::Metric(m) => metric(m, Steps::instant(at), data),
+            Expr::Metric(m) => run_metric_query(m, Steps::instant(at), dataset),
         };
     }
-    let bounds = p.get("start").and_then(|t| time(t)).zip(p.get("end").and_then(|t| time(t)));
-    let Some((start, end)) = bounds else { return Answer::Skip };
+    let bounds = params
+        .get("start")
+        .and_then(|t| parse_timestamp(t))
+        .zip(params.get("end").and_then(|t| parse_timestamp(t)));
+    let Some((start, end)) = bounds else { return Response::Skip };
     match &expr {
         Expr::Metric(m) => {
-            let step = match p.get("step") {
-                Some(s) => duration(s),
+            let step = match params.get("step") {
+                Some(s) => parse_duration(s),
                 None => Some(((end - start) / 1_000_000_000 / 250).max(1) * 1_000_000_000),
             };
             match step.filter(|s| *s > 0) {
                 Some(step) if (end - start) / step <= 11_000 && end >= start && end - start <= MAX_RANGE => {
-                    metric(m, Steps::aligned(start, end, step), data)
+                    run_metric_query(m, Steps::aligned(start, end, step), dataset)
                 }
-                _ => Answer::Skip,
+                _ => Response::Skip,
             }
         }
         Expr::Log(log) => {
-            let limit = p.get("limit").map_or(Some(100), |l| l.parse::<usize>().ok());
-            let Some(limit) = limit.filter(|l| (1..=5000).contains(l)) else { return Answer::Skip };
-            let forward = p.get("direction").is_some_and(|d| d.eq_ignore_ascii_case("forward"));
+            let limit = params.get("limit").map_or(Some(100), |l| l.parse::<usize>().ok());
+            let Some(limit) = limit.filter(|l| (1..=5000).contains(l)) else { return Response::Skip };
+            let forward = params.get("direction").is_some_and(|d| d.eq_ignore_ascii_case("forward"));
             if end < start || end - start > MAX_RANGE {
-                return Answer::Skip;
+                return Response::Skip;
             }
-            logs(log, (start, end), limit, forward, categorize, data)
+            run_log_query(log, start..end, limit, forward, categorize, dataset)
         }
     }
 }
 
-fn logs(
+fn run_log_query(
     log: &LogExpr,
-    (start, end): (i64, i64),
+    range: std::ops::Range<i64>,
     limit: usize,
     forward: bool,
     categorize: bool,
-    data: &Data,
-) -> Answer {
+    dataset: &Dataset,
+) -> Response {
     let query = LogQuery::compile(log);
-    let start = query.range.map_or(start, |r| start.max(end - r));
-    // An empty range still holds its one instant.
-    let end = end.max(start + 1);
+    let start = query.range.map_or(range.start, |r| range.start.max(range.end - r));
+    // An empty range still includes its start timestamp.
+    let end = range.end.max(start + 1);
     let mut task = query.pipeline.as_ref().map(|p| p.task());
     let mut plain = PlainLabels::default();
-    let mut found: Vec<(i64, usize, usize, ProcessedEntry)> = vec![];
-    for (s, (stream, rows)) in data.streams.iter().enumerate() {
+    let mut entries: Vec<(i64, usize, usize, ProcessedEntry)> = vec![];
+    for (s, (stream, rows)) in dataset.streams.iter().enumerate() {
         if !query.selector.matches(stream.as_ref()) {
             continue;
         }
@@ -235,8 +238,8 @@ fn logs(
             if row.timestamp < start || row.timestamp >= end {
                 continue;
             }
-            if let Some(e) = &query.invalid {
-                return Answer::Error(400, e.to_string());
+            if let Some(e) = &query.deferred_error {
+                return Response::Error(400, e.to_string());
             }
             if !query.predicate.matches(&row.line) {
                 continue;
@@ -244,23 +247,23 @@ fn logs(
             let processed = match &mut task {
                 Some(task) => match task.process(row.timestamp, &row.line, stream, row.metadata.as_ref()) {
                     Ok(processed) => processed,
-                    Err(e) => return Answer::Error(400, e.to_string()),
+                    Err(e) => return Response::Error(400, e.to_string()),
                 },
                 None => Some(ProcessedEntry {
                     line: row.line.clone(),
                     labels: plain.labels(stream, row.metadata.as_ref()),
                 }),
             };
-            found.extend(processed.map(|p| (row.timestamp, s, i, p)));
+            entries.extend(processed.map(|p| (row.timestamp, s, i, p)));
         }
     }
-    found.sort_by_key(|(t, s, i, _)| (*t, *s, *i));
+    entries.sort_by_key(|(t, s, i, _)| (*t, *s, *i));
     if !forward {
-        found.reverse();
+        entries.reverse();
     }
-    found.truncate(limit);
+    entries.truncate(limit);
     let mut streams: Vec<(Value, Vec<Value>)> = vec![];
-    for (t, _, _, p) in found {
+    for (t, _, _, p) in entries {
         let EntryLabels { stream, structured_metadata, parsed } = &*p.labels;
         let map =
             |l: &Labels| l.iter().map(|(k, v)| (k.to_owned(), json!(v))).collect::<serde_json::Map<_, _>>();
@@ -290,19 +293,19 @@ fn logs(
     if categorize {
         body["encodingFlags"] = json!(["categorize-labels"]);
     }
-    Answer::Body(json!({"status": "success", "data": body}))
+    Response::Body(json!({"status": "success", "data": body}))
 }
 
-fn metric(expr: &MetricExpr, steps: Steps, data: &Data) -> Answer {
+fn run_metric_query(expr: &MetricExpr, steps: Steps, dataset: &Dataset) -> Response {
     let query = match MetricQuery::compile(expr) {
         Ok(query) => query,
-        Err(e) => return failed(&e),
+        Err(e) => return error_response(&e),
     };
     let mut partials = vec![];
     for leaf in query.leaves() {
-        let times = leaf.times(steps);
+        let times = leaf.time_range(steps);
         let mut observer = None;
-        for (stream, rows) in &data.streams {
+        for (stream, rows) in &dataset.streams {
             if !leaf.selector.matches(stream.as_ref()) {
                 continue;
             }
@@ -310,7 +313,7 @@ fn metric(expr: &MetricExpr, steps: Steps, data: &Data) -> Answer {
                 if observer.is_none() {
                     match leaf.observer(steps) {
                         Ok(o) => observer = Some(o),
-                        Err(e) => return failed(&e),
+                        Err(e) => return error_response(&e),
                     }
                 }
                 let Some(observer) = &mut observer else { continue };
@@ -319,11 +322,11 @@ fn metric(expr: &MetricExpr, steps: Steps, data: &Data) -> Answer {
                 }
             }
         }
-        partials.push(observer.map_or_else(|| leaf.empty(), RangeObserver::finish));
+        partials.push(observer.map_or_else(|| leaf.empty_aggregate(), RangeObserver::finish));
     }
     let value = match query.evaluate(&partials, steps, QueryLimits { max_series: 500 }) {
         Ok(value) => value,
-        Err(e) => return failed(&e),
+        Err(e) => return error_response(&e),
     };
     let labels = |l: &Labels| {
         Value::Object(l.iter().map(|(k, v)| (k.to_owned(), json!(v))).collect::<serde_json::Map<_, _>>())
@@ -350,10 +353,10 @@ fn metric(expr: &MetricExpr, steps: Steps, data: &Data) -> Answer {
                 .collect(),
         ),
     };
-    Answer::Body(json!({"status": "success", "data": {"resultType": kind, "result": result}}))
+    Response::Body(json!({"status": "success", "data": {"resultType": kind, "result": result}}))
 }
 
-/// Brings an answer into the form in which answers are compared.
+/// Normalizes a response body for comparison.
 fn normalize(body: &mut Value, case: &Value) {
     let ordered = case["ordered"] == true;
     let Some(data) = body.get_mut("data").and_then(Value::as_object_mut) else { return };
@@ -368,9 +371,9 @@ fn normalize(body: &mut Value, case: &Value) {
             let Some(values) = stream["values"].as_array_mut() else { continue };
             let mut i = 0;
             while i < values.len() {
-                let same = values[i..].iter().take_while(|v| v[0] == values[i][0]).count();
-                values[i..i + same].sort_by_key(Value::to_string);
-                i += same;
+                let run_len = values[i..].iter().take_while(|v| v[0] == values[i][0]).count();
+                values[i..i + run_len].sort_by_key(Value::to_string);
+                i += run_len;
             }
         }
     }
@@ -379,7 +382,7 @@ fn normalize(body: &mut Value, case: &Value) {
     }
 }
 
-fn number(v: &Value) -> Option<f64> {
+fn parse_number(v: &Value) -> Option<f64> {
     match v {
         Value::Number(n) => n.as_f64(),
         Value::String(s) => match s.as_str() {
@@ -392,10 +395,16 @@ fn number(v: &Value) -> Option<f64> {
     }
 }
 
-/// The first difference, if there is one.
-fn difference(want: &Value, got: &Value, tolerance: f64, samples: bool, path: &str) -> Option<String> {
-    let differ = || Some(format!("{path}: got {got}, expected {want}"));
-    match (want, got) {
+/// Describes the first difference between two JSON values, if any.
+fn first_difference(
+    expected: &Value,
+    actual: &Value,
+    tolerance: f64,
+    in_samples: bool,
+    path: &str,
+) -> Option<String> {
+    let mismatch = || Some(format!("{path}: got {actual}, expected {expected}"));
+    match (expected, actual) {
         (Value::Object(a), Value::Object(b)) => {
             if let Some(k) = a.keys().find(|k| !b.contains_key(*k)) {
                 return Some(format!("{path}: missing {k}"));
@@ -403,74 +412,73 @@ fn difference(want: &Value, got: &Value, tolerance: f64, samples: bool, path: &s
             if let Some(k) = b.keys().find(|k| !a.contains_key(*k)) {
                 return Some(format!("{path}: unexpected {k}={}", b[k]));
             }
-            let numbers = samples
+            let has_samples = in_samples
                 || matches!(
                     a.get("resultType").and_then(Value::as_str),
                     Some("matrix" | "vector" | "scalar")
                 );
             a.iter().find_map(|(k, v)| {
-                let inside = numbers && k != "metric" && k != "stream";
-                difference(v, &b[k], tolerance, inside, &format!("{path}.{k}"))
+                let child_in_samples = has_samples && k != "metric" && k != "stream";
+                first_difference(v, &b[k], tolerance, child_in_samples, &format!("{path}.{k}"))
             })
         }
         (Value::Array(a), Value::Array(b)) => {
-            let first = a
-                .iter()
-                .zip(b)
-                .enumerate()
-                .find_map(|(i, (x, y))| difference(x, y, tolerance, samples, &format!("{path}[{i}]")));
+            let first = a.iter().zip(b).enumerate().find_map(|(i, (x, y))| {
+                first_difference(x, y, tolerance, in_samples, &format!("{path}[{i}]"))
+            });
             first.or_else(|| {
                 (a.len() != b.len()).then(|| format!("{path}: {} items, expected {}", b.len(), a.len()))
             })
         }
-        _ if want == got => None,
-        _ => match (number(want), number(got)) {
-            (Some(a), Some(b)) if samples || (want.is_number() && got.is_number()) => {
+        _ if expected == actual => None,
+        _ => match (parse_number(expected), parse_number(actual)) {
+            (Some(a), Some(b)) if in_samples || (expected.is_number() && actual.is_number()) => {
                 let close = a == b
                     || (a.is_nan() && b.is_nan())
                     || (a - b).abs() <= tolerance * a.abs().max(b.abs())
                     || (a - b).abs() < 1e-15;
-                if close { None } else { differ() }
+                if close { None } else { mismatch() }
             }
-            _ => differ(),
+            _ => mismatch(),
         },
     }
 }
 
-fn check(case: &Value, answer: Answer) -> Result<bool, String> {
+/// Compares a response with the case's expectations. Returns `Ok(false)` if the case is skipped.
+fn check(case: &Value, response: Response) -> Result<bool, String> {
     let expect = &case["expect"];
-    let status_wanted = expect["status"].as_u64().unwrap_or(200) as u16;
-    let (status, body, text) = match answer {
-        Answer::Skip => return Ok(false),
-        Answer::Error(status, text) => (status, Value::Null, text),
-        Answer::Body(body) => {
+    let expected_status = expect["status"].as_u64().unwrap_or(200) as u16;
+    let (status, body, text) = match response {
+        Response::Skip => return Ok(false),
+        Response::Error(status, text) => (status, Value::Null, text),
+        Response::Body(body) => {
             let status = if body["status"] == "invalid-query" { 400 } else { 200 };
             let text = body.to_string();
             (status, body, text)
         }
     };
-    if status != status_wanted {
-        return Err(format!("status {status}, expected {status_wanted}: {}", &text[..text.len().min(300)]));
+    if status != expected_status {
+        return Err(format!("status {status}, expected {expected_status}: {}", &text[..text.len().min(300)]));
     }
-    if let Some(want) = expect["text"].as_str()
-        && want.trim() != text.trim()
+    if let Some(expected) = expect["text"].as_str()
+        && expected.trim() != text.trim()
     {
-        return Err(format!("text {text}\n   expected {want}"));
+        return Err(format!("text {text}\n   expected {expected}"));
     }
-    for want in expect["contains"].as_array().into_iter().flatten() {
-        if !text.contains(want.as_str().unwrap()) {
-            return Err(format!("{text}\n   does not contain {want}"));
+    for expected in expect["contains"].as_array().into_iter().flatten() {
+        if !text.contains(expected.as_str().unwrap()) {
+            return Err(format!("{text}\n   does not contain {expected}"));
         }
     }
-    if let Some(want) = expect.get("body") {
-        let (mut want, mut got) = (want.clone(), body);
-        normalize(&mut want, case);
-        normalize(&mut got, case);
+    if let Some(expected) = expect.get("body") {
+        let (mut expected, mut actual) = (expected.clone(), body);
+        normalize(&mut expected, case);
+        normalize(&mut actual, case);
         if case["compare"] == "shape" {
             return Ok(true);
         }
         let tolerance = case["tol"].as_f64().unwrap_or(if case["compare"] == "approx" { 1e-6 } else { 1e-9 });
-        if let Some(difference) = difference(&want, &got, tolerance, false, "") {
+        if let Some(difference) = first_difference(&expected, &actual, tolerance, false, "") {
             return Err(difference);
         }
     }
@@ -478,10 +486,10 @@ fn check(case: &Value, answer: Answer) -> Result<bool, String> {
 }
 
 #[test]
-fn queries_answer_as_recorded() {
+fn responses_match_conformance_corpus() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../conformance/server");
     let _ = TenantId::new("fake");
-    let data = Arc::new(Data::load(&path));
+    let dataset = Arc::new(Dataset::load(&path));
     let mut files: Vec<(PathBuf, bool)> =
         std::fs::read_dir(path.join("cases")).unwrap().map(|f| (f.unwrap().path(), true)).collect();
     files.push((path.join("cases_extensions.jsonl"), false));
@@ -495,21 +503,21 @@ fn queries_answer_as_recorded() {
             let (id, category) =
                 (case["id"].as_str().unwrap(), case["category"].as_str().unwrap().to_owned());
             let endpoint = case["path"].as_str().unwrap();
-            let query = ["query", "query_range", "format_query"]
+            let is_query = ["query", "query_range", "format_query"]
                 .iter()
                 .any(|e| endpoint == format!("/loki/api/v1/{e}"));
-            if SKIPPED.contains(&category.as_str())
-                || !query
+            if SKIPPED_CATEGORIES.contains(&category.as_str())
+                || !is_query
                 || only.as_ref().is_some_and(|o| !id.contains(o.as_str()))
             {
                 by_category.entry(category).or_default().1 += 1;
                 continue;
             }
-            let answer = answer(&case, &data, strict);
-            if let (Some(_), Answer::Body(body)) = (&only, &answer) {
+            let response = run_case(&case, &dataset, strict);
+            if let (Some(_), Response::Body(body)) = (&only, &response) {
                 println!("{id}: {body:#}");
             }
-            let result = check(&case, answer);
+            let result = check(&case, response);
             let counts = by_category.entry(category).or_default();
             match result {
                 Ok(true) => counts.0 += 1,
@@ -526,7 +534,7 @@ fn queries_answer_as_recorded() {
         }
     }
     for (category, (passed, skipped)) in &by_category {
-        println!("{category:24} {passed:4} passed {skipped:4} need HTTP");
+        println!("{category:24} {passed:4} passed {skipped:4} skipped");
     }
     let passed: usize = by_category.values().map(|c| c.0).sum();
     println!("{passed} passed, {} failed", failures.len());

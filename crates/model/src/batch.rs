@@ -1,8 +1,9 @@
-//! Entries on their way in: columns of offsets into one buffer of lines.
+//! Zero-copy entry batches for the write path, and their binary encoding.
 //!
-//! A push is decoded into a [`Push`] without copying a line: entries hold offsets into the decoded body. The
-//! distributor turns it into a [`Batch`] (labels parsed, streams hashed), which ingesters keep by reference until
-//! it is flushed. Both have one encoding, used on the wire and as the payload of the write-ahead log:
+//! A request is decoded into a [`Push`] without copying lines: entries hold offsets into the decoded body.
+//! The distributor parses the labels and hashes the streams to produce a [`Batch`], which ingesters hold by
+//! reference until it is flushed. Both types share one encoding, used on the wire and as the WAL record
+//! payload:
 //!
 //! ```text
 //! u8 version (2) · u8 body codec (0 plain, 1 raw snappy block) · varint body length · varint decoded length
@@ -12,18 +13,19 @@
 //! metadata bytes · body
 //! ```
 //!
-//! `metadata` is twice the length of the entry's own metadata, or an odd number when the entry shares the metadata of
-//! an earlier one: twice the place among the sixteen that came last, plus one. Version 1, where `metadata` is the
-//! length, is still read.
+//! `metadata` is `length << 1` if the entry has its own metadata. It is `slot << 1 | 1` if the entry reuses
+//! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values. Version 1,
+//! in which `metadata` is the plain length, can still be decoded.
 //!
-//! The body is the pusher's own compressed request where there was one, so logging a push compresses nothing.
+//! If the client's request was Snappy-compressed, it is reused as the body, so a WAL append needs no
+//! compression.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::labels::{Labels, LabelsRef, StreamId, get_varint, put_varint};
 use crate::time::Timestamp;
 
-/// The places of an entry's parts: its line in the body, its structured metadata in the metadata buffer.
+/// An entry's timestamp, and the byte ranges of its line and structured metadata in [`Entries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRef {
     /// Nanoseconds since the Unix epoch.
@@ -38,31 +40,33 @@ pub struct EntryRef {
     pub metadata_len: u32,
 }
 
-/// Entries of several streams over shared buffers.
+/// Entries of one or more streams, backed by shared buffers.
 #[derive(Clone, Debug, Default)]
 pub struct Entries {
-    /// The buffer that lines lie in; usually the decoded request with its framing between the lines.
+    /// The buffer that contains the lines. Usually the decoded request, including the framing between lines.
     pub body: Bytes,
-    /// The same bytes as one raw snappy block, if they came that way.
+    /// `body` as a raw Snappy block, if the request was compressed that way.
     pub compressed: Option<Bytes>,
     /// Packed structured metadata ([`Labels::packed`]) of the entries that have any.
     pub metadata: Bytes,
-    /// All entries, those of one stream next to each other.
+    /// All entries, grouped by stream.
     pub refs: Vec<EntryRef>,
 }
 
 impl Entries {
-    /// Returns the line of `e`.
-    pub fn line(&self, e: &EntryRef) -> &[u8] {
-        &self.body[e.line_start as usize..][..e.line_len as usize]
+    /// Returns the line of `entry`.
+    pub fn line(&self, entry: &EntryRef) -> &[u8] {
+        &self.body[entry.line_start as usize..][..entry.line_len as usize]
     }
 
-    /// Returns the structured metadata of `e`.
-    pub fn metadata(&self, e: &EntryRef) -> LabelsRef<'_> {
-        LabelsRef::from_trusted(&self.metadata[e.metadata_start as usize..][..e.metadata_len as usize])
+    /// Returns the structured metadata of `entry`.
+    pub fn metadata(&self, entry: &EntryRef) -> LabelsRef<'_> {
+        LabelsRef::from_trusted(
+            &self.metadata[entry.metadata_start as usize..][..entry.metadata_len as usize],
+        )
     }
 
-    /// Returns the bytes of memory that holding these entries costs, roughly.
+    /// Returns the approximate heap size in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.body.len()
             + self.compressed.as_ref().map_or(0, Bytes::len)
@@ -71,84 +75,85 @@ impl Entries {
     }
 }
 
-/// The labels of a pushed stream before the distributor has seen them.
+/// The labels of a pushed stream, before validation by the distributor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PushLabels {
-    /// As text, `{a="b"}`, still to be parsed.
+    /// An unparsed label string such as `{a="b"}`.
     Text(Bytes),
-    /// As pairs, from JSON or OTLP.
+    /// Name-value pairs from JSON or OTLP.
     Set(Labels),
 }
 
 /// A pushed stream.
 #[derive(Clone, Debug)]
 pub struct PushStream {
-    /// Labels as they came.
+    /// The labels as received.
     pub labels: PushLabels,
-    /// Its entries in [`Entries::refs`].
+    /// The stream's index range in [`Entries::refs`].
     pub entries: std::ops::Range<u32>,
 }
 
 /// A decoded push, not yet validated.
 #[derive(Clone, Debug, Default)]
 pub struct Push {
-    /// The streams in the order of the request.
+    /// The streams, in request order.
     pub streams: Vec<PushStream>,
-    /// Their entries.
+    /// The entries of all streams.
     pub entries: Entries,
-    /// True if the entries come from another store that has accepted them once. Then only their form is checked: neither their
-    /// age, order and rate nor their size.
+    /// Whether the entries are imported from another store that already accepted them. Imported entries must
+    /// be well formed, but are exempt from age, ordering, rate and size limits.
     pub imported: bool,
 }
 
 /// A validated stream of a batch.
 #[derive(Clone, Debug)]
 pub struct BatchStream {
-    /// Identity.
+    /// The hash of the tenant and labels.
     pub id: StreamId,
     /// Canonical labels.
     pub labels: Labels,
-    /// Its entries in [`Entries::refs`].
+    /// The stream's index range in [`Entries::refs`].
     pub entries: std::ops::Range<u32>,
 }
 
 /// Validated entries of one tenant, ready to be stored.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// The streams; one stream may occur more than once.
+    /// The streams. The same stream may occur more than once.
     pub streams: Vec<BatchStream>,
-    /// Their entries.
+    /// The entries of all streams.
     pub entries: Entries,
 }
 
-/// The error of bytes that are no encoded push or batch.
+/// An error from decoding a [`Push`] or [`Batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end early or a length points outside.
-    #[error("the batch is cut short or a length points outside of it")]
+    /// The input ends early, or an offset or length is out of bounds.
+    #[error("invalid batch: truncated input or length out of bounds")]
     Truncated,
-    /// A version or codec that this build does not know.
-    #[error("the batch has version {0} or a codec that this build does not know")]
+    /// The format version or body codec is not supported.
+    #[error("unsupported batch version or codec {0}")]
     Unknown(u8),
-    /// Labels or metadata are not well formed.
-    #[error("the batch holds malformed labels")]
+    /// Labels or structured metadata are malformed.
+    #[error("invalid batch: malformed labels")]
     Labels,
     /// The body does not decompress to the stated length.
-    #[error("the batch's body does not decompress")]
+    #[error("failed to decompress batch body")]
     Body,
 }
 
-/// Decompresses a raw snappy block to exactly this many bytes; handed in so that this crate needs no codec.
+/// Decompresses a raw Snappy block to exactly the given length. Injected so that this crate needs no codec
+/// dependency.
 pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 
 const VERSION: u8 = 2;
-/// The version in which entries share no metadata.
+/// The format version without shared metadata.
 const VERSION_UNSHARED: u8 = 1;
 const PLAIN: u8 = 0;
 const SNAPPY: u8 = 1;
 
 impl Push {
-    /// Encodes everything but the body, which is returned beside it to be written without a copy.
+    /// Encodes the push as `(header, body)`. The body is separate so that it can be written without a copy.
     pub fn encode(&self) -> (Vec<u8>, Bytes) {
         encode(
             &self.entries,
@@ -162,7 +167,10 @@ impl Push {
         )
     }
 
-    /// Decodes a push from [`Push::encode`], head and body in one piece.
+    /// Decodes the concatenated header and body from [`Push::encode`].
+    ///
+    /// # Errors
+    /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
     pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
         let mut streams = Vec::new();
         let entries = decode(bytes, decompress, |kind, labels, _, range| {
@@ -178,12 +186,15 @@ impl Push {
 }
 
 impl Batch {
-    /// Encodes everything but the body, which is returned beside it to be written without a copy.
+    /// Encodes the batch as `(header, body)`. The body is separate so that it can be written without a copy.
     pub fn encode(&self) -> (Vec<u8>, Bytes) {
         encode(&self.entries, self.streams.iter().map(|s| (1, s.labels.packed(), s.id, s.entries.clone())))
     }
 
-    /// Decodes a batch from [`Batch::encode`], head and body in one piece.
+    /// Decodes the concatenated header and body from [`Batch::encode`].
+    ///
+    /// # Errors
+    /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
     pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
         let mut streams = Vec::new();
         let entries = decode(bytes, decompress, |_, labels, id, entries| {
@@ -198,33 +209,38 @@ impl Batch {
     }
 
     /// Returns the entries of `stream`.
-    pub fn of<'a>(&'a self, stream: &BatchStream) -> &'a [EntryRef] {
+    pub fn stream_entries<'a>(&'a self, stream: &BatchStream) -> &'a [EntryRef] {
         &self.entries.refs[stream.entries.start as usize..stream.entries.end as usize]
     }
 
-    /// Returns a batch of some of the streams, with buffers of its own, for replicas that get different streams.
+    /// Copies the streams for which `keep` returns `true` into a new batch. Used when replicas receive
+    /// different streams.
     pub fn select(&self, mut keep: impl FnMut(&BatchStream) -> bool) -> Batch {
-        let (mut body, mut metadata, mut refs, mut streams) =
-            (BytesMut::new(), BytesMut::new(), Vec::new(), Vec::new());
-        let (mut seen, mut copied) = (RecentMetadata::default(), RecentMetadata::default());
+        let mut body = BytesMut::new();
+        let mut metadata = BytesMut::new();
+        let mut refs = Vec::new();
+        let mut streams = Vec::new();
+        // Updated in lockstep, so a slot maps a source range to its copy.
+        let mut seen = RecentMetadata::default();
+        let mut copied = RecentMetadata::default();
         for s in self.streams.iter().filter(|s| keep(s)) {
             let start = refs.len() as u32;
-            for e in self.of(s) {
-                let place = match seen.find(e.metadata_start, e.metadata_len) {
-                    Some(at) => copied.get(at).0,
+            for e in self.stream_entries(s) {
+                let offset = match seen.find(e.metadata_start, e.metadata_len) {
+                    Some(slot) => copied.get(slot).0,
                     None => {
-                        let place = metadata.len() as u32;
+                        let offset = metadata.len() as u32;
                         metadata.extend_from_slice(self.entries.metadata(e).packed());
                         seen.add(e.metadata_start, e.metadata_len);
-                        copied.add(place, e.metadata_len);
-                        place
+                        copied.add(offset, e.metadata_len);
+                        offset
                     }
                 };
                 refs.push(EntryRef {
                     timestamp: e.timestamp,
                     line_start: body.len() as u32,
                     line_len: e.line_len,
-                    metadata_start: place,
+                    metadata_start: offset,
                     metadata_len: e.metadata_len,
                 });
                 body.extend_from_slice(self.entries.line(e));
@@ -242,28 +258,29 @@ impl Batch {
     }
 }
 
-/// The places of the last metadata. Entries of one push often share theirs: the level that was detected.
+/// Ring buffer of recent `(start, len)` metadata ranges, for deduplication. Entries of a push often share
+/// their metadata, typically the detected level.
 #[derive(Default)]
 struct RecentMetadata {
-    places: [(u32, u32); RecentMetadata::SLOTS],
+    ranges: [(u32, u32); RecentMetadata::SLOTS],
     next: usize,
 }
 
 impl RecentMetadata {
     const SLOTS: usize = 16;
 
-    /// Returns the slot of metadata that came before. Empty metadata needs none.
+    /// Returns the slot that holds this range. Empty metadata is never stored.
     fn find(&self, start: u32, len: u32) -> Option<usize> {
-        if len == 0 { None } else { self.places.iter().position(|p| *p == (start, len)) }
+        if len == 0 { None } else { self.ranges.iter().position(|p| *p == (start, len)) }
     }
 
     fn get(&self, slot: usize) -> (u32, u32) {
-        self.places[slot % Self::SLOTS]
+        self.ranges[slot % Self::SLOTS]
     }
 
     fn add(&mut self, start: u32, len: u32) {
         if len > 0 {
-            self.places[self.next] = (start, len);
+            self.ranges[self.next] = (start, len);
             self.next = (self.next + 1) % Self::SLOTS;
         }
     }
@@ -324,35 +341,35 @@ fn encode<'a>(
 fn decode(
     bytes: &Bytes,
     decompress: Decompress<'_>,
-    mut stream: impl FnMut(u8, Bytes, StreamId, std::ops::Range<u32>) -> Result<(), DecodeError>,
+    mut on_stream: impl FnMut(u8, Bytes, StreamId, std::ops::Range<u32>) -> Result<(), DecodeError>,
 ) -> Result<Entries, DecodeError> {
-    let mut r = Reader { bytes, at: 0 };
-    let version = r.u8()?;
+    let mut reader = Reader { bytes, pos: 0 };
+    let version = reader.u8()?;
     if !matches!(version, VERSION | VERSION_UNSHARED) {
         return Err(DecodeError::Unknown(version));
     }
-    let codec = r.u8()?;
-    let packed_len = r.len()?;
-    let body_len = r.len()?;
-    let n_streams = r.varint()?;
+    let codec = reader.u8()?;
+    let packed_len = reader.len()?;
+    let body_len = reader.len()?;
+    let stream_count = reader.varint()?;
     let mut refs: Vec<EntryRef> = Vec::new();
     let mut metadata_len = 0usize;
     let mut recent = RecentMetadata::default();
-    for _ in 0..n_streams {
-        let kind = r.u8()?;
-        let len = r.len()?;
-        let labels = r.slice(len)?;
+    for _ in 0..stream_count {
+        let kind = reader.u8()?;
+        let len = reader.len()?;
+        let labels = reader.slice(len)?;
         let id = StreamId(u64::from_le_bytes(
-            r.slice(8)?.as_ref().try_into().map_err(|_| DecodeError::Truncated)?,
+            reader.slice(8)?.as_ref().try_into().map_err(|_| DecodeError::Truncated)?,
         ));
-        let n = r.len()?;
+        let entry_count = reader.len()?;
         let first = refs.len() as u32;
         let (mut time, mut end) = (0i64, 0i64);
-        for _ in 0..n {
-            time = time.wrapping_add(unzigzag(r.varint()?));
-            let start = end.checked_add(unzigzag(r.varint()?)).ok_or(DecodeError::Truncated)?;
-            let line_len = r.len()?;
-            let (meta_start, meta_len) = match (version, r.varint()?) {
+        for _ in 0..entry_count {
+            time = time.wrapping_add(unzigzag(reader.varint()?));
+            let start = end.checked_add(unzigzag(reader.varint()?)).ok_or(DecodeError::Truncated)?;
+            let line_len = reader.len()?;
+            let (meta_start, meta_len) = match (version, reader.varint()?) {
                 (VERSION, slot) if slot & 1 == 1 => recent.get((slot >> 1) as usize),
                 (version, len) => {
                     let len = if version == VERSION { len >> 1 } else { len };
@@ -363,8 +380,8 @@ fn decode(
                     (start, len)
                 }
             };
-            let ok = start >= 0 && (start as u64).saturating_add(line_len as u64) <= body_len as u64;
-            if !ok {
+            let in_bounds = start >= 0 && (start as u64).saturating_add(line_len as u64) <= body_len as u64;
+            if !in_bounds {
                 return Err(DecodeError::Truncated);
             }
             refs.push(EntryRef {
@@ -376,20 +393,20 @@ fn decode(
             });
             end = start + line_len as i64;
         }
-        stream(kind, labels, id, first..refs.len() as u32)?;
+        on_stream(kind, labels, id, first..refs.len() as u32)?;
     }
-    let metadata = r.slice(metadata_len)?;
-    // Metadata that entries share is that of an earlier one.
-    let mut new_from = 0;
+    let metadata = reader.slice(metadata_len)?;
+    // Shared metadata points back into the validated prefix, so it needs no second check.
+    let mut validated_end = 0;
     for e in refs.iter().filter(|e| e.metadata_len > 0) {
-        if e.metadata_start < new_from {
+        if e.metadata_start < validated_end {
             continue;
         }
-        new_from = e.metadata_start + e.metadata_len;
-        LabelsRef::check(&metadata[e.metadata_start as usize..][..e.metadata_len as usize])
+        validated_end = e.metadata_start + e.metadata_len;
+        LabelsRef::try_from_packed(&metadata[e.metadata_start as usize..][..e.metadata_len as usize])
             .ok_or(DecodeError::Labels)?;
     }
-    let packed = r.slice(packed_len)?;
+    let packed = reader.slice(packed_len)?;
     let (body, compressed) = match codec {
         PLAIN if packed.len() == body_len => (packed, None),
         SNAPPY => (Bytes::from(decompress(&packed, body_len).ok_or(DecodeError::Body)?), Some(packed)),
@@ -404,30 +421,30 @@ fn decode(
 
 struct Reader<'a> {
     bytes: &'a Bytes,
-    at: usize,
+    pos: usize,
 }
 
 impl Reader<'_> {
     fn u8(&mut self) -> Result<u8, DecodeError> {
-        let b = *self.bytes.get(self.at).ok_or(DecodeError::Truncated)?;
-        self.at += 1;
+        let b = *self.bytes.get(self.pos).ok_or(DecodeError::Truncated)?;
+        self.pos += 1;
         Ok(b)
     }
     fn varint(&mut self) -> Result<u64, DecodeError> {
-        let rest = &self.bytes[self.at..];
+        let rest = &self.bytes[self.pos..];
         let (v, after) = get_varint(rest).ok_or(DecodeError::Truncated)?;
-        self.at += rest.len() - after.len();
+        self.pos += rest.len() - after.len();
         Ok(v)
     }
-    /// Reads a length; none in a batch is over 4 GiB.
+    /// Reads a length, which must fit in a `u32`.
     fn len(&mut self) -> Result<usize, DecodeError> {
         u32::try_from(self.varint()?).map(|v| v as usize).map_err(|_| DecodeError::Truncated)
     }
     fn slice(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         let end =
-            self.at.checked_add(len).filter(|e| *e <= self.bytes.len()).ok_or(DecodeError::Truncated)?;
-        let s = self.bytes.slice(self.at..end);
-        self.at = end;
+            self.pos.checked_add(len).filter(|e| *e <= self.bytes.len()).ok_or(DecodeError::Truncated)?;
+        let s = self.bytes.slice(self.pos..end);
+        self.pos = end;
         Ok(s)
     }
 }
@@ -438,10 +455,10 @@ mod tests {
     use crate::TenantId;
     use proptest::prelude::*;
 
-    /// Time, line, metadata.
-    type Item = (i64, String, Option<String>);
+    /// `(timestamp, line, metadata value)`.
+    type TestEntry = (i64, String, Option<String>);
 
-    fn batch(streams: Vec<(String, Vec<Item>)>) -> Batch {
+    fn batch(streams: Vec<(String, Vec<TestEntry>)>) -> Batch {
         let tenant = TenantId::new("t").unwrap();
         let (mut body, mut metadata) = (Vec::new(), Vec::new());
         let mut out = Batch::default();
@@ -461,7 +478,7 @@ mod tests {
                 metadata.extend_from_slice(m.packed());
             }
             let labels = Labels::from_pairs([("app", name.as_str())]);
-            let id = StreamId::of(&tenant, labels.as_ref());
+            let id = StreamId::new(&tenant, labels.as_ref());
             out.streams.push(BatchStream { id, labels, entries: start..out.entries.refs.len() as u32 });
         }
         out.entries.body = body.into();
@@ -469,19 +486,19 @@ mod tests {
         out
     }
 
-    fn glue(parts: (Vec<u8>, Bytes)) -> Bytes {
-        let mut all = parts.0;
-        all.extend_from_slice(&parts.1);
-        all.into()
+    fn concat(parts: (Vec<u8>, Bytes)) -> Bytes {
+        let mut bytes = parts.0;
+        bytes.extend_from_slice(&parts.1);
+        bytes.into()
     }
 
-    fn same(a: &Batch, b: &Batch) -> bool {
+    fn batches_equal(a: &Batch, b: &Batch) -> bool {
         a.streams.len() == b.streams.len()
             && a.streams.iter().zip(&b.streams).all(|(x, y)| {
                 x.id == y.id
                     && x.labels == y.labels
-                    && a.of(x).len() == b.of(y).len()
-                    && a.of(x).iter().zip(b.of(y)).all(|(e, f)| {
+                    && a.stream_entries(x).len() == b.stream_entries(y).len()
+                    && a.stream_entries(x).iter().zip(b.stream_entries(y)).all(|(e, f)| {
                         e.timestamp == f.timestamp
                             && a.entries.line(e) == b.entries.line(f)
                             && a.entries.metadata(e) == b.entries.metadata(f)
@@ -490,22 +507,22 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_share_metadata_carry_it_once() {
+    fn encodes_shared_metadata_once() {
         let mut b = batch(vec![("a".into(), vec![(1, "x".into(), Some("info".into())); 100])]);
-        let alone = b.encode().0.len();
+        let unshared = b.encode().0.len();
         for e in &mut b.entries.refs {
             e.metadata_start = 0;
         }
         let shared = b.encode().0.len();
-        assert!(alone - shared > 99 * 6, "{alone} {shared}");
-        let back = Batch::decode(&glue(b.encode()), &none).unwrap();
-        assert!(same(&b, &back) && back.entries.metadata.len() < 16);
-        assert!(same(&b, &b.select(|_| true)) && b.select(|_| true).entries.metadata.len() < 16);
+        assert!(unshared - shared > 99 * 6, "{unshared} {shared}");
+        let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();
+        assert!(batches_equal(&b, &decoded) && decoded.entries.metadata.len() < 16);
+        assert!(batches_equal(&b, &b.select(|_| true)) && b.select(|_| true).entries.metadata.len() < 16);
     }
 
     #[test]
-    fn batches_of_version_1_are_read() {
-        // One stream with two entries, each with metadata of its own.
+    fn decodes_version_1() {
+        // One stream with two entries that do not share metadata.
         let mut bytes = vec![1, 0, 2, 2, 1, 1];
         let labels = Labels::from_pairs([("app", "a")]);
         bytes.push(labels.packed().len() as u8);
@@ -513,39 +530,39 @@ mod tests {
         bytes.extend_from_slice(&[0; 8]);
         bytes.extend_from_slice(&[2, 2, 0, 1, 4, 2, 0, 1, 4]);
         bytes.extend_from_slice(b"\x01k\x01v\x01k\x01wxy");
-        let b = Batch::decode(&bytes.into(), &none).unwrap();
+        let b = Batch::decode(&bytes.into(), &no_decompress).unwrap();
         let entries: Vec<_> = b
-            .of(&b.streams[0])
+            .stream_entries(&b.streams[0])
             .iter()
             .map(|e| (e.timestamp, b.entries.line(e), b.entries.metadata(e).get("k")))
             .collect();
         assert_eq!(entries, [(1, &b"x"[..], Some("v")), (2, &b"y"[..], Some("w"))]);
     }
 
-    fn none(_: &[u8], _: usize) -> Option<Vec<u8>> {
+    fn no_decompress(_: &[u8], _: usize) -> Option<Vec<u8>> {
         None
     }
 
     proptest! {
         #[test]
-        fn encoding_round_trips(b in arbitrary()) {
-            let back = Batch::decode(&glue(b.encode()), &none).unwrap();
-            prop_assert!(same(&b, &back));
-            prop_assert!(same(&b, &b.select(|_| true)));
+        fn encoding_round_trips(b in arb_batch()) {
+            let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();
+            prop_assert!(batches_equal(&b, &decoded));
+            prop_assert!(batches_equal(&b, &b.select(|_| true)));
         }
 
         #[test]
-        fn cut_or_changed_bytes_never_panic(b in arbitrary(), at in any::<prop::sample::Index>(), x in any::<u8>()) {
-            let bytes = glue(b.encode());
-            let _ = Batch::decode(&bytes.slice(..at.index(bytes.len())), &none);
-            let mut changed = bytes.to_vec();
-            let i = at.index(changed.len());
-            changed[i] ^= x;
-            let _ = Batch::decode(&changed.into(), &none);
+        fn corrupt_input_never_panics(b in arb_batch(), index in any::<prop::sample::Index>(), mask in any::<u8>()) {
+            let bytes = concat(b.encode());
+            let _ = Batch::decode(&bytes.slice(..index.index(bytes.len())), &no_decompress);
+            let mut corrupted = bytes.to_vec();
+            let i = index.index(corrupted.len());
+            corrupted[i] ^= mask;
+            let _ = Batch::decode(&corrupted.into(), &no_decompress);
         }
     }
 
-    fn arbitrary() -> impl Strategy<Value = Batch> {
+    fn arb_batch() -> impl Strategy<Value = Batch> {
         let entry = (any::<i64>(), ".{0,12}", proptest::option::of("[a-z]{1,4}"));
         proptest::collection::vec(("[a-z]{1,4}", proptest::collection::vec(entry, 0..5)), 0..4)
             .prop_map(batch)

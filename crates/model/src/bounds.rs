@@ -1,16 +1,19 @@
-//! The bounds of what the text of a query may cost, however short it is.
+//! Resource limits that keep a short query from using excessive CPU or memory.
 
 use crate::error::Error;
 
-/// Bounds of one query, which the section `querier` sets. Memory that grows with the answer is reserved by whoever holds
-/// it; these bounds are for what the text itself asks for.
+/// Per-query resource limits from the `querier` configuration section.
+///
+/// They bound costs that depend on the query string. Memory that grows with the result is reserved separately
+/// by the component that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueryBounds {
-    /// Most bytes of memory that all regular expressions of the query take (`querier.query_expression_bytes`).
+    /// Maximum total memory of the query's regular expressions, in bytes (`querier.query_expression_bytes`).
     pub expression_bytes: usize,
-    /// Most bytes that the stages of the query make of one entry (`querier.query_entry_bytes`). For long lines it is more.
+    /// Maximum bytes that pipeline stages may produce per entry (`querier.query_entry_bytes`). Each entry
+    /// gets an extra allowance proportional to its line length.
     pub entry_bytes: usize,
-    /// Most steps that the templates of the query take for one entry (`querier.query_entry_steps`).
+    /// Maximum template evaluation steps per entry (`querier.query_entry_steps`).
     pub entry_steps: u64,
 }
 
@@ -21,27 +24,27 @@ impl Default for QueryBounds {
 }
 
 impl QueryBounds {
-    /// Makes the error for a query with too large regular expressions.
-    pub fn expressions_error(&self) -> Error {
+    /// Returns the error for exceeding [`Self::expression_bytes`].
+    pub fn regex_memory_error(&self) -> Error {
         Error::invalid(format!(
-            "the regular expressions of the query take more than {} bytes of memory (setting \
-             querier.query_expression_bytes); use fewer or simpler ones",
+            "query regular expressions exceed the memory limit of {} bytes (setting \
+             querier.query_expression_bytes); use fewer or simpler expressions",
             self.expression_bytes
         ))
     }
 
-    /// Makes the error for a query that makes too much of an entry.
-    pub fn entry_error(&self) -> Error {
+    /// Returns the error for exceeding [`Self::entry_bytes`].
+    pub fn entry_bytes_error(&self) -> Error {
         Error::invalid(format!(
-            "the stages of the query make more than {} bytes of one entry (setting querier.query_entry_bytes)",
+            "pipeline output exceeds the limit of {} bytes per entry (setting querier.query_entry_bytes)",
             self.entry_bytes
         ))
     }
 
-    /// Makes the error for a query whose templates take too long for an entry.
-    pub fn steps_error(&self) -> Error {
+    /// Returns the error for exceeding [`Self::entry_steps`].
+    pub fn entry_steps_error(&self) -> Error {
         Error::invalid(format!(
-            "a template of the query takes more than {} steps for one entry (setting querier.query_entry_steps)",
+            "template evaluation exceeds the limit of {} steps per entry (setting querier.query_entry_steps)",
             self.entry_steps
         ))
     }

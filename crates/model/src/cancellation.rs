@@ -1,4 +1,4 @@
-//! The sign that nobody waits for some work any more.
+//! Cooperative cancellation for synchronous, CPU-bound work.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -6,50 +6,49 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::{Error, Kind, Result};
 
-/// Tells work when its caller has gone away. Clones share the sign. To look at it costs less than a line of a log, so every
-/// loop that can be long does.
+/// A cancellation token. Clones share the same flag.
+///
+/// A check is one relaxed atomic load, so every potentially long loop should poll the token.
 #[derive(Clone, Debug, Default)]
 pub struct Cancellation(Arc<AtomicBool>);
 
 thread_local! {
-    static OF_THREAD: RefCell<Cancellation> = RefCell::default();
+    static CURRENT: RefCell<Cancellation> = RefCell::default();
 }
 
 impl Cancellation {
-    /// Runs `work` with this sign as that of the thread, for what can be long deep inside of it.
+    /// Runs `work` with this token as the thread's [current](Self::current) one, so that deeply nested code
+    /// can poll it.
     pub fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
-        let outer = OF_THREAD.replace(self.clone());
+        let previous = CURRENT.replace(self.clone());
         let result = work();
-        OF_THREAD.set(outer);
+        CURRENT.set(previous);
         result
     }
 
-    /// Returns the sign of the work that the thread is doing.
-    pub fn of_thread() -> Self {
-        OF_THREAD.with_borrow(Clone::clone)
+    /// Returns the token of the innermost [`Self::scope`] on this thread, or a default token outside of any
+    /// scope.
+    pub fn current() -> Self {
+        CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Tells the work that nobody waits for it any more.
+    /// Cancels this token and all its clones.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if nobody waits for the result any more.
+    /// Returns `true` if the token has been cancelled.
     #[inline]
     pub fn is_cancelled(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Returns an error if nobody waits for the result any more.
+    /// Checks for cancellation.
     ///
     /// # Errors
-    /// Fails with `Cancelled` if the caller has gone.
+    /// Returns [`Kind::Cancelled`] if the token has been cancelled.
     #[inline]
     pub fn check(&self) -> Result<()> {
-        if self.is_cancelled() {
-            Err(Error::new(Kind::Cancelled, "the caller has gone away"))
-        } else {
-            Ok(())
-        }
+        if self.is_cancelled() { Err(Error::new(Kind::Cancelled, "request cancelled")) } else { Ok(()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Rows as columns, for queries that look at no line.
+//! Columnar row batches and projections, for queries that do not read lines.
 
 use std::sync::Arc;
 
@@ -9,48 +9,49 @@ use crate::time::Timestamp;
 /// Rows of one stream, without their lines.
 #[derive(Clone, Copy, Debug)]
 pub struct RowColumns<'a> {
-    /// The time of each row, as exact as it was asked for ([`TimeNeeds`]). The times ascend.
+    /// Each row's timestamp in ascending order, accurate to the requested [`TimePrecision`].
     pub times: &'a [Timestamp],
-    /// The length of each line, or numbers that have the same sums over times as exact as that. Empty if nobody asked for lengths.
+    /// Each row's line length in bytes, or substitutes with the same sum per [`TimePrecision`] bucket. Empty
+    /// if lengths were not requested.
     pub lengths: &'a [u32],
-    /// The sets of structured metadata that the rows have.
+    /// Dictionary of the rows' structured metadata sets.
     pub metadata: &'a [Labels],
-    /// For each row the number of its set; empty if all rows have the first one.
+    /// Each row's index into `metadata`. Empty if all rows use the first set.
     pub sets: &'a [u8],
-    /// The fields of the lines, if the query looks at these.
+    /// The field columns, if the query reads fields.
     pub fields: Option<FieldColumns<'a>>,
 }
 
-/// How exactly a query needs to know the times of rows.
+/// The timestamp precision that a query requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeNeeds {
-    /// Not at all: all times from the first to the last row are alike to it.
-    Nothing,
-    /// To multiples of so many nanoseconds: all times after one of them and up to the next are alike to it.
+pub enum TimePrecision {
+    /// Any timestamp between the first and the last row is equivalent.
+    Any,
+    /// Buckets of `n` nanoseconds: all timestamps in `(k * n, (k + 1) * n]` are equivalent.
     Multiples(i64),
 }
 
-/// The structured metadata that a query looks at.
+/// The structured metadata that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MetadataNeeds {
+pub enum MetadataProjection {
     /// All metadata.
     All,
-    /// Metadata with these names.
+    /// Only metadata with these names.
     Names(Arc<[String]>),
 }
 
-impl MetadataNeeds {
-    /// No metadata.
-    pub fn nothing() -> Self {
+impl MetadataProjection {
+    /// Returns a projection that selects no metadata.
+    pub fn empty() -> Self {
         Self::Names(Arc::from([]))
     }
 
-    /// Returns true if the query looks at no metadata.
-    pub fn is_nothing(&self) -> bool {
+    /// Returns `true` if the query reads no metadata.
+    pub fn is_empty(&self) -> bool {
         matches!(self, Self::Names(names) if names.is_empty())
     }
 
-    /// Returns true if the query looks at metadata with this name.
+    /// Returns `true` if the query reads the metadata called `name`.
     pub fn includes(&self, name: &str) -> bool {
         match self {
             Self::All => true,
@@ -59,26 +60,26 @@ impl MetadataNeeds {
     }
 }
 
-/// A condition on the value of one label of an entry, which is of its stream, or else structured metadata.
+/// A predicate on the value of a stream label or, if the stream has no such label, of structured metadata.
 #[derive(Clone)]
 pub struct LabelCondition {
     name: Arc<str>,
-    passes: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    /// The only value that passes, if the condition is such a one.
+    predicate: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+    /// The expected value, for an equality condition.
     value: Option<Arc<str>>,
 }
 
 impl LabelCondition {
-    /// Creates the condition that the label `name` has this value.
+    /// Creates the condition `name == value`.
     pub fn equal(name: &str, value: &str) -> Self {
         let value: Arc<str> = value.into();
-        let only = value.clone();
-        Self { value: Some(value), ..Self::new(name, move |found| *found == *only) }
+        let expected = value.clone();
+        Self { value: Some(value), ..Self::new(name, move |found| *found == *expected) }
     }
 
-    /// Creates a condition on the label `name`. A missing label counts as an empty one.
-    pub fn new(name: &str, passes: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
-        Self { name: name.into(), passes: Arc::new(passes), value: None }
+    /// Creates a condition on the label `name`. A missing label is treated as empty.
+    pub fn new(name: &str, predicate: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        Self { name: name.into(), predicate: Arc::new(predicate), value: None }
     }
 
     /// Returns the name of the label.
@@ -86,14 +87,14 @@ impl LabelCondition {
         &self.name
     }
 
-    /// Returns the only value that passes, if there is only one.
+    /// Returns the expected value if this is an equality condition.
     pub fn value(&self) -> Option<&str> {
         self.value.as_deref()
     }
 
-    /// Returns true if entries whose label has this value may pass.
-    pub fn passes(&self, value: &str) -> bool {
-        (self.passes)(value)
+    /// Returns `true` if entries whose label has this value may match.
+    pub fn matches(&self, value: &str) -> bool {
+        (self.predicate)(value)
     }
 }
 

@@ -6,14 +6,17 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::labels::LabelsRef;
 use crate::time::Timestamp;
 
-/// The 128-bit hash of one entry's identity inside its stream: timestamp, line and structured metadata.
+/// The 128-bit XXH3 hash that identifies an entry within its stream. Covers timestamp, line and structured
+/// metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryHash(pub u128);
 
 impl EntryHash {
-    /// Hashes an entry. Line and metadata are hashed apart, in one piece each: that is twice as fast on lines of usual
-    /// length as feeding all parts to one hasher, and no two splits of the same bytes are alike.
-    pub fn of(timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Self {
+    /// Hashes an entry.
+    ///
+    /// Line and metadata are hashed separately in one shot each. For typical lines this is twice as fast as a
+    /// streaming hasher, and it keeps the boundary between line and metadata unambiguous.
+    pub fn new(timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Self {
         let mut parts = [0; 40];
         parts[..8].copy_from_slice(&timestamp.to_le_bytes());
         parts[8..24].copy_from_slice(&xxh3_128(line).to_le_bytes());
@@ -25,12 +28,12 @@ impl EntryHash {
     }
 }
 
-/// The number of entries of a set and the sum modulo 2^128 of their hashes: equal for equal sets in any order.
+/// An order-independent digest of a set of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// Entries in the set.
+    /// Number of entries.
     pub count: u64,
-    /// Sum of their hashes, modulo 2^128.
+    /// Sum of the entry hashes, modulo 2^128.
     pub sum: u128,
 }
 
@@ -41,10 +44,10 @@ impl Digest {
         self.sum = self.sum.wrapping_add(hash.0);
     }
 
-    /// Takes away the entries of a part of the set.
-    pub fn take_away(&mut self, part: &Digest) {
-        self.count = self.count.wrapping_sub(part.count);
-        self.sum = self.sum.wrapping_sub(part.sum);
+    /// Removes the entries of a subset.
+    pub fn subtract(&mut self, subset: &Digest) {
+        self.count = self.count.wrapping_sub(subset.count);
+        self.sum = self.sum.wrapping_sub(subset.sum);
     }
 
     /// Adds the entries of a disjoint set.
@@ -61,29 +64,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn does_not_depend_on_order_or_split(lines in proptest::collection::vec(".{0,8}", 0..20), cut in 0usize..20) {
+        fn digest_is_independent_of_order_and_split(lines in proptest::collection::vec(".{0,8}", 0..20), split in 0usize..20) {
             let hashes: Vec<_> = lines.iter().enumerate()
-                .map(|(i, l)| EntryHash::of(i as i64, l.as_bytes(), LabelsRef::EMPTY)).collect();
+                .map(|(i, l)| EntryHash::new(i as i64, l.as_bytes(), LabelsRef::EMPTY)).collect();
             let mut all = Digest::default();
             hashes.iter().for_each(|h| all.add(*h));
             let (mut a, mut b) = (Digest::default(), Digest::default());
-            let cut = cut.min(hashes.len());
-            hashes[cut..].iter().rev().for_each(|h| a.add(*h));
-            hashes[..cut].iter().for_each(|h| b.add(*h));
-            let alone = a;
+            let split = split.min(hashes.len());
+            hashes[split..].iter().rev().for_each(|h| a.add(*h));
+            hashes[..split].iter().for_each(|h| b.add(*h));
+            let before_merge = a;
             a.merge(&b);
             prop_assert_eq!(a, all);
-            a.take_away(&b);
-            prop_assert_eq!(a, alone);
+            a.subtract(&b);
+            prop_assert_eq!(a, before_merge);
         }
     }
 
     #[test]
-    fn every_part_of_the_identity_counts() {
+    fn hash_covers_timestamp_line_and_metadata() {
         let m = crate::Labels::from_pairs([("a", "b")]);
-        let base = EntryHash::of(1, b"x", LabelsRef::EMPTY);
-        assert_ne!(base, EntryHash::of(2, b"x", LabelsRef::EMPTY));
-        assert_ne!(base, EntryHash::of(1, b"y", LabelsRef::EMPTY));
-        assert_ne!(base, EntryHash::of(1, b"x", m.as_ref()));
+        let base = EntryHash::new(1, b"x", LabelsRef::EMPTY);
+        assert_ne!(base, EntryHash::new(2, b"x", LabelsRef::EMPTY));
+        assert_ne!(base, EntryHash::new(1, b"y", LabelsRef::EMPTY));
+        assert_ne!(base, EntryHash::new(1, b"x", m.as_ref()));
     }
 }

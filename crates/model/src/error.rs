@@ -1,83 +1,84 @@
-//! The error that crosses service boundaries: a kind that says what the caller should do, and a message.
+//! The error type that crosses service boundaries.
 
 use std::time::Duration;
 
 const CORRUPT_BLOCK: &str = "failed to read block ";
 
-/// The kind of an error, which tells the caller what to do about it.
+/// The category of an [`Error`]. Determines the HTTP status and whether the caller should retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// The request is wrong; sending it again will not help (HTTP 400).
+    /// The request is invalid and must not be retried (HTTP 400).
     InvalidArgument,
-    /// The request names no tenant or has no credentials (HTTP 401).
+    /// The request has no tenant ID or no credentials (HTTP 401).
     Unauthenticated,
-    /// There is nothing by that name (HTTP 404).
+    /// The resource does not exist (HTTP 404).
     NotFound,
-    /// The body is larger than a limit allows (HTTP 413).
+    /// The request body exceeds a size limit (HTTP 413).
     TooLarge,
-    /// The request is well formed but holds nothing to do (HTTP 422).
+    /// The request is well formed but contains nothing to process (HTTP 422).
     Unprocessable,
-    /// Pushes are blocked by the tenant's settings, which name this HTTP status.
+    /// Ingestion is blocked for the tenant. Holds the configured HTTP status.
     Blocked(u16),
-    /// A rate or memory limit is reached; try again later (HTTP 429).
+    /// A rate or memory limit was exceeded; retry later (HTTP 429).
     LimitExceeded,
-    /// The caller has gone away (HTTP 499).
+    /// The caller cancelled the request or disconnected (HTTP 499).
     Cancelled,
-    /// The table version asked for is older than what the ingester still remembers: take a newer snapshot.
+    /// The requested table version is older than the ingester retains; retry with a newer snapshot.
     SnapshotTooOld,
-    /// A part of the system is not there right now; try again (HTTP 503).
+    /// A component is temporarily unavailable; retry (HTTP 503).
     Unavailable,
-    /// The deadline has passed (HTTP 504).
+    /// The deadline was exceeded (HTTP 504).
     Timeout,
-    /// A fault of Skald or of its environment (HTTP 500).
+    /// A failure in Skald or its environment (HTTP 500).
     Internal,
 }
 
-/// An error as services hand it to each other and to the HTTP surface.
+/// An error returned between services and to the HTTP layer.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// Tells the caller what to do.
+    /// The error category.
     pub kind: Kind,
-    /// Says what went wrong, in words a user can act on.
+    /// An actionable, user-facing description.
     pub message: String,
-    /// The time after which to try again, if it is known.
+    /// How long to wait before retrying, if known.
     pub retry_after: Option<Duration>,
 }
 
 impl Error {
-    /// Returns an error of `kind`.
+    /// Creates an error of the given kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), retry_after: None }
     }
-    /// Returns the error of a wrong request.
+    /// Creates a [`Kind::InvalidArgument`] error.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Kind::InvalidArgument, message)
     }
-    /// Returns the error of a fault on our side.
+    /// Creates a [`Kind::Internal`] error.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Kind::Internal, message)
     }
-    /// Returns the error of a part of the system that is not there right now.
+    /// Creates a [`Kind::Unavailable`] error.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(Kind::Unavailable, message)
     }
-    /// Returns the error of a limit that is reached. The caller may come back `after` this time.
-    pub fn limit(message: impl Into<String>, after: Duration) -> Self {
-        Self { kind: Kind::LimitExceeded, message: message.into(), retry_after: Some(after) }
+    /// Creates a [`Kind::LimitExceeded`] error with a retry delay.
+    pub fn limit(message: impl Into<String>, retry_after: Duration) -> Self {
+        Self { kind: Kind::LimitExceeded, message: message.into(), retry_after: Some(retry_after) }
     }
-    /// Returns the error for a missing or corrupt block. `path` is relative to its table.
+    /// Creates the error for a missing or corrupt block. `path` is relative to the table root.
     pub fn corrupt_block(path: &str, reason: impl std::fmt::Display) -> Self {
         Self::internal(format!("{CORRUPT_BLOCK}{path}: {reason}; see `skald table check`"))
     }
 
-    /// Returns the path given to [`Error::corrupt_block`]. It is part of the message, so it survives remote calls.
+    /// Returns the path given to [`Error::corrupt_block`]. It is parsed from the message, so it survives
+    /// RPCs.
     pub fn corrupt_block_path(&self) -> Option<&str> {
         let (_, rest) = self.message.split_once(CORRUPT_BLOCK).filter(|_| self.kind == Kind::Internal)?;
         Some(rest.split_once(": ")?.0)
     }
 
-    /// Returns the same error with `context: ` before the message.
+    /// Prefixes the message with `context` and a colon.
     #[must_use]
     pub fn context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
@@ -85,5 +86,5 @@ impl Error {
     }
 }
 
-/// The result of a call to a service.
+/// The result of a service call.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -1,7 +1,8 @@
-//! Label sets as text, `{a="b", c="d"}`, as pushes carry them.
+//! Parser for label set strings such as `{a="b", c="d"}`, and for stream selectors.
 //!
-//! The grammar and the words of its errors are those of Prometheus' parser of metrics, which Loki runs label text
-//! through: double quotes, single quotes and backticks, a trailing comma, a metric name in front (ignored).
+//! The grammar and error messages follow Prometheus' metric parser, which Loki uses for pushed labels. It
+//! accepts double quotes, single quotes, backticks, a trailing comma, and a leading metric name (which is
+//! ignored).
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -9,46 +10,48 @@ use std::ops::ControlFlow;
 use crate::labels::{Labels, LabelsBuilder, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
 
-/// Why text is not a label set.
+/// An error from parsing a label set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LabelTextError {
-    /// It does not parse. The text says where: `1:5: parse error: …`.
+    /// Invalid syntax. The message includes the position: `1:5: parse error: …`.
     #[error("{0}")]
     Syntax(String),
-    /// A name occurs twice.
+    /// A label name occurs more than once.
     #[error("stream '{}' has duplicate label name: '{name}'", Pairs(pairs))]
     Duplicate {
         /// All pairs, sorted by name.
         pairs: Vec<(String, String)>,
-        /// The name.
+        /// The duplicate name.
         name: String,
     },
-    /// It has more names than are read.
-    #[error("there are more than {0} label names")]
+    /// The number of label names exceeds the given limit.
+    #[error("label set has more than {0} label names")]
     TooMany(usize),
 }
 
-/// Parses a label set. Empty values and the metric name (`__name__`) are left out; no text at all is the empty set.
+/// Parses a label set, dropping empty values and the metric name (`__name__`). An empty string yields the
+/// empty set.
 ///
 /// # Errors
-/// In Loki's words, without its `couldn't parse labels: ` in front of syntax errors.
+/// Fails on invalid syntax or a duplicate name. Messages match Loki's, without its `couldn't parse labels: `
+/// prefix.
 pub fn parse_label_set(text: &str) -> Result<Labels, LabelTextError> {
-    parse_label_set_of(text, usize::MAX)
+    parse_label_set_limited(text, usize::MAX)
 }
 
-/// Parses a label set as [`parse_label_set`] does, but reads no further than `names_max` names.
+/// Like [`parse_label_set`], but stops parsing once there are more than `max_names` names.
 ///
 /// # Errors
-/// The errors of [`parse_label_set`], and `TooMany`.
-pub fn parse_label_set_of(text: &str, names_max: usize) -> Result<Labels, LabelTextError> {
-    let parsed = Parser { text, at: 0 }.metric(names_max);
-    let mut pairs = parsed.map_err(|e| LabelTextError::Syntax(e.at(text)))?;
-    if pairs.len() > names_max {
-        return Err(LabelTextError::TooMany(names_max));
+/// Fails like [`parse_label_set`], or with [`LabelTextError::TooMany`].
+pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
+    let parsed = Parser { text, pos: 0 }.metric(max_names);
+    let mut pairs = parsed.map_err(|e| LabelTextError::Syntax(e.format_with_position(text)))?;
+    if pairs.len() > max_names {
+        return Err(LabelTextError::TooMany(max_names));
     }
     pairs.sort_by(|a, b| a.0.cmp(&b.0));
-    if let Some(twice) = pairs.windows(2).find(|w| w[0].0 == w[1].0) {
-        let name = twice[0].0.clone();
+    if let Some(duplicate) = pairs.windows(2).find(|w| w[0].0 == w[1].0) {
+        let name = duplicate[0].0.clone();
         return Err(LabelTextError::Duplicate { pairs, name });
     }
     let mut labels = LabelsBuilder::default();
@@ -58,42 +61,43 @@ pub fn parse_label_set_of(text: &str, names_max: usize) -> Result<Labels, LabelT
     Ok(labels.build())
 }
 
-/// Parses a selector, `{a="b", c=~"d.*"}`: for settings that name streams. (Queries are read by the parser of LogQL.)
+/// Parses a selector such as `{a="b", c=~"d.*"}` from the configuration. Queries use the LogQL parser
+/// instead.
 ///
 /// # Errors
-/// Says where and what was expected, or what is wrong with a regular expression.
+/// Fails on invalid syntax, with the position and the expected token, or on an invalid regular expression.
 pub fn parse_selector(text: &str) -> Result<Selector, String> {
-    selector(text, Parser::token)
+    parse_selector_with(text, Parser::token)
 }
 
-/// Parses a selector that another process has printed. Its names may be anything that LogQL takes for one, also what no
-/// stream can have.
+/// Parses a selector that another process formatted with `Display`. Accepts every name that LogQL accepts,
+/// including names that are not valid for stream labels.
 ///
 /// # Errors
-/// Says where and what was expected, or what is wrong with a regular expression.
+/// Fails like [`parse_selector`].
 pub fn parse_printed_selector(text: &str) -> Result<Selector, String> {
-    selector(text, Parser::any_name)
+    parse_selector_with(text, Parser::any_name)
 }
 
-/// Reads the name of a label, or the end of the braces.
-type ReadName<'a> = fn(&mut Parser<'a>) -> Result<(usize, Token), Fault>;
+/// Lexes a label name or the closing brace.
+type ReadName<'a> = fn(&mut Parser<'a>) -> Result<(usize, Token), SyntaxError>;
 
-fn selector<'a>(text: &'a str, name: ReadName<'a>) -> Result<Selector, String> {
-    let mut parser = Parser { text, at: 0 };
+fn parse_selector_with<'a>(text: &'a str, read_name: ReadName<'a>) -> Result<Selector, String> {
+    let mut parser = Parser { text, pos: 0 };
     let mut matchers = Vec::new();
     let add = |name, operator, value| {
         matchers.push((name, operator, value));
         ControlFlow::Continue(())
     };
-    parser.selector(name, add).map_err(|fault| fault.at(text))?;
+    parser.selector(read_name, add).map_err(|error| error.format_with_position(text))?;
     let matcher = |(name, operator, value): (String, &str, String)| {
-        let op = MatchOp::find(operator).expect("the parser gives an operator");
+        let op = MatchOp::parse(operator).expect("parser yields only valid operators");
         Matcher::new(&name, op, &value)
     };
     Ok(Selector { matchers: matchers.into_iter().map(matcher).collect::<Result<_, _>>()? })
 }
 
-/// Returns true if `name` is a label name as Prometheus has them: `[a-zA-Z_][a-zA-Z0-9_]*`.
+/// Returns `true` if `name` is a valid Prometheus label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
 pub fn is_label_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(is_name_start) && bytes.all(is_name_part)
@@ -107,7 +111,7 @@ fn is_name_part(b: u8) -> bool {
     is_name_start(b) || b.is_ascii_digit()
 }
 
-/// Writes pairs as Loki prints a label set.
+/// Displays pairs in Loki's label set format.
 struct Pairs<'a>(&'a [(String, String)]);
 
 impl fmt::Display for Pairs<'_> {
@@ -122,22 +126,22 @@ impl fmt::Display for Pairs<'_> {
     }
 }
 
-/// A message and the byte that it is about.
-struct Fault {
-    at: usize,
+/// An error message with its byte offset in the input.
+struct SyntaxError {
+    offset: usize,
     message: String,
 }
 
-impl Fault {
-    fn new(at: usize, message: impl Into<String>) -> Self {
-        Self { at, message: message.into() }
+impl SyntaxError {
+    fn new(offset: usize, message: impl Into<String>) -> Self {
+        Self { offset, message: message.into() }
     }
 
-    /// Returns the message with line and column in front, both from 1, the column in bytes.
-    fn at(&self, text: &str) -> String {
-        let before = &text.as_bytes()[..self.at.min(text.len())];
+    /// Prefixes the message with the 1-based line and byte column.
+    fn format_with_position(&self, text: &str) -> String {
+        let before = &text.as_bytes()[..self.offset.min(text.len())];
         let line = 1 + before.iter().filter(|b| **b == b'\n').count();
-        let column = self.at + 1 - before.iter().rposition(|b| *b == b'\n').map_or(0, |p| p + 1);
+        let column = self.offset + 1 - before.iter().rposition(|b| *b == b'\n').map_or(0, |p| p + 1);
         format!("{line}:{column}: parse error: {}", self.message)
     }
 }
@@ -145,20 +149,20 @@ impl Fault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     Identifier(String),
-    /// A string as it is written and as it is meant.
-    Text(String, String),
+    /// A string literal: `(source text, unescaped value)`.
+    Str(String, String),
     Symbol(&'static str),
 }
 
 impl Token {
-    /// Returns the token as messages name it.
+    /// Describes the token for error messages.
     fn describe(&self) -> String {
         match self {
             Token::Identifier(name) => format!("identifier {}", quoted(name)),
-            Token::Text(raw, _) if raw.chars().count() > 10 => {
+            Token::Str(raw, _) if raw.chars().count() > 10 => {
                 format!("string {}...", quoted(&raw.chars().take(10).collect::<String>()))
             }
-            Token::Text(raw, _) => format!("string {}", quoted(raw)),
+            Token::Str(raw, _) => format!("string {}", quoted(raw)),
             Token::Symbol(operator @ ("=~" | "!=" | "!~")) => format!("<op:{operator}>"),
             Token::Symbol(symbol) => quoted(symbol),
         }
@@ -167,100 +171,100 @@ impl Token {
 
 struct Parser<'a> {
     text: &'a str,
-    at: usize,
+    pos: usize,
 }
 
 impl<'a> Parser<'a> {
-    /// Reads a metric name or none, then braces or none, then the end of the text. After more than `names_max` names it reads no
-    /// further.
-    fn metric(&mut self, names_max: usize) -> Result<Vec<(String, String)>, Fault> {
+    /// Parses an optional metric name, optional braces, and the end of input. Stops early once there are more
+    /// than `max_names` names.
+    fn metric(&mut self, max_names: usize) -> Result<Vec<(String, String)>, SyntaxError> {
         self.skip_space();
         let name_len = self.rest().bytes().take_while(|b| is_name_part(*b) || *b == b':').count();
         if name_len > 0 && !self.rest().as_bytes()[0].is_ascii_digit() {
-            self.at += name_len;
+            self.pos += name_len;
             self.skip_space();
         }
         let pairs = if self.rest().starts_with('{') {
-            self.at += 1;
-            self.braces(names_max)?
+            self.pos += 1;
+            self.braces(max_names)?
         } else {
             Vec::new()
         };
-        if pairs.len() > names_max {
+        if pairs.len() > max_names {
             return Ok(pairs);
         }
         self.skip_space();
         match self.rest().chars().next() {
             None => Ok(pairs),
-            Some(c) => Err(Fault::new(self.at, self.outside(c))),
+            Some(c) => Err(SyntaxError::new(self.pos, self.trailing_input_message(c))),
         }
     }
 
-    /// Reads matchers in braces, then the end of the text.
+    /// Parses matchers in braces, followed by the end of input.
     fn selector(
         &mut self,
-        name: ReadName<'a>,
+        read_name: ReadName<'a>,
         add: impl FnMut(String, &'static str, String) -> ControlFlow<()>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), SyntaxError> {
         self.skip_space();
         if !self.eat('{') {
-            return Err(Fault::new(self.at, "expected \"{\""));
+            return Err(SyntaxError::new(self.pos, "expected \"{\""));
         }
-        self.items(name, &["=", "!=", "=~", "!~"], "label matching operator", add)?;
+        self.items(read_name, &["=", "!=", "=~", "!~"], "label matching operator", add)?;
         self.skip_space();
         match self.rest().chars().next() {
             None => Ok(()),
-            Some(c) => Err(Fault::new(self.at, self.outside(c))),
+            Some(c) => Err(SyntaxError::new(self.pos, self.trailing_input_message(c))),
         }
     }
 
-    fn braces(&mut self, names_max: usize) -> Result<Vec<(String, String)>, Fault> {
+    fn braces(&mut self, max_names: usize) -> Result<Vec<(String, String)>, SyntaxError> {
         let mut pairs = Vec::new();
         self.items(Self::token, &["="], "\"=\"", |name, _, value| {
             pairs.push((name, value));
-            if pairs.len() > names_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if pairs.len() > max_names { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(pairs)
     }
 
-    /// Reads one `name operator "value"` after the other, up to the closing brace or until `add` breaks.
+    /// Parses `name operator "value"` items until the closing brace, or until `add` breaks.
     fn items(
         &mut self,
-        name: ReadName<'a>,
+        read_name: ReadName<'a>,
         operators: &[&str],
         expected: &str,
         mut add: impl FnMut(String, &'static str, String) -> ControlFlow<()>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), SyntaxError> {
         loop {
-            let (at, token) = name(self)?;
+            let (offset, token) = read_name(self)?;
             let name = match token {
                 Token::Symbol("}") => return Ok(()),
                 Token::Identifier(name) => name,
-                other => return Err(unexpected(at, &other, "identifier or \"}\"")),
+                other => return Err(unexpected(offset, &other, "identifier or \"}\"")),
             };
-            let (at, token) = self.token()?;
+            let (offset, token) = self.token()?;
             let operator = match token {
                 Token::Symbol(symbol) if operators.contains(&symbol) => symbol,
-                other => return Err(unexpected(at, &other, expected)),
+                other => return Err(unexpected(offset, &other, expected)),
             };
-            let (at, token) = self.token()?;
-            let Token::Text(_, value) = token else {
-                return Err(unexpected(at, &token, "string"));
+            let (offset, token) = self.token()?;
+            let Token::Str(_, value) = token else {
+                return Err(unexpected(offset, &token, "string"));
             };
             if add(name, operator, value).is_break() {
                 return Ok(());
             }
-            let (at, token) = self.token()?;
+            let (offset, token) = self.token()?;
             match token {
                 Token::Symbol(",") => {}
                 Token::Symbol("}") => return Ok(()),
-                other => return Err(unexpected(at, &other, "\",\" or \"}\"")),
+                other => return Err(unexpected(offset, &other, "\",\" or \"}\"")),
             }
         }
     }
 
-    /// Returns the message about `c` where nothing may follow.
-    fn outside(&self, c: char) -> String {
+    /// Returns the error message for trailing input that starts with `c`.
+    fn trailing_input_message(&self, c: char) -> String {
         let rest = self.rest();
         match c {
             '=' if rest[1..].starts_with('~') => "unexpected character after '=': '~'".to_owned(),
@@ -275,46 +279,46 @@ impl<'a> Parser<'a> {
                 let len = rest.bytes().take_while(u8::is_ascii_alphanumeric).count();
                 format!("unexpected number {}", quoted(&rest[..len]))
             }
-            c => format!("unexpected character: {}", rune(c)),
+            c => format!("unexpected character: {}", quote_rune(c)),
         }
     }
 
-    /// Reads everything before an operator as a name, unless the braces end here.
-    fn any_name(&mut self) -> Result<(usize, Token), Fault> {
+    /// Lexes everything up to the next operator as a name, unless the next token is the closing brace.
+    fn any_name(&mut self) -> Result<(usize, Token), SyntaxError> {
         self.skip_space();
         match self.rest().find(['=', '!']) {
             Some(len) if len > 0 && !self.rest().starts_with('}') => {
-                let start = self.at;
-                self.at += len;
-                Ok((start, Token::Identifier(self.text[start..self.at].trim_end().to_owned())))
+                let start = self.pos;
+                self.pos += len;
+                Ok((start, Token::Identifier(self.text[start..self.pos].trim_end().to_owned())))
             }
             _ => self.token(),
         }
     }
 
-    fn token(&mut self) -> Result<(usize, Token), Fault> {
+    fn token(&mut self) -> Result<(usize, Token), SyntaxError> {
         self.skip_space();
-        let start = self.at;
+        let start = self.pos;
         let Some(c) = self.rest().chars().next() else {
-            return Err(Fault::new(start, "unexpected end of input inside braces"));
+            return Err(SyntaxError::new(start, "unexpected end of input inside braces"));
         };
-        self.at += c.len_utf8();
+        self.pos += c.len_utf8();
         let token = match c {
             c if c.is_ascii_alphabetic() || c == '_' => {
-                self.at += self.rest().bytes().take_while(|b| is_name_part(*b)).count();
-                Token::Identifier(self.text[start..self.at].to_owned())
+                self.pos += self.rest().bytes().take_while(|b| is_name_part(*b)).count();
+                Token::Identifier(self.text[start..self.pos].to_owned())
             }
             '"' | '\'' => {
-                let value = self.quoted_text(start, c)?;
-                Token::Text(self.text[start..self.at].to_owned(), value)
+                let value = self.quoted_string(start, c)?;
+                Token::Str(self.text[start..self.pos].to_owned(), value)
             }
             '`' => {
                 let Some(len) = self.rest().find('`') else {
-                    return Err(Fault::new(start, "unterminated raw string"));
+                    return Err(SyntaxError::new(start, "unterminated raw string"));
                 };
                 let value = self.rest()[..len].to_owned();
-                self.at += len + 1;
-                Token::Text(self.text[start..self.at].to_owned(), value)
+                self.pos += len + 1;
+                Token::Str(self.text[start..self.pos].to_owned(), value)
             }
             ',' => Token::Symbol(","),
             '}' => Token::Symbol("}"),
@@ -323,30 +327,30 @@ impl<'a> Parser<'a> {
             '!' if self.eat('~') => Token::Symbol("!~"),
             '!' if self.eat('=') => Token::Symbol("!="),
             '!' => {
-                let next = self.rest().chars().next().map_or_else(|| "'\u{fffd}'".to_owned(), rune);
+                let next = self.rest().chars().next().map_or_else(|| "'\u{fffd}'".to_owned(), quote_rune);
                 let message = format!("unexpected character after '!' inside braces: {next}");
-                return Err(Fault::new(start, message));
+                return Err(SyntaxError::new(start, message));
             }
-            '{' => return Err(Fault::new(start, "unexpected left brace '{'")),
+            '{' => return Err(SyntaxError::new(start, "unexpected left brace '{'")),
             c => {
-                let message = format!("unexpected character inside braces: {}", rune(c));
-                return Err(Fault::new(start, message));
+                let message = format!("unexpected character inside braces: {}", quote_rune(c));
+                return Err(SyntaxError::new(start, message));
             }
         };
         Ok((start, token))
     }
 
-    /// Reads the rest of a string with escapes, whose first quote was at `start`.
-    fn quoted_text(&mut self, start: usize, quote: char) -> Result<String, Fault> {
+    /// Lexes and unescapes the rest of a string whose opening quote is at `start`.
+    fn quoted_string(&mut self, start: usize, quote: char) -> Result<String, SyntaxError> {
         let mut value = Vec::new();
         loop {
             let c = match self.rest().chars().next() {
-                None | Some('\n') => return Err(Fault::new(start, "unterminated quoted string")),
+                None | Some('\n') => return Err(SyntaxError::new(start, "unterminated quoted string")),
                 Some(c) => c,
             };
-            self.at += c.len_utf8();
+            self.pos += c.len_utf8();
             if c == quote {
-                // Escapes of single bytes may make what is not UTF-8.
+                // Byte escapes can produce invalid UTF-8.
                 return Ok(String::from_utf8(value)
                     .unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned()));
             }
@@ -358,10 +362,10 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads one escape as Go has them, behind its backslash.
-    fn escape(&mut self, start: usize, quote: char, out: &mut Vec<u8>) -> Result<(), Fault> {
+    /// Lexes one Go escape sequence. The backslash has already been consumed.
+    fn escape(&mut self, start: usize, quote: char, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
         let Some(c) = self.rest().chars().next() else {
-            return Err(Fault::new(start, "escape sequence not terminated"));
+            return Err(SyntaxError::new(start, "escape sequence not terminated"));
         };
         let simple = match c {
             'a' => Some(7),
@@ -376,7 +380,7 @@ impl<'a> Parser<'a> {
             _ => None,
         };
         if let Some(byte) = simple {
-            self.at += c.len_utf8();
+            self.pos += c.len_utf8();
             out.push(byte);
             return Ok(());
         }
@@ -385,20 +389,20 @@ impl<'a> Parser<'a> {
             'x' => (1, 2, 16, 255),
             'u' => (1, 4, 16, 0x10_ffff),
             'U' => (1, 8, 16, 0x10_ffff),
-            c => return Err(Fault::new(start, format!("unknown escape sequence {}", code_point(c)))),
+            c => return Err(SyntaxError::new(start, format!("unknown escape sequence {}", code_point(c)))),
         };
-        self.at += skip;
+        self.pos += skip;
         let mut value = 0u32;
         for _ in 0..digits {
             let Some(d) = self.rest().chars().next() else {
-                return Err(Fault::new(start, "escape sequence not terminated"));
+                return Err(SyntaxError::new(start, "escape sequence not terminated"));
             };
             let Some(v) = d.to_digit(radix) else {
                 let message = format!("illegal character {} in escape sequence", code_point(d));
-                return Err(Fault::new(start, message));
+                return Err(SyntaxError::new(start, message));
             };
             value = value.wrapping_mul(radix).wrapping_add(v);
-            self.at += 1;
+            self.pos += 1;
         }
         match char::from_u32(value) {
             Some(c) if value <= max && max > 255 => {
@@ -409,27 +413,27 @@ impl<'a> Parser<'a> {
                 out.push(value as u8);
                 Ok(())
             }
-            _ => Err(Fault::new(start, "escape sequence is an invalid Unicode code point")),
+            _ => Err(SyntaxError::new(start, "escape sequence is an invalid Unicode code point")),
         }
     }
 
     fn rest(&self) -> &str {
-        &self.text[self.at..]
+        &self.text[self.pos..]
     }
 
     fn eat(&mut self, c: char) -> bool {
-        let there = self.rest().starts_with(c);
-        self.at += if there { c.len_utf8() } else { 0 };
-        there
+        let found = self.rest().starts_with(c);
+        self.pos += if found { c.len_utf8() } else { 0 };
+        found
     }
 
     fn skip_space(&mut self) {
-        self.at += self.rest().bytes().take_while(|b| matches!(b, b' ' | b'\t' | b'\n' | b'\r')).count();
+        self.pos += self.rest().bytes().take_while(|b| matches!(b, b' ' | b'\t' | b'\n' | b'\r')).count();
     }
 }
 
-fn unexpected(at: usize, token: &Token, expected: &str) -> Fault {
-    Fault::new(at, format!("unexpected {} in label set, expected {expected}", token.describe()))
+fn unexpected(offset: usize, token: &Token, expected: &str) -> SyntaxError {
+    SyntaxError::new(offset, format!("unexpected {} in label set, expected {expected}", token.describe()))
 }
 
 fn quoted(s: &str) -> String {
@@ -439,8 +443,8 @@ fn quoted(s: &str) -> String {
     out
 }
 
-/// Returns a character as Go's `%q` prints it.
-fn rune(c: char) -> String {
+/// Formats a character like Go's `%q`.
+fn quote_rune(c: char) -> String {
     match c {
         '\'' => r"'\''".to_owned(),
         '"' => "'\"'".to_owned(),
@@ -451,7 +455,7 @@ fn rune(c: char) -> String {
     }
 }
 
-/// Returns a character as Go's `%#U` prints it.
+/// Formats a character like Go's `%#U`.
 fn code_point(c: char) -> String {
     format!("U+{:04X} '{c}'", c as u32)
 }
@@ -462,25 +466,25 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn selectors_have_four_operators() {
+    fn parses_all_selector_operators() {
         let text = r#"{a="1", b!="2", c=~"x|y", d!~`z`}"#;
         assert_eq!(parse_selector(text).unwrap().to_string(), r#"{a="1", b!="2", c=~"x|y", d!~"z"}"#);
         assert!(parse_selector("{}").unwrap().matchers.is_empty());
-        for wrong in ["", "a", "{a}", r#"{a="b"} |= "c""#, r#"{a=~"("}"#, r#"{a>"b"}"#] {
-            assert!(parse_selector(wrong).is_err(), "{wrong}");
+        for invalid in ["", "a", "{a}", r#"{a="b"} |= "c""#, r#"{a=~"("}"#, r#"{a>"b"}"#] {
+            assert!(parse_selector(invalid).is_err(), "{invalid}");
         }
     }
 
-    fn any_matcher() -> impl Strategy<Value = Matcher> {
+    fn arb_matcher() -> impl Strategy<Value = Matcher> {
         let name = "[a-zA-Z_ü$?][a-zA-Z0-9_ü]{0,4}";
         let op = [MatchOp::Equal, MatchOp::NotEqual, MatchOp::Match, MatchOp::NotMatch];
         let matcher = |(name, op, value): (String, MatchOp, String)| Matcher::new(&name, op, &value).ok();
-        (name, prop::sample::select(op.to_vec()), any::<String>()).prop_filter_map("no expression", matcher)
+        (name, prop::sample::select(op.to_vec()), any::<String>()).prop_filter_map("invalid regex", matcher)
     }
 
     proptest! {
         #[test]
-        fn printed_selectors_come_back(matchers in prop::collection::vec(any_matcher(), 0..4)) {
+        fn printed_selector_round_trips(matchers in prop::collection::vec(arb_matcher(), 0..4)) {
             let selector = Selector { matchers };
             prop_assert_eq!(parse_printed_selector(&selector.to_string()).unwrap(), selector);
         }
@@ -496,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn sets() {
+    fn parses_label_sets() {
         check("", "{}");
         check("{}", "{}");
         check(" { } ", "{}");
@@ -510,8 +514,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_lokis_words() {
-        let at = |n: usize, what: &str| format!("1:{n}: parse error: {what}");
+    fn errors_match_loki() {
+        let at = |n: usize, message: &str| format!("1:{n}: parse error: {message}");
         check(r#"conf="ingest",case="i115""#, &at(5, "unexpected \"=\""));
         check(r#"{conf="ingest",case="i116""#, &at(27, "unexpected end of input inside braces"));
         check(r#"{conf="ingest",case=~"i120"}"#, &at(20, "unexpected <op:=~> in label set, expected \"=\""));
@@ -533,11 +537,11 @@ mod tests {
     }
 
     #[test]
-    fn no_more_names_are_read_than_are_wanted() {
+    fn stops_parsing_at_name_limit() {
         let text = r#"{a="1", b="2", c="3" and what follows"#;
-        assert_eq!(parse_label_set_of(text, 2), Err(LabelTextError::TooMany(2)));
-        assert!(matches!(parse_label_set_of(text, 3), Err(LabelTextError::Syntax(_))));
-        assert_eq!(parse_label_set_of(r#"{a="1", b="2"}"#, 2).unwrap().len(), 2);
+        assert_eq!(parse_label_set_limited(text, 2), Err(LabelTextError::TooMany(2)));
+        assert!(matches!(parse_label_set_limited(text, 3), Err(LabelTextError::Syntax(_))));
+        assert_eq!(parse_label_set_limited(r#"{a="1", b="2"}"#, 2).unwrap().len(), 2);
     }
 
     proptest! {
@@ -548,7 +552,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_without_panic(text in r#"[{}a="'`\\u0x,!~ü|\n-]{0,24}"#) {
+        fn arbitrary_input_never_panics(text in r#"[{}a="'`\\u0x,!~ü|\n-]{0,24}"#) {
             let _ = parse_label_set(&text).map_err(|e| e.to_string());
         }
     }

@@ -1,8 +1,8 @@
-//! Label sets in one packed allocation.
+//! Label sets, packed into a single allocation.
 //!
-//! Layout of the packed form: for each pair, in order of the name, `varint(len) name varint(len) value`. Names
-//! are unique and values not empty. The same form serves stream labels and an entry's structured metadata, in
-//! memory, in batches and in the write-ahead log.
+//! The packed form is `varint(len) name varint(len) value` for each pair, sorted by name. Names are unique
+//! and values are non-empty. Stream labels and structured metadata both use this form, in memory, in batches
+//! and in the WAL.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -12,20 +12,20 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::tenant::TenantId;
 
-/// The 64-bit identity of a stream: the hash of its tenant and its labels.
+/// A stream's 64-bit ID: the XXH3 hash of its tenant and labels.
 ///
-/// Two label sets of one tenant may in theory share an id, so indexes compare the labels too.
+/// IDs can collide, so indexes also compare the labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
 impl StreamId {
-    /// Returns the id of the stream of `tenant` with `labels`.
-    pub fn of(tenant: &TenantId, labels: LabelsRef<'_>) -> Self {
-        let mut h = Xxh3::new();
-        h.update(tenant.as_str().as_bytes());
-        h.update(&[0xff]);
-        h.update(labels.0);
-        StreamId(h.digest())
+    /// Computes the ID of the stream with this tenant and these labels.
+    pub fn new(tenant: &TenantId, labels: LabelsRef<'_>) -> Self {
+        let mut hasher = Xxh3::new();
+        hasher.update(tenant.as_str().as_bytes());
+        hasher.update(&[0xff]);
+        hasher.update(labels.0);
+        StreamId(hasher.digest())
     }
 }
 
@@ -38,23 +38,23 @@ pub struct Labels(Arc<[u8]>);
 pub struct LabelsRef<'a>(&'a [u8]);
 
 impl Labels {
-    /// Returns the set without labels.
+    /// Returns the empty set.
     pub fn empty() -> Self {
         Self(Arc::from(&[][..]))
     }
 
-    /// Returns the set of `pairs`. Of a repeated name the last value counts, and empty values are left out.
+    /// Builds a set from `pairs`. The last value of a repeated name wins, and empty values are dropped.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let mut b = LabelsBuilder::default();
+        let mut builder = LabelsBuilder::default();
         for (n, v) in pairs {
-            b.set(n, v);
+            builder.set(n, v);
         }
-        b.build()
+        builder.build()
     }
 
-    /// Takes over bytes that [`Labels::packed`] gave, for example from a file; `None` if they are not well formed.
+    /// Copies a set from the form returned by [`Labels::packed`]. Returns `None` if `bytes` is malformed.
     pub fn from_packed(bytes: &[u8]) -> Option<Self> {
-        LabelsRef::check(bytes).map(|r| Self(Arc::from(r.0)))
+        LabelsRef::try_from_packed(bytes).map(|r| Self(Arc::from(r.0)))
     }
 
     /// Returns the packed form.
@@ -67,12 +67,12 @@ impl Labels {
         LabelsRef(&self.0)
     }
 
-    /// Returns the value of `name`; `None` if the set has no such label.
+    /// Returns the value of the label `name`, if present.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.as_ref().get(name)
     }
 
-    /// Returns the pairs in order of the name.
+    /// Iterates over the pairs in name order.
     pub fn iter(&self) -> Iter<'_> {
         self.as_ref().iter()
     }
@@ -82,18 +82,19 @@ impl Labels {
         self.iter().count()
     }
 
-    /// Returns true if the set has no labels.
+    /// Returns `true` if the set has no labels.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
 impl<'a> LabelsRef<'a> {
-    /// The set without labels.
+    /// The empty set.
     pub const EMPTY: LabelsRef<'static> = LabelsRef(&[]);
 
-    /// Views `bytes` as a packed set after checking that they are one (lengths and UTF-8; order is not checked).
-    pub fn check(bytes: &'a [u8]) -> Option<Self> {
+    /// Borrows `bytes` as a packed set. Returns `None` if a length is out of bounds or a string is not UTF-8.
+    /// Name order is not validated.
+    pub fn try_from_packed(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = bytes;
         while !rest.is_empty() {
             let (n, r) = split_str(rest)?;
@@ -105,8 +106,8 @@ impl<'a> LabelsRef<'a> {
         Some(Self(bytes))
     }
 
-    /// Views bytes that are known to be a packed set, because they were made by [`pack_pair`] or checked before.
-    /// Malformed bytes give fewer pairs, never a panic.
+    /// Borrows `bytes` without validation. They should come from [`pack_pair`] or have been validated
+    /// earlier. Malformed input yields fewer pairs but never panics.
     pub fn from_trusted(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -121,7 +122,7 @@ impl<'a> LabelsRef<'a> {
         Labels(Arc::from(self.0))
     }
 
-    /// Returns the value of `name`; `None` if the set has no such label.
+    /// Returns the value of the label `name`, if present.
     pub fn get(self, name: &str) -> Option<&'a str> {
         let mut rest = self.0;
         loop {
@@ -134,18 +135,18 @@ impl<'a> LabelsRef<'a> {
         }
     }
 
-    /// Returns the pairs in order of the name.
+    /// Iterates over the pairs in name order.
     pub fn iter(self) -> Iter<'a> {
         Iter(self.0)
     }
 
-    /// Returns true if the set has no labels.
+    /// Returns `true` if the set has no labels.
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// Iterates over the pairs of a label set in order of the name.
+/// Iterator over the `(name, value)` pairs of a label set, in name order.
 pub struct Iter<'a>(&'a [u8]);
 
 impl<'a> Iterator for Iter<'a> {
@@ -173,7 +174,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut v: u64) {
     out.push(v as u8);
 }
 
-/// Reads an LEB128 varint and returns it with the rest.
+/// Decodes an LEB128 varint. Returns the value and the remaining bytes, or `None` if it is unterminated.
 pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut v = 0u64;
     for (i, b) in bytes.iter().enumerate().take(10) {
@@ -185,7 +186,7 @@ pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-/// Appends one pair in packed form. The caller keeps names sorted and unique.
+/// Appends one pair in packed form. The caller must keep names sorted and unique.
 pub fn pack_pair(out: &mut Vec<u8>, name: &str, value: &str) {
     put_varint(out, name.len() as u64);
     out.extend_from_slice(name.as_bytes());
@@ -194,17 +195,17 @@ pub fn pack_pair(out: &mut Vec<u8>, name: &str, value: &str) {
 }
 
 impl Ord for LabelsRef<'_> {
-    /// Compares pair by pair, name before value. Streams of a block are in this order.
+    /// Compares pair by pair, name before value. Blocks store their streams in this order.
     fn cmp(&self, other: &Self) -> Ordering {
-        let (mut mine, mut theirs) = (self.0, other.0);
-        // UTF-8 has the order of its bytes.
-        while let (Some((a, after)), Some((b, after_b))) = (split_str(mine), split_str(theirs)) {
+        let (mut left, mut right) = (self.0, other.0);
+        // Byte order equals code point order in UTF-8, so no decoding is needed.
+        while let (Some((a, left_rest)), Some((b, right_rest))) = (split_str(left), split_str(right)) {
             match a.cmp(b) {
-                Ordering::Equal => (mine, theirs) = (after, after_b),
-                different => return different,
+                Ordering::Equal => (left, right) = (left_rest, right_rest),
+                ordering => return ordering,
             }
         }
-        mine.len().cmp(&theirs.len())
+        left.len().cmp(&right.len())
     }
 }
 impl PartialOrd for LabelsRef<'_> {
@@ -224,7 +225,7 @@ impl PartialOrd for Labels {
 }
 
 impl fmt::Display for LabelsRef<'_> {
-    /// Writes Loki's canonical text: `{a="b", c="d"}` with values quoted as Go does.
+    /// Writes Loki's canonical form, `{a="b", c="d"}`, with Go-quoted values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         for (i, (n, v)) in self.iter().enumerate() {
@@ -254,7 +255,10 @@ impl fmt::Debug for LabelsRef<'_> {
     }
 }
 
-/// Writes `s` in double quotes with the escapes of Go's `strconv.Quote`.
+/// Writes `s` in double quotes, escaped like Go's `strconv.Quote`.
+///
+/// # Errors
+/// Fails only if the writer fails.
 pub fn write_go_quoted(f: &mut impl fmt::Write, s: &str) -> fmt::Result {
     f.write_char('"')?;
     for c in s.chars() {
@@ -269,7 +273,7 @@ pub fn write_go_quoted(f: &mut impl fmt::Write, s: &str) -> fmt::Result {
             '\u{b}' => f.write_str("\\v")?,
             '\u{c}' => f.write_str("\\f")?,
             c if (c as u32) < 0x20 || c as u32 == 0x7f => write!(f, "\\x{:02x}", c as u32)?,
-            // Go prints graphic characters as they are and escapes the rest; these are the ones met in practice.
+            // Go escapes all non-printable characters. These are the ones that occur in practice.
             '\u{80}'..='\u{a0}'
             | '\u{ad}'
             | '\u{2000}'..='\u{200f}'
@@ -289,12 +293,12 @@ pub fn write_go_quoted(f: &mut impl fmt::Write, s: &str) -> fmt::Result {
 /// Collects pairs in any order and builds a sorted set.
 #[derive(Clone, Debug, Default)]
 pub struct LabelsBuilder {
-    /// In the order in which they were set. The last value of a name counts.
+    /// In insertion order. The last value of a name wins.
     pairs: Vec<(String, String)>,
 }
 
 impl LabelsBuilder {
-    /// Starts from `labels`.
+    /// Creates a builder initialized with `labels`.
     pub fn from_labels(labels: &Labels) -> Self {
         Self { pairs: labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect() }
     }
@@ -305,15 +309,15 @@ impl LabelsBuilder {
         self
     }
 
-    /// Returns the value of `name` so far.
+    /// Returns the current value of `name`, if set.
     pub fn get(&self, name: &str) -> Option<&str> {
         let last = self.pairs.iter().rev().find(|(n, _)| n == name);
         last.map(|(_, v)| v.as_str()).filter(|v| !v.is_empty())
     }
 
-    /// Returns the finished set.
+    /// Builds the sorted set.
     pub fn build(mut self) -> Labels {
-        // Values of one name stay in the order in which they were set.
+        // The sort is stable, so values of the same name stay in insertion order.
         self.pairs.sort_by(|(a, _), (b, _)| a.cmp(b));
         let mut out = Vec::with_capacity(self.pairs.iter().map(|(n, v)| n.len() + v.len() + 4).sum());
         for (i, (n, v)) in self.pairs.iter().enumerate() {
@@ -340,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_of_a_name_counts_and_an_empty_one_removes_it() {
+    fn last_value_wins_and_empty_value_removes() {
         let mut b = LabelsBuilder::from_labels(&Labels::from_pairs([("a", "1"), ("b", "1")]));
         b.set("a", "2").set("b", "").set("c", "").set("c", "3");
         assert_eq!((b.get("a"), b.get("b"), b.get("c"), b.get("d")), (Some("2"), None, Some("3"), None));
@@ -351,21 +355,21 @@ mod tests {
     fn tenants_do_not_share_stream_ids() {
         let l = Labels::from_pairs([("a", "1")]);
         let (x, y) = (TenantId::new("x").unwrap(), TenantId::new("y").unwrap());
-        assert_ne!(StreamId::of(&x, l.as_ref()), StreamId::of(&y, l.as_ref()));
+        assert_ne!(StreamId::new(&x, l.as_ref()), StreamId::new(&y, l.as_ref()));
     }
 
     proptest! {
         #[test]
         fn packed_form_round_trips(m in proptest::collection::btree_map("[a-z_]{1,5}", ".{1,9}", 0..6)) {
             let l = Labels::from_pairs(m.iter().map(|(k, v)| (k.as_str(), v.as_str())));
-            let back = Labels::from_packed(l.packed()).unwrap();
-            prop_assert_eq!(&back, &l);
+            let decoded = Labels::from_packed(l.packed()).unwrap();
+            prop_assert_eq!(&decoded, &l);
             let pairs: Vec<_> = m.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-            prop_assert_eq!(back.iter().collect::<Vec<_>>(), pairs);
+            prop_assert_eq!(decoded.iter().collect::<Vec<_>>(), pairs);
         }
 
         #[test]
-        fn sets_have_the_order_of_their_pairs(
+        fn orders_lexicographically_by_pairs(
             a in proptest::collection::btree_map("[ab]{1,2}", "[abé]{1,2}", 0..4),
             b in proptest::collection::btree_map("[ab]{1,2}", "[abé]{1,2}", 0..4),
         ) {
@@ -376,7 +380,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_panic(b in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_never_panic(b in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = Labels::from_packed(&b);
             let _ = LabelsRef::from_trusted(&b).iter().count();
         }

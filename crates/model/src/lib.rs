@@ -1,8 +1,25 @@
-//! The vocabulary of Skald: tenants, labels, streams, entries, limits, digests, ring placement.
+//! Core data model shared by all Skald crates.
 //!
-//! This crate owns the words that every other crate uses. It is pure: no I/O, no clock, no tasks; whatever
-//! needs the time takes it as an argument. It depends on nothing else of Skald's, and it knows neither LogQL,
-//! nor Parquet, nor HTTP.
+//! - Identity: [`TenantId`], [`Labels`], [`StreamId`], [`EntryHash`].
+//! - Write path: [`Push`], [`Batch`], [`PushStamp`], and stream placement with [`ring::Ring`].
+//! - Read path: [`Selector`], [`LinePredicate`], [`LogMerger`], [`Cancellation`].
+//! - Per-tenant policy: [`Limits`], [`Retention`], [`RemovalSpec`].
+//! - The [`Error`] type that crosses service boundaries.
+//!
+//! The crate does no I/O, spawns no tasks and never reads the clock; callers pass in the current time. It
+//! depends on no other Skald crate. LogQL, Parquet and HTTP are out of scope.
+//!
+//! # Example
+//! ```
+//! use skald_model::{Labels, MatchOp, Matcher, Selector};
+//!
+//! let labels = Labels::from_pairs([("env", "prod"), ("app", "api")]);
+//! assert_eq!(labels.to_string(), r#"{app="api", env="prod"}"#);
+//!
+//! let selector = Selector { matchers: vec![Matcher::new("app", MatchOp::Match, "api|web")?] };
+//! assert!(selector.matches(labels.as_ref()));
+//! # Ok::<(), String>(())
+//! ```
 
 pub mod batch;
 pub mod bounds;
@@ -10,6 +27,7 @@ pub mod cancellation;
 pub mod columns;
 pub mod digest;
 pub mod error;
+pub mod interner;
 pub mod label_text;
 pub mod labels;
 pub mod limits;
@@ -26,30 +44,29 @@ pub mod retention;
 pub mod ring;
 pub mod stamp;
 pub mod tenant;
-pub mod text_table;
 pub mod time;
 pub mod volume;
 
 pub use batch::{Batch, BatchStream, EntryRef, Push, PushLabels, PushStream};
 pub use bounds::QueryBounds;
 pub use cancellation::Cancellation;
-pub use columns::{LabelCondition, MetadataNeeds, RowColumns, TimeNeeds};
+pub use columns::{LabelCondition, MetadataProjection, RowColumns, TimePrecision};
 pub use digest::{Digest, EntryHash};
 pub use error::{Error, Kind, Result};
+pub use interner::StringInterner;
 pub use labels::{Labels, LabelsBuilder, LabelsRef, StreamId};
 pub use limits::{Limits, TenantLimits};
 pub use line_fields::{
-    FieldColumns, FieldNeed, FieldNeeds, FieldReader, FieldReaders, FieldSets, FieldValues, KnownFields,
-    LineForm, SampleColumn,
+    ExtractedFields, FieldColumns, FieldProjection, FieldReader, FieldReaderFactory, FieldSets, FieldValues,
+    LineFormat, ProjectedField, SampleColumn,
 };
 pub use line_filter::{LineFilter, LinePredicate};
 pub use matcher::{MatchOp, Matcher, Selector};
 pub use merge::{LogMerger, page_length};
 pub use removal::{RemovalSpec, Verdict};
-pub use result::{AnswerCells, AnswerRows, EntryLabels, LogEntry, QueryStats};
+pub use result::{EntryLabels, LogEntry, QueryStats, ResultCells, ResultRows};
 pub use retention::Retention;
 pub use stamp::{PushId, PushStamp};
 pub use tenant::TenantId;
-pub use text_table::TextTable;
 pub use time::{Direction, TimeRange, Timestamp};
 pub use volume::{Chunk, GroupVolume, StepVolume, VolumeCollector, VolumeGroups, VolumeSpec};

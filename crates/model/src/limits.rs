@@ -14,147 +14,152 @@ pub use self::removal::{DeletionMode, StreamRetention};
 
 use crate::time::SECOND;
 
-/// The limits of one tenant. Field names, meanings and defaults are those of Loki's `limits_config`; durations are in
-/// nanoseconds and sizes in bytes once the configuration has been read.
+/// The limits of one tenant. Field names, semantics and defaults follow Loki's `limits_config`. Unless noted
+/// otherwise, durations are in nanoseconds and sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Sustained ingestion rate in MB (2^20 bytes) per second; 0 refuses everything, as in Loki.
+    /// Sustained ingestion rate in MiB per second. 0 rejects all pushes, as in Loki.
     pub ingestion_rate_mb: f64,
-    /// Burst above it, in MB (2^20 bytes).
+    /// Ingestion burst size in MiB.
     pub ingestion_burst_size_mb: f64,
-    /// Lets each distributor grant the whole rate or its share of it.
+    /// Whether the rate limit applies per distributor or across the cluster.
     pub ingestion_rate_strategy: RateStrategy,
-    /// Number of ingesters that take the tenant's entries; 0 is all. Never fewer than there are replicas.
+    /// Shuffle shard size: how many ingesters receive the tenant's entries, at least the replication factor.
+    /// 0 means all.
     pub ingestion_tenant_shard_size: usize,
-    /// Longest label name in bytes.
+    /// Maximum label name length in bytes.
     pub max_label_name_length: usize,
-    /// Longest label value in bytes.
+    /// Maximum label value length in bytes.
     pub max_label_value_length: usize,
-    /// Most labels of a stream, `service_name` not counted if Skald adds it.
+    /// Maximum number of labels per stream, excluding a `service_name` added by Skald.
     pub max_label_names_per_series: usize,
-    /// Refuses entries older than `reject_old_samples_max_age`.
+    /// Rejects entries older than `reject_old_samples_max_age`.
     pub reject_old_samples: bool,
-    /// Age limit for `reject_old_samples`, nanoseconds.
+    /// Maximum entry age for `reject_old_samples`, in nanoseconds.
     pub reject_old_samples_max_age: i64,
-    /// Longest time by which an entry may lie in the future, nanoseconds.
+    /// How far in the future an entry's timestamp may be, in nanoseconds.
     pub creation_grace_period: i64,
-    /// Longest line in bytes; 0 is no limit.
+    /// Maximum line length in bytes. 0 means unlimited.
     pub max_line_size: usize,
-    /// Cuts longer lines instead of refusing them.
+    /// Truncates oversized lines instead of rejecting them.
     pub max_line_size_truncate: bool,
-    /// The end of a line that was cut; it counts for `max_line_size`.
+    /// Suffix appended to truncated lines. Counts toward `max_line_size`.
     pub max_line_size_truncate_identifier: String,
-    /// Moves an entry by a nanosecond if the one before it in its stream has the same time, but another line.
+    /// Adds 1 ns to an entry's timestamp if the previous entry of its stream has the same timestamp but a
+    /// different line.
     pub increment_duplicate_timestamp: bool,
     /// Accepts structured metadata.
     pub allow_structured_metadata: bool,
-    /// Most bytes of structured metadata of an entry.
+    /// Maximum bytes of structured metadata per entry.
     pub max_structured_metadata_size: usize,
-    /// Most pairs of structured metadata of an entry.
+    /// Maximum number of structured metadata pairs per entry.
     pub max_structured_metadata_entries_count: usize,
-    /// Most live streams of the tenant in one ingester; 0 is no limit.
+    /// Maximum number of active streams per ingester. 0 means unlimited.
     pub max_streams_per_user: usize,
-    /// Most live streams of the tenant over all ingesters; 0 is no limit.
+    /// Maximum number of active streams across all ingesters. 0 means unlimited.
     pub max_global_streams_per_user: usize,
-    /// Rate of one stream in one ingester, bytes per second; 0 is no limit.
+    /// Rate limit per stream and ingester, in bytes per second. 0 means unlimited.
     pub per_stream_rate_limit: usize,
-    /// Burst of one stream, bytes.
+    /// Burst size per stream in bytes.
     pub per_stream_rate_limit_burst: usize,
-    /// Labels to take a missing `service_name` from, in order; empty adds no such label.
+    /// Labels from which to derive a missing `service_name`, in priority order. An empty list disables this.
     pub discover_service_name: Vec<String>,
     /// Adds `detected_level` as structured metadata.
     pub discover_log_levels: bool,
-    /// Names of labels, metadata and fields of lines that hold a level, in order.
+    /// Names of labels, metadata and line fields that hold the log level, in priority order.
     pub log_level_fields: Vec<String>,
-    /// Deepest level of JSON lines at which such fields are looked for; 0 is no limit.
+    /// Maximum JSON nesting depth to search for a level field. 0 means unlimited.
     pub log_level_from_json_max_depth: usize,
-    /// Division of streams that come too fast for one ingester.
+    /// Sharding of streams whose rate is too high for one ingester.
     pub shard_streams: ShardStreams,
-    /// Refuses pushes until this time, nanoseconds since the Unix epoch; 0 refuses none.
+    /// Rejects pushes until this timestamp, in Unix nanoseconds. 0 disables blocking.
     pub block_ingestion_until: i64,
-    /// The status code of pushes that `block_ingestion_until` refuses; with 200 they are dropped without a word.
+    /// HTTP status for pushes blocked by `block_ingestion_until`. With 200 they are dropped silently.
     pub block_ingestion_status_code: u16,
-    /// Refuses streams of a policy until this time, nanoseconds since the Unix epoch; `*` is those without a policy.
+    /// Per policy, rejects streams until this timestamp, in Unix nanoseconds. `*` matches streams without a
+    /// policy.
     pub block_ingestion_policy_until: BTreeMap<String, i64>,
-    /// The streams of each policy.
+    /// The selectors that assign streams to each policy.
     pub policy_stream_mapping: BTreeMap<String, Vec<PolicySelector>>,
     /// Labels that every stream must have.
     pub enforced_labels: Vec<String>,
-    /// Labels that the streams of a policy must have besides; `*` is those without a policy.
+    /// Additional required labels per policy. `*` matches streams without a policy.
     pub policy_enforced_labels: BTreeMap<String, Vec<String>>,
-    /// The attributes of OpenTelemetry that become labels or structured metadata, and those that are dropped.
+    /// Which OpenTelemetry attributes become labels, become structured metadata, or are dropped.
     pub otlp_config: OtlpConfig,
-    /// Accepts entries out of order inside of the window.
+    /// Accepts out-of-order entries within the out-of-order window.
     pub unordered_writes: bool,
 
-    /// Most entries a log query may ask for.
+    /// Maximum number of entries that a log query may request.
     pub max_entries_limit_per_query: usize,
-    /// Longest time range of a query, nanoseconds; 0 is no limit.
+    /// Maximum query time range in nanoseconds. 0 means unlimited.
     pub max_query_length: i64,
-    /// Longest time that queries may look back, nanoseconds; 0 is no limit.
+    /// How far back a query may read, in nanoseconds. 0 means unlimited.
     pub max_query_lookback: i64,
-    /// Longest `[range]`, nanoseconds; 0 is no limit.
+    /// Maximum `[range]` interval in nanoseconds. 0 means unlimited.
     pub max_query_range: i64,
-    /// Most series of a metric query's answer.
+    /// Maximum number of series in a metric query result.
     pub max_query_series: usize,
-    /// Most tasks of one query at a time.
+    /// Maximum number of concurrent tasks per query.
     pub max_query_parallelism: usize,
-    /// Most raw bytes one query may read; 0 is no limit.
+    /// Maximum uncompressed bytes that a query may read. 0 means unlimited.
     pub max_query_bytes_read: u64,
-    /// Most raw bytes that a single querier may read for one query; 0 is no limit.
+    /// Maximum uncompressed bytes that a single querier may read for one query. 0 means unlimited.
     pub max_querier_bytes_read: u64,
-    /// Most streams that a selector may match; 0 is no limit.
+    /// Maximum number of streams that a selector may match. 0 means unlimited.
     pub cardinality_limit: usize,
     /// Labels that every selector of a query must have a matcher for.
     pub required_labels: Vec<String>,
-    /// Fewest matchers that every selector of a query must have.
+    /// Minimum number of matchers in every selector of a query.
     pub minimum_labels_number: usize,
-    /// Queries that are refused.
+    /// Queries to reject.
     pub blocked_queries: Vec<BlockedQuery>,
-    /// Longest run of a query, nanoseconds.
+    /// Query timeout in nanoseconds.
     pub query_timeout: i64,
-    /// Lets a query that too few ingesters answer return what there is, with a warning, instead of an error.
+    /// Returns partial results with a warning, instead of an error, when too few ingesters respond.
     pub query_partial_data: bool,
-    /// Length of the pieces that metric range queries are cut into, nanoseconds. Above 0, start and end are aligned
-    /// with the step, as in Loki.
+    /// Split interval for metric range queries, in nanoseconds. If positive, start and end are aligned to the
+    /// step, as in Loki.
     pub split_queries_by_interval: i64,
-    /// Most live tails of the tenant at a time.
+    /// Maximum number of concurrent tail requests.
     pub max_concurrent_tail_requests: usize,
-    /// Most stream matchers of a query.
+    /// Maximum number of stream matchers per query.
     pub max_streams_matchers_per_query: usize,
-    /// Serves index/volume.
+    /// Enables the `index/volume` endpoints.
     pub volume_enabled: bool,
-    /// Most series of a volume; 0 is no limit.
+    /// Maximum number of series in a volume result. 0 means unlimited.
     pub volume_max_series: usize,
 
-    /// Entries expire this long after their time, nanoseconds; 0 is never.
+    /// Age at which entries expire, in nanoseconds. 0 means never.
     pub retention_period: i64,
-    /// Streams with a retention period of their own.
+    /// Per-stream overrides of `retention_period`.
     pub retention_stream: Vec<StreamRetention>,
-    /// Most stored bytes; the oldest blocks beyond them expire. 0 is no limit.
+    /// Maximum stored bytes. Above it, the oldest blocks expire. 0 means unlimited.
     pub retention_bytes: u64,
-    /// The effect of the tenant's delete requests.
+    /// How the tenant's delete requests are applied.
     pub deletion_mode: DeletionMode,
 
-    /// Most rules of a group; 0 is no limit.
+    /// Maximum number of rules per rule group. 0 means unlimited.
     pub ruler_max_rules_per_rule_group: usize,
-    /// Most groups of rules; 0 is no limit.
+    /// Maximum number of rule groups. 0 means unlimited.
     pub ruler_max_rule_groups_per_tenant: usize,
-    /// The time by which queries of rules look back, so that late logs count, nanoseconds. Groups can name their own.
+    /// Evaluation delay in nanoseconds, so that rule queries include late entries. A rule group can override
+    /// it.
     pub ruler_evaluation_delay_duration: i64,
-    /// The tenant's own receivers of alerts: settings of `ruler` as JSON, empty if it has none.
+    /// Per-tenant Alertmanager settings of `ruler`, as JSON. Empty if not overridden.
     pub ruler_alertmanager_config: String,
-    /// The tenant's own receivers of series: settings of `ruler.remote_write.clients` as JSON, empty if it has none.
+    /// Per-tenant `ruler.remote_write.clients` settings, as JSON. Empty if not overridden.
     pub ruler_remote_write_config: String,
-    /// Does not write the series of the tenant's rules.
+    /// Disables remote write for the tenant's rules.
     pub ruler_remote_write_disabled: bool,
 
-    /// The limits that drilldown-limits shows to users.
+    /// Names of the limits that the `drilldown-limits` endpoint exposes.
     pub tenant_limits_allow_publish: Vec<String>,
 
-    /// Refuses what Loki refuses (selectors that match everything, log queries with a trailing range), in its words,
-    /// and rounds volumes as Loki does: to KiB for each stream of a block or segment, so that small streams have none.
+    /// Strict Loki compatibility. Rejects the queries that Loki rejects (match-all selectors, log queries
+    /// with a trailing range) with Loki's messages. Also rounds volumes to KiB per stream and block or
+    /// segment, so small streams report zero bytes.
     pub loki_strict: bool,
 }
 
@@ -283,31 +288,32 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the most label names of a stream that are read. With a few more than `max_label_names_per_series` a stream is
-    /// refused with its names; with many more, nobody reads on.
-    pub fn label_names_read_max(&self) -> usize {
+    /// Returns the number of label names after which parsing a stream's labels stops. The margin over
+    /// `max_label_names_per_series` lets the rejection message list the labels of a stream that is only
+    /// moderately over the limit.
+    pub fn max_parsed_label_names(&self) -> usize {
         self.max_label_names_per_series.saturating_mul(2).saturating_add(1000)
     }
 
-    /// Returns the limits for queries that hold for both: of two limits the smaller, where 0 is none.
+    /// Combines the query limits of two tenants, taking the stricter value of each. 0 counts as unlimited.
     #[must_use]
-    pub fn tightest(mut self, other: &Limits) -> Limits {
-        fn smaller<T: Copy + Ord + Default>(a: &mut T, b: T) {
+    pub fn strictest(mut self, other: &Limits) -> Limits {
+        fn tighten<T: Copy + Ord + Default>(a: &mut T, b: T) {
             if b > T::default() && (*a <= T::default() || b < *a) {
                 *a = b;
             }
         }
-        smaller(&mut self.max_entries_limit_per_query, other.max_entries_limit_per_query);
-        smaller(&mut self.max_query_length, other.max_query_length);
-        smaller(&mut self.max_query_lookback, other.max_query_lookback);
-        smaller(&mut self.max_query_range, other.max_query_range);
-        smaller(&mut self.max_query_series, other.max_query_series);
-        smaller(&mut self.max_query_parallelism, other.max_query_parallelism);
-        smaller(&mut self.max_query_bytes_read, other.max_query_bytes_read);
-        smaller(&mut self.max_querier_bytes_read, other.max_querier_bytes_read);
-        smaller(&mut self.cardinality_limit, other.cardinality_limit);
-        smaller(&mut self.query_timeout, other.query_timeout);
-        smaller(&mut self.max_streams_matchers_per_query, other.max_streams_matchers_per_query);
+        tighten(&mut self.max_entries_limit_per_query, other.max_entries_limit_per_query);
+        tighten(&mut self.max_query_length, other.max_query_length);
+        tighten(&mut self.max_query_lookback, other.max_query_lookback);
+        tighten(&mut self.max_query_range, other.max_query_range);
+        tighten(&mut self.max_query_series, other.max_query_series);
+        tighten(&mut self.max_query_parallelism, other.max_query_parallelism);
+        tighten(&mut self.max_query_bytes_read, other.max_query_bytes_read);
+        tighten(&mut self.max_querier_bytes_read, other.max_querier_bytes_read);
+        tighten(&mut self.cardinality_limit, other.cardinality_limit);
+        tighten(&mut self.query_timeout, other.query_timeout);
+        tighten(&mut self.max_streams_matchers_per_query, other.max_streams_matchers_per_query);
         self.minimum_labels_number = self.minimum_labels_number.max(other.minimum_labels_number);
         for label in &other.required_labels {
             if !self.required_labels.contains(label) {
@@ -322,27 +328,27 @@ impl Limits {
     }
 }
 
-/// Tells the limits of a tenant, which may change while the process runs.
+/// Provides per-tenant limits, which may change at runtime.
 pub trait TenantLimits: Send + Sync + 'static {
-    /// Returns the limits of `tenant` now.
-    fn of(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits>;
+    /// Returns the current limits of `tenant`.
+    fn for_tenant(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits>;
 
-    /// Returns the limits of a query, which may be for several tenants: the tightest of theirs.
-    fn of_query(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits> {
-        let mut parts = tenant.parts().map(|t| self.of(&t));
-        match parts.next() {
-            Some(first) if tenant.is_joined() => {
-                std::sync::Arc::new(parts.fold((*first).clone(), |all, one| all.tightest(&one)))
-            }
+    /// Returns the limits for a query. A multi-tenant query gets the strictest limits of its tenants.
+    fn for_query(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits> {
+        let mut tenant_limits = tenant.tenants().map(|t| self.for_tenant(&t));
+        match tenant_limits.next() {
+            Some(first) if tenant.is_multi_tenant() => std::sync::Arc::new(
+                tenant_limits.fold((*first).clone(), |merged, limits| merged.strictest(&limits)),
+            ),
             Some(only) => only,
-            None => self.of(tenant),
+            None => self.for_tenant(tenant),
         }
     }
 }
 
-/// Every tenant has the same limits.
+/// Applies the same limits to every tenant.
 impl TenantLimits for std::sync::Arc<Limits> {
-    fn of(&self, _: &crate::TenantId) -> std::sync::Arc<Limits> {
+    fn for_tenant(&self, _: &crate::TenantId) -> std::sync::Arc<Limits> {
         self.clone()
     }
 }
@@ -352,12 +358,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smaller_limit_holds_and_0_is_none() {
+    fn strictest_takes_minimum_and_treats_zero_as_unlimited() {
         let a = Limits { max_query_series: 0, max_query_lookback: 5, ..Limits::default() };
         let b = Limits { max_query_series: 9, max_query_lookback: 0, query_timeout: 1, ..Limits::default() };
         let c = Limits { required_labels: vec!["x".into()], minimum_labels_number: 2, ..Limits::default() };
-        let all = a.tightest(&b).tightest(&c);
-        assert_eq!((all.max_query_series, all.max_query_lookback, all.query_timeout), (9, 5, 1));
-        assert_eq!((all.minimum_labels_number, all.required_labels), (2, vec!["x".to_owned()]));
+        let merged = a.strictest(&b).strictest(&c);
+        assert_eq!((merged.max_query_series, merged.max_query_lookback, merged.query_timeout), (9, 5, 1));
+        assert_eq!((merged.minimum_labels_number, merged.required_labels), (2, vec!["x".to_owned()]));
     }
 }

@@ -1,132 +1,137 @@
-//! The fields of structured lines, for queries that look at nothing else of a line.
+//! Fields extracted from structured lines, and the projection that lets a query read field columns instead of
+//! lines.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::LabelCondition;
 
-/// The form of a line, as far as its fields can be known without it.
+/// The format of a line, which determines whether its extracted fields can replace it in a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum LineForm {
+pub enum LineFormat {
     /// A JSON object.
     Json = 0,
-    /// Pairs of logfmt.
+    /// logfmt pairs.
     Logfmt = 1,
-    /// No JSON object. Of its pairs nothing is known.
+    /// Not a JSON object. It may or may not contain logfmt pairs.
     Text = 2,
-    /// Nothing is known: the line has to be read.
+    /// Not classified, so the line itself must be read.
     Unknown = 3,
 }
 
-impl LineForm {
-    /// Returns the form with this number.
-    pub fn of_number(number: u8) -> Option<Self> {
-        [Self::Json, Self::Logfmt, Self::Text, Self::Unknown].get(usize::from(number)).copied()
+impl LineFormat {
+    /// Returns the format with this discriminant, if any.
+    pub fn from_u8(value: u8) -> Option<Self> {
+        [Self::Json, Self::Logfmt, Self::Text, Self::Unknown].get(usize::from(value)).copied()
     }
 }
 
-/// Finds the fields of lines, as the stages of queries do.
+/// Extracts fields from lines with the same semantics as the LogQL parser stages.
 pub trait FieldReader: Send {
-    /// Calls `each` with the name and the value of each field of a line; there is no value if it is one that can't be kept. `each`
-    /// returns false if it does not want to be called for a field of this name any more. Returns the form of the line. If it is not
-    /// [`LineForm::Json`] or [`LineForm::Logfmt`], the calls do not count.
-    fn read(&mut self, line: &[u8], each: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineForm;
+    /// Calls `visit` with the name and value of each field, and returns the line's format.
+    ///
+    /// The value is `None` if it cannot be stored in a field column. `visit` returns `false` to skip all
+    /// future fields with that name. Unless the format is [`LineFormat::Json`] or [`LineFormat::Logfmt`], the
+    /// caller must discard the visited fields.
+    fn read(&mut self, line: &[u8], visit: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineFormat;
 
-    /// Returns true if the reader has met so many names that it can read no other line. Its owner then goes on with a new one.
+    /// Returns `true` if the reader's name table is full. The caller must then continue with a new reader.
     fn is_full(&self) -> bool {
         false
     }
 }
 
-/// Makes readers of fields.
+/// Creates [`FieldReader`]s.
 #[derive(Clone, Copy)]
-pub struct FieldReaders(pub fn() -> Box<dyn FieldReader>);
+pub struct FieldReaderFactory(pub fn() -> Box<dyn FieldReader>);
 
-impl fmt::Debug for FieldReaders {
+impl fmt::Debug for FieldReaderFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FieldReaders")
+        f.write_str("FieldReaderFactory")
     }
 }
 
-/// The fields that a query looks at, and nothing else of a line.
+/// The fields that a query reads, when it needs nothing else from the line.
 #[derive(Clone, Debug)]
-pub struct FieldNeeds {
-    /// The form of the lines that have such fields for the query: JSON or logfmt.
-    pub form: LineForm,
-    /// The fields.
-    pub names: Arc<[FieldNeed]>,
-    /// One of these fields of which only the value matters to the query, as of the one that `unwrap` names. Most such fields have many
-    /// values, so it is told apart from the sets of the others.
+pub struct FieldProjection {
+    /// The format that the query's parser expects: JSON or logfmt.
+    pub format: LineFormat,
+    /// The projected fields.
+    pub names: Arc<[ProjectedField]>,
+    /// A projected field that is used only as the sample value, such as the argument of `unwrap`. It usually
+    /// has high cardinality, so it gets its own column and is excluded from the field sets.
     pub sample: Option<String>,
-    /// Conditions on values of these fields. Where a value does not fulfil them, the order of the fields in the line matters, which nobody
-    /// knows without the line.
-    pub order_matters_unless: Arc<[LabelCondition]>,
+    /// Conditions on field values. If a value violates one, the result depends on the order of the fields in
+    /// the line. Field columns do not store that order, so the line must be read.
+    pub order_guards: Arc<[LabelCondition]>,
 }
 
-impl FieldNeeds {
-    /// Returns true if the order of fields matters in lines with this value of a field.
-    pub fn order_matters(&self, name: &str, value: &str) -> bool {
-        self.order_matters_unless.iter().any(|condition| condition.name() == name && !condition.passes(value))
+impl FieldProjection {
+    /// Returns `true` if field order affects the result for lines in which the field `name` has this value.
+    pub fn is_order_sensitive(&self, name: &str, value: &str) -> bool {
+        self.order_guards.iter().any(|condition| condition.name() == name && !condition.matches(value))
     }
 
-    /// Returns true if known fields tell all that the query needs of a line with the form of this number.
-    pub fn can_tell(&self, form: u8) -> bool {
-        match LineForm::of_number(form) {
-            Some(LineForm::Unknown) | None => false,
-            // A line that is no object has no fields for `json`, whatever else it is.
-            Some(form) => form == self.form || self.form == LineForm::Json,
+    /// Returns `true` if extracted fields suffice to evaluate the query on a line with this [`LineFormat`]
+    /// discriminant.
+    pub fn covers_format(&self, format: u8) -> bool {
+        match LineFormat::from_u8(format) {
+            Some(LineFormat::Unknown) | None => false,
+            // The `json` parser extracts no fields from any line that is not a JSON object.
+            Some(format) => format == self.format || self.format == LineFormat::Json,
         }
     }
 }
 
-/// A field that a query looks at.
+/// A field in a [`FieldProjection`].
 #[derive(Clone, Debug)]
-pub struct FieldNeed {
+pub struct ProjectedField {
     /// The name of the field.
     pub name: String,
-    /// True if the query looks at the field also where the stream has a label of this name.
-    pub beside_label: bool,
-    /// A condition on the value. The query drops all entries that do not fulfil it, unless a label of the stream or structured metadata
-    /// has the name of the field. Entries without the field are not concerned.
+    /// Whether the query reads the field even if a stream label with the same name shadows it.
+    pub read_if_shadowed: bool,
+    /// A pushed-down filter on the value. The query drops entries that fail it, unless a stream label or
+    /// structured metadata shadows the field. Entries without the field are unaffected.
     pub condition: Option<LabelCondition>,
 }
 
-/// What is known of a line without reading it.
+/// A line's format and projected fields, available without reading the line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KnownFields {
-    /// The form of the line.
-    pub form: LineForm,
-    /// Names and values of the fields that the query looks at, if the form has fields for it. Unlike labels, they may be empty.
+pub struct ExtractedFields {
+    /// The format of the line.
+    pub format: LineFormat,
+    /// Names and values of the projected fields, if the query's parser accepts the format. Unlike label
+    /// values, field values may be empty.
     pub fields: Vec<(String, String)>,
 }
 
-/// Sets of fields that rows have, by number.
+/// A dictionary of field sets, indexed by ID.
 pub trait FieldSets: fmt::Debug {
-    /// Returns a set.
-    fn get(&self, number: u16) -> KnownFields;
+    /// Returns the set with this ID.
+    fn get(&self, id: u16) -> ExtractedFields;
 }
 
-impl FieldSets for Vec<KnownFields> {
-    fn get(&self, number: u16) -> KnownFields {
-        self[usize::from(number)].clone()
+impl FieldSets for Vec<ExtractedFields> {
+    fn get(&self, id: u16) -> ExtractedFields {
+        self[usize::from(id)].clone()
     }
 }
 
-impl KnownFields {
+impl ExtractedFields {
     /// Adds a field.
     pub fn add(&mut self, name: &str, value: &str) {
         self.fields.push((name.to_owned(), value.to_owned()));
     }
 }
 
-/// The values of one field, by number from 1 on.
+/// A dictionary of one field's values. IDs start at 1.
 pub trait FieldValues: fmt::Debug {
-    /// Returns the number of different values.
+    /// Returns the number of distinct values.
     fn count(&self) -> usize;
 
-    /// Returns a value; `None` for the number 0, which stands for no value.
-    fn get(&self, number: u16) -> Option<&str>;
+    /// Returns the value with this ID, or `None` for ID 0 (null).
+    fn get(&self, id: u16) -> Option<&str>;
 }
 
 impl FieldValues for Vec<String> {
@@ -134,31 +139,31 @@ impl FieldValues for Vec<String> {
         self.len()
     }
 
-    fn get(&self, number: u16) -> Option<&str> {
-        self[..].get(usize::from(number.checked_sub(1)?)).map(String::as_str)
+    fn get(&self, id: u16) -> Option<&str> {
+        self[..].get(usize::from(id.checked_sub(1)?)).map(String::as_str)
     }
 }
 
-/// The field of some rows that is told apart from their sets of fields.
+/// The dictionary-encoded column of the [sample field](FieldProjection::sample).
 #[derive(Clone, Copy, Debug)]
 pub struct SampleColumn<'a> {
-    /// The different values.
+    /// The distinct values.
     pub values: &'a dyn FieldValues,
-    /// For each row the number of its value, or 0 if it has none.
-    pub numbers: &'a [u16],
+    /// Each row's value ID, or 0 if the row has no value.
+    pub ids: &'a [u16],
 }
 
-/// The known fields of some rows.
+/// The dictionary-encoded fields of a run of rows.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldColumns<'a> {
-    /// Different sets of fields that rows have.
+    /// The distinct field sets.
     pub sets: &'a dyn FieldSets,
-    /// For each row the number of its set.
-    pub numbers: &'a [u16],
-    /// The number that stands for the sets of all rows that the query drops by the [condition](FieldNeed::condition) on a field.
+    /// Each row's set ID.
+    pub ids: &'a [u16],
+    /// The set ID assigned to all rows that fail a field's [condition](ProjectedField::condition).
     pub dropped: Option<u16>,
-    /// The field that [`FieldNeeds::sample`] names, if any row has it.
+    /// The column of [`FieldProjection::sample`], if any row has that field.
     pub sample: Option<SampleColumn<'a>>,
-    /// A number that changes with the sets and the values.
+    /// Dictionary version. Changes whenever the sets or values change.
     pub epoch: u64,
 }

@@ -1,7 +1,10 @@
-//! Line filters in the form that storage and ingesters apply them.
+//! Line filter predicates, pushed down to storage and ingesters.
 //!
-//! `logql` turns the leading line filters of a query into a [`LinePredicate`]. Whoever holds lines applies it as early
-//! as possible: to the line index of a block, to whole pages, to single lines.
+//! `skald-logql` compiles a query's leading line filters into a [`LinePredicate`]. Scans apply it as early as
+//! possible: first to a block's line index, then to entire pages, and finally to individual lines.
+//!
+//! Pruning uses required literals in conjunctive normal form. A *clause* is a list of literals, and a
+//! matching line contains at least one literal from every clause.
 
 use memchr::memmem::Finder;
 
@@ -18,31 +21,31 @@ pub enum LineFilter {
     Matches(LineRegex),
     /// The expression matches nowhere in the line (`!~`).
     NotMatches(LineRegex),
-    /// At least one of the conditions holds (`or` chains).
+    /// At least one of the filters matches (`or` chains).
     Any(Vec<LineFilter>),
-    /// A condition that only its owner can decide, such as `ip()` or a pattern. Storage gives it every line that is
-    /// left after the other conditions.
+    /// An opaque filter such as `ip()` or a pattern. Storage evaluates it on every line that passes the other
+    /// filters.
     Custom(std::sync::Arc<dyn CustomFilter>),
 }
 
-/// A condition on lines that another crate defines.
+/// A line filter implemented by another crate.
 pub trait CustomFilter: std::fmt::Debug + Send + Sync {
-    /// Returns true if the line passes.
+    /// Returns `true` if the line matches.
     fn matches(&self, line: &[u8]) -> bool;
 }
 
-/// A literal with its prepared searcher.
+/// A literal with a precompiled substring searcher.
 #[derive(Clone, Debug)]
 pub struct Needle {
     finder: Finder<'static>,
 }
 
 impl Needle {
-    /// Prepares a search for `bytes`.
+    /// Builds a searcher for `bytes`.
     pub fn new(bytes: &[u8]) -> Self {
         Self { finder: Finder::new(bytes).into_owned() }
     }
-    /// Returns the bytes to look for.
+    /// Returns the literal.
     pub fn bytes(&self) -> &[u8] {
         self.finder.needle()
     }
@@ -52,36 +55,36 @@ impl Needle {
     }
 }
 
-/// A regular expression of a line filter with the literals that any match must contain.
+/// A line filter's regular expression, with the literals that any match must contain.
 #[derive(Clone, Debug)]
 pub struct LineRegex {
     /// The compiled expression.
     pub regex: Regex,
-    /// Clauses that every matching line satisfies: of each inner list at least one literal occurs in the line,
-    /// byte for byte. Empty when nothing is known.
+    /// Clauses of case-sensitive literals. A matching line contains at least one literal from each clause.
+    /// Empty if no literals could be extracted.
     pub required: Vec<Vec<Needle>>,
-    /// Clauses for an expression that ignores letter case. The literals are in small letters, and of each inner list at
-    /// least one occurs in the line once its ASCII letters are made small.
+    /// Clauses of lowercase literals, for case-insensitive expressions. After ASCII lowercasing, a matching
+    /// line contains at least one literal from each clause.
     pub folded: Vec<Vec<Box<[u8]>>>,
 }
 
-/// A text that occurs in a line.
+/// A literal in a clause, used to probe the line index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clue<'a> {
-    /// The text; in small letters if it is folded.
+pub struct RequiredLiteral<'a> {
+    /// The literal's bytes, in lowercase if `folded` is set.
     pub text: &'a [u8],
-    /// The text occurs only once the line's ASCII letters are made small.
+    /// Whether the literal is matched against the ASCII-lowercased line.
     pub folded: bool,
 }
 
-impl<'a> Clue<'a> {
+impl<'a> RequiredLiteral<'a> {
     fn exact(needle: &'a Needle) -> Self {
         Self { text: needle.bytes(), folded: false }
     }
 }
 
 impl LineFilter {
-    /// Returns true if a line passes.
+    /// Returns `true` if the line matches.
     pub fn matches(&self, line: &[u8]) -> bool {
         match self {
             LineFilter::Contains(n) => n.finder.find(line).is_some(),
@@ -93,78 +96,85 @@ impl LineFilter {
         }
     }
 
-    /// Returns the clauses of texts that every passing line satisfies, for a search that ignores case.
-    fn clues(&self) -> Vec<Vec<Clue<'_>>> {
+    /// Returns the clauses that every matching line satisfies, including case-folded ones.
+    fn required_literals(&self) -> Vec<Vec<RequiredLiteral<'_>>> {
         match self {
             LineFilter::Matches(r) => {
-                let exact = r.required.iter().map(|c| c.iter().map(Clue::exact).collect());
-                let small =
-                    r.folded.iter().map(|c| c.iter().map(|t| Clue { text: t, folded: true }).collect());
-                exact.chain(small).collect()
+                let exact = r.required.iter().map(|c| c.iter().map(RequiredLiteral::exact).collect());
+                let folded = r
+                    .folded
+                    .iter()
+                    .map(|c| c.iter().map(|t| RequiredLiteral { text: t, folded: true }).collect());
+                exact.chain(folded).collect()
             }
-            LineFilter::Any(any) => {
-                one_of_each(any.iter().map(|f| {
-                    f.clues().into_iter().max_by_key(|c| c.iter().map(|clue| clue.text.len()).min())
-                }))
-            }
-            _ => self.required().iter().map(|c| c.iter().copied().map(Clue::exact).collect()).collect(),
+            LineFilter::Any(any) => union_clauses(any.iter().map(|f| {
+                f.required_literals()
+                    .into_iter()
+                    .max_by_key(|c| c.iter().map(|literal| literal.text.len()).min())
+            })),
+            _ => self
+                .required_needles()
+                .iter()
+                .map(|c| c.iter().copied().map(RequiredLiteral::exact).collect())
+                .collect(),
         }
     }
 
-    /// Returns the clauses of literals that every passing line satisfies; see [`LineRegex::required`].
-    fn required(&self) -> Vec<Vec<&Needle>> {
+    /// Returns the case-sensitive clauses that every matching line satisfies; see [`LineRegex::required`].
+    fn required_needles(&self) -> Vec<Vec<&Needle>> {
         match self {
             LineFilter::Contains(n) if !n.bytes().is_empty() => vec![vec![n]],
             LineFilter::Matches(r) => r.required.iter().map(|c| c.iter().collect()).collect(),
-            LineFilter::Any(any) => {
-                one_of_each(any.iter().map(|f| f.required().into_iter().max_by_key(|c| clause_strength(c))))
-            }
+            LineFilter::Any(any) => union_clauses(
+                any.iter().map(|f| f.required_needles().into_iter().max_by_key(|c| clause_selectivity(c))),
+            ),
             _ => vec![],
         }
     }
 }
 
-/// Joins one clause of each alternative to a clause of the whole. If an alternative has none, nothing is known.
-fn one_of_each<T>(strongest: impl Iterator<Item = Option<Vec<T>>>) -> Vec<Vec<T>> {
-    let clauses: Option<Vec<Vec<T>>> = strongest.collect();
+/// Merges one clause per `or` alternative into a single clause. Returns no clause if any alternative has
+/// none.
+fn union_clauses<T>(alternatives: impl Iterator<Item = Option<Vec<T>>>) -> Vec<Vec<T>> {
+    let clauses: Option<Vec<Vec<T>>> = alternatives.collect();
     clauses.map_or_else(Vec::new, |c| vec![c.into_iter().flatten().collect()])
 }
 
-/// Conditions on a line that must all hold. The empty predicate passes every line.
+/// A conjunction of line filters. The empty predicate matches every line.
 #[derive(Clone, Debug, Default)]
 pub struct LinePredicate {
-    /// The conditions in the order they were written.
+    /// The filters, in query order.
     pub all: Vec<LineFilter>,
 }
 
 impl LinePredicate {
-    /// Returns true if a line passes.
+    /// Returns `true` if the line matches all filters.
     pub fn matches(&self, line: &[u8]) -> bool {
         self.all.iter().all(|f| f.matches(line))
     }
 
-    /// Returns true if every line passes.
+    /// Returns `true` if the predicate has only empty `|=` filters, and so matches every line.
     pub fn is_trivial(&self) -> bool {
         self.all.iter().all(|f| matches!(f, LineFilter::Contains(n) if n.bytes().is_empty()))
     }
 
-    /// Returns the clauses of texts that every passing line satisfies: of each clause at least one occurs. More than
-    /// [`LinePredicate::required`] gives, which is for searching.
-    pub fn clues(&self) -> Vec<Vec<Clue<'_>>> {
-        self.all.iter().flat_map(LineFilter::clues).collect()
+    /// Returns the clauses that every matching line satisfies, for index pruning. Unlike
+    /// [`LinePredicate::required_needles`], this includes case-folded literals.
+    pub fn required_literals(&self) -> Vec<Vec<RequiredLiteral<'_>>> {
+        self.all.iter().flat_map(LineFilter::required_literals).collect()
     }
 
-    /// Returns the clauses of literals that every passing line satisfies: of each clause at least one literal occurs.
-    /// Strongest clause first, so its literals are the ones to search a page for.
-    pub fn required(&self) -> Vec<Vec<&Needle>> {
-        let mut clauses: Vec<_> = self.all.iter().flat_map(LineFilter::required).collect();
-        clauses.sort_by_key(|c| std::cmp::Reverse(clause_strength(c)));
+    /// Returns the case-sensitive clauses that every matching line satisfies. The most selective clause comes
+    /// first, and is the best one to search a page for.
+    pub fn required_needles(&self) -> Vec<Vec<&Needle>> {
+        let mut clauses: Vec<_> = self.all.iter().flat_map(LineFilter::required_needles).collect();
+        clauses.sort_by_key(|c| std::cmp::Reverse(clause_selectivity(c)));
         clauses
     }
 }
 
-/// Returns the strength of a clause: the length of its shortest literal; of equal ones fewer alternatives are better.
-fn clause_strength(clause: &[&Needle]) -> (usize, std::cmp::Reverse<usize>) {
+/// Ranks a clause by the length of its shortest literal. Ties go to the clause with fewer alternatives.
+fn clause_selectivity(clause: &[&Needle]) -> (usize, std::cmp::Reverse<usize>) {
     (clause.iter().map(|n| n.bytes().len()).min().unwrap_or(0), std::cmp::Reverse(clause.len()))
 }
 
@@ -177,24 +187,24 @@ mod tests {
     }
 
     #[test]
-    fn or_chains_need_one_literal_of_each_alternative() {
+    fn or_chain_requires_literal_in_every_alternative() {
         let p = LinePredicate { all: vec![LineFilter::Any(vec![contains("ab"), contains("cde")])] };
-        let required = p.required();
+        let required = p.required_needles();
         assert_eq!(required.len(), 1);
         assert_eq!(required[0].iter().map(|n| n.bytes()).collect::<Vec<_>>(), [&b"ab"[..], b"cde"]);
         assert!(p.matches(b"xcdex") && !p.matches(b"xcd"));
         let p = LinePredicate {
             all: vec![LineFilter::Any(vec![contains("ab"), LineFilter::NotContains(Needle::new(b"x"))])],
         };
-        assert!(p.required().is_empty());
+        assert!(p.required_needles().is_empty());
     }
 
     #[test]
-    fn the_strongest_clause_comes_first() {
+    fn sorts_most_selective_clause_first() {
         let p = LinePredicate {
             all: vec![contains("ab"), contains("abcdef"), LineFilter::NotContains(Needle::new(b"z"))],
         };
-        assert_eq!(p.required()[0][0].bytes(), b"abcdef");
+        assert_eq!(p.required_needles()[0][0].bytes(), b"abcdef");
         assert!(!LinePredicate::default().matches(b"") || LinePredicate::default().is_trivial());
     }
 }

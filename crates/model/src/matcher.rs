@@ -19,7 +19,7 @@ pub enum MatchOp {
 }
 
 impl MatchOp {
-    /// Returns the operator as written.
+    /// Returns the operator's LogQL syntax.
     pub fn as_str(self) -> &'static str {
         match self {
             MatchOp::Equal => "=",
@@ -29,34 +29,45 @@ impl MatchOp {
         }
     }
 
-    /// Returns the operator that is written `text`.
-    pub fn find(text: &str) -> Option<Self> {
+    /// Parses an operator. The inverse of [`MatchOp::as_str`].
+    pub fn parse(text: &str) -> Option<Self> {
         [MatchOp::Equal, MatchOp::NotEqual, MatchOp::Match, MatchOp::NotMatch]
             .into_iter()
             .find(|op| op.as_str() == text)
     }
 }
 
-/// One label matcher. A label that is not there has the empty value.
+/// A label matcher. A missing label is treated as empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Matcher {
     /// Label name.
     pub name: Box<str>,
     /// Operator.
     pub op: MatchOp,
-    /// Value or expression as written.
+    /// The literal value or the regex source.
     pub value: Box<str>,
     regex: Option<Regex>,
 }
 
 impl Matcher {
-    /// Returns a matcher. Fails with the reason of the regex engine if `value` is not a valid expression.
+    /// Creates a matcher.
+    ///
+    /// # Errors
+    /// Fails if `op` is a regex operator and `value` is not a valid regular expression.
     pub fn new(name: &str, op: MatchOp, value: &str) -> Result<Self, String> {
         Self::compile(name, op, || Regex::new(value, Mode::Anchored), value)
     }
 
-    /// Returns a matcher of a query, whose expressions share `budget`; see [`Matcher::new`].
-    pub fn within(name: &str, op: MatchOp, value: &str, budget: &mut RegexBudget) -> Result<Self, String> {
+    /// Creates a matcher and charges its regex to the query's `budget`.
+    ///
+    /// # Errors
+    /// Fails like [`Matcher::new`], or if the budget is exceeded.
+    pub fn with_budget(
+        name: &str,
+        op: MatchOp,
+        value: &str,
+        budget: &mut RegexBudget,
+    ) -> Result<Self, String> {
         Self::compile(name, op, || budget.compile(value, Mode::Anchored), value)
     }
 
@@ -73,7 +84,7 @@ impl Matcher {
         Ok(Self { name: name.into(), op, value: value.into(), regex })
     }
 
-    /// Returns true if a label with `value` passes; `""` stands for a missing label.
+    /// Returns `true` if `value` matches. Pass `""` for a missing label.
     pub fn matches(&self, value: &str) -> bool {
         match (&self.regex, self.op) {
             (Some(r), MatchOp::Match) => r.is_match(value.as_bytes()),
@@ -83,7 +94,7 @@ impl Matcher {
         }
     }
 
-    /// Returns true if a stream without the label passes.
+    /// Returns `true` if a stream without the label matches.
     pub fn matches_empty(&self) -> bool {
         self.matches("")
     }
@@ -96,15 +107,15 @@ impl fmt::Display for Matcher {
     }
 }
 
-/// Matchers that must all pass. The empty selector passes every stream.
+/// A conjunction of label matchers. The empty selector matches every stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selector {
-    /// The matchers in the order they were written.
+    /// The matchers, in source order.
     pub matchers: Vec<Matcher>,
 }
 
 impl Selector {
-    /// Returns true if a stream with `labels` passes.
+    /// Returns `true` if `labels` satisfies all matchers.
     pub fn matches(&self, labels: LabelsRef<'_>) -> bool {
         self.matchers.iter().all(|m| m.matches(labels.get(&m.name).unwrap_or("")))
     }
@@ -129,13 +140,13 @@ mod tests {
     use crate::Labels;
 
     #[track_caller]
-    fn check(op: MatchOp, pattern: &str, value: &str, passes: bool) {
+    fn check(op: MatchOp, pattern: &str, value: &str, expected: bool) {
         let m = Matcher::new("a", op, pattern).unwrap();
-        assert_eq!(m.matches(value), passes, "{m} on {value:?}");
+        assert_eq!(m.matches(value), expected, "{m} on {value:?}");
     }
 
     #[test]
-    fn four_operators() {
+    fn evaluates_all_operators() {
         check(MatchOp::Equal, "x", "x", true);
         check(MatchOp::Equal, "", "", true);
         check(MatchOp::NotEqual, "x", "", true);
@@ -147,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_label_is_empty() {
+    fn treats_missing_label_as_empty() {
         let s = Selector { matchers: vec![Matcher::new("b", MatchOp::Equal, "").unwrap()] };
         assert!(s.matches(Labels::from_pairs([("a", "1")]).as_ref()));
         assert!(!s.matches(Labels::from_pairs([("b", "1")]).as_ref()));

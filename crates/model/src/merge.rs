@@ -1,14 +1,14 @@
-//! Joins the entries of several sources into one answer: in order of time, each entry once, no more than the limit.
+//! Merges log entries from multiple sources: sorts by timestamp, deduplicates, and applies the limit.
 
 use std::collections::HashSet;
 
 use crate::result::LogEntry;
 use crate::time::{Direction, TimeRange, Timestamp};
 
-/// Collects the first `limit` entries in one direction.
+/// Collects the first `limit` entries in the query direction.
 ///
-/// Every source hands in the first `limit` entries that it has, so the first `limit` of the union are among them.
-/// Entries are one if stream, timestamp and identity are equal, however many sources hold a copy.
+/// Each source supplies its own first `limit` entries, so their union contains the global first `limit`.
+/// Entries with the same stream, timestamp and identity hash are deduplicated.
 #[derive(Debug)]
 pub struct LogMerger {
     direction: Direction,
@@ -18,20 +18,20 @@ pub struct LogMerger {
 }
 
 impl LogMerger {
-    /// Returns an empty answer of at most `limit` entries.
+    /// Creates a merger that retains at most `limit` entries.
     pub fn new(direction: Direction, limit: usize) -> Self {
         Self { direction, limit, entries: Vec::new(), duplicates: 0 }
     }
 
-    /// Adds the entries of one source. Entries of one stream and time keep their order.
+    /// Adds the entries of one source. Entries with the same stream and timestamp keep their order.
     pub fn add(&mut self, entries: Vec<LogEntry>) {
         if entries.is_empty() {
             return;
         }
         self.entries.extend(entries);
         let direction = self.direction;
-        // The sort is stable, so ties inside a stream keep their order; across streams the labels decide, so that
-        // pages of one answer do not depend on which source came first.
+        // The sort is stable, so ties within a stream keep their order. Ties across streams are broken by
+        // labels, so pagination does not depend on the order in which sources respond.
         self.entries.sort_by(|a, b| {
             let time = a.timestamp.cmp(&b.timestamp);
             let time = if direction == Direction::Backward { time.reverse() } else { time };
@@ -40,8 +40,8 @@ impl LogMerger {
         let before = self.entries.len();
         let mut seen = HashSet::new();
         let mut time = None;
-        self.entries.dedup_by(|b, a| same(a, b));
-        // Copies need not be neighbours where several entries of a stream share one time.
+        self.entries.dedup_by(|b, a| is_duplicate(a, b));
+        // Duplicates may not be adjacent if several entries of a stream have the same timestamp.
         self.entries.retain(|e| {
             if time != Some(e.timestamp) {
                 time = Some(e.timestamp);
@@ -53,38 +53,38 @@ impl LogMerger {
         self.entries.truncate(self.limit);
     }
 
-    /// Returns the part of `range` in which an entry can still change the answer.
-    pub fn open_range(&self, range: TimeRange) -> TimeRange {
-        match (self.cut_off(), self.direction) {
+    /// Narrows `range` to the timestamps at which a new entry could still change the result.
+    pub fn remaining_range(&self, range: TimeRange) -> TimeRange {
+        match (self.cutoff(), self.direction) {
             (None, _) => range,
             (Some(t), Direction::Backward) => TimeRange::new(range.start.max(t), range.end),
             (Some(t), Direction::Forward) => TimeRange::new(range.start, range.end.min(t.saturating_add(1))),
         }
     }
 
-    /// Returns the time of the last entry of a full answer.
-    fn cut_off(&self) -> Option<Timestamp> {
+    /// Returns the timestamp of the last entry once the limit is reached.
+    fn cutoff(&self) -> Option<Timestamp> {
         (self.entries.len() >= self.limit).then(|| self.entries.last().map(|e| e.timestamp)).flatten()
     }
 
-    /// Returns true if the answer has reached its limit.
+    /// Returns `true` if the limit is reached.
     pub fn is_full(&self) -> bool {
         self.entries.len() >= self.limit
     }
 
-    /// Returns the bytes of memory that the entries so far take, roughly.
+    /// Returns the approximate memory size of the retained entries, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.entries.iter().map(LogEntry::memory_bytes).sum()
     }
 
-    /// Returns the answer and the number of copies that were left out.
+    /// Returns the merged entries and the number of duplicates dropped.
     pub fn finish(self) -> (Vec<LogEntry>, u64) {
         (self.entries, self.duplicates)
     }
 }
 
-/// Returns the number of entries that a page has: the first `limit`, and all others that have the time of the last of these.
-/// `entries` are in order of time.
+/// Returns the length of a result page: the first `limit` entries, plus any that tie with the last one's
+/// timestamp. `entries` must be sorted by timestamp.
 pub fn page_length(entries: &[LogEntry], limit: usize) -> usize {
     let Some(last) = limit.checked_sub(1).and_then(|last| entries.get(last)) else {
         return entries.len().min(limit);
@@ -92,7 +92,7 @@ pub fn page_length(entries: &[LogEntry], limit: usize) -> usize {
     limit + entries[limit..].iter().take_while(|e| e.timestamp == last.timestamp).count()
 }
 
-fn same(a: &LogEntry, b: &LogEntry) -> bool {
+fn is_duplicate(a: &LogEntry, b: &LogEntry) -> bool {
     a.timestamp == b.timestamp && a.stream == b.stream && a.identity == b.identity
 }
 
@@ -114,7 +114,7 @@ mod tests {
             line: vec![line].into(),
             labels: Arc::new(labels),
             stream: StreamId(stream),
-            identity: EntryHash::of(timestamp, &[line], LabelsRef::EMPTY),
+            identity: EntryHash::new(timestamp, &[line], LabelsRef::EMPTY),
         }
     }
 
@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_split_into_sources_gives_the_same_answer(
+        fn result_is_independent_of_source_split(
             all in proptest::collection::btree_set((0i64..6, 0u64..3, 0u8..3), 0..40),
             sources in proptest::collection::vec(proptest::collection::vec(any::<prop::sample::Index>(), 0..60), 0..5),
             limit in 1usize..20, backward in any::<bool>(),
@@ -132,9 +132,9 @@ mod tests {
             let direction = if backward { Direction::Backward } else { Direction::Forward };
             let all: Vec<_> = all.into_iter().collect();
             let entries = |keys: &[(i64, u64, u8)]| keys.iter().map(|k| entry(k.1, k.0, k.2)).collect::<Vec<_>>();
-            let mut whole = LogMerger::new(direction, limit);
-            whole.add(entries(&all));
-            let whole: Vec<_> = whole.finish().0.iter().map(|e| (e.timestamp, e.stream)).collect();
+            let mut expected = LogMerger::new(direction, limit);
+            expected.add(entries(&all));
+            let expected: Vec<_> = expected.finish().0.iter().map(|e| (e.timestamp, e.stream)).collect();
 
             let mut merged = LogMerger::new(direction, limit);
             merged.add(entries(&all[..all.len() / 2]));
@@ -146,7 +146,7 @@ mod tests {
             }
             merged.add(entries(&all[all.len() / 2..]));
             let got = merged.finish().0;
-            prop_assert_eq!(got.iter().map(|e| (e.timestamp, e.stream)).collect::<Vec<_>>(), whole);
+            prop_assert_eq!(got.iter().map(|e| (e.timestamp, e.stream)).collect::<Vec<_>>(), expected);
             let mut keys: Vec<_> = got.iter().map(key).collect();
             keys.sort();
             keys.dedup();

@@ -1,82 +1,87 @@
-//! Regular expressions in Go's RE2 syntax, as LogQL has them, on the `regex-automata` engine.
+//! Regular expressions in Go's RE2 syntax, as used by LogQL, on the `regex-automata` engine.
 //!
-//! `\d`, `\w`, `\s` and `\b` are ASCII, `(?i)` folds Unicode, and errors have the words of Go's `regexp` package.
+//! `\d`, `\w`, `\s` and `\b` are ASCII-only, and `(?i)` uses Unicode case folding. Error messages match Go's
+//! `regexp` package.
 
 mod budget;
-mod stepped;
+mod cancellable;
 mod translate;
 
 use std::sync::Arc;
 
 pub use budget::RegexBudget;
+use cancellable::CancellableSearch;
 use regex_automata::meta;
-use stepped::SteppedSearch;
 
-/// A compiled expression over bytes. Cloning is cheap, and clones share the memory of searches, too.
+/// A compiled regular expression over bytes. Clones are cheap and share their search caches.
 #[derive(Clone, Debug)]
 pub struct Regex {
     pattern: Arc<str>,
     translated: Arc<str>,
     groups: Arc<[Option<String>]>,
     engine: Arc<meta::Regex>,
-    /// Searches long texts, if the expression is so large that this can take minutes.
-    stepped: Option<Arc<SteppedSearch>>,
+    /// Used for long haystacks if the expression is so large that a search could take minutes.
+    cancellable: Option<Arc<CancellableSearch>>,
 }
 
-/// The use of an expression, which decides how it matches.
+/// How an expression is matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// In a label matcher it must match the whole value, and `.` matches a newline.
+    /// For label matchers: must match the entire value, and `.` matches a newline.
     Anchored,
-    /// In a line filter it may match anywhere, and `.` does not match a newline.
+    /// For line filters: may match anywhere, and `.` does not match a newline.
     Search,
 }
 
 impl Regex {
-    /// Compiles `pattern`. The error is Go's: "error parsing regexp: missing closing ): `(`". For the expressions of a
-    /// query there is [`RegexBudget::compile`].
+    /// Compiles a standalone `pattern`. Queries use [`RegexBudget::compile`] instead.
+    ///
+    /// # Errors
+    /// Fails with Go's error message if the pattern is invalid or too large.
     pub fn new(pattern: &str, mode: Mode) -> Result<Self, String> {
-        RegexBudget::of_one().compile(pattern, mode)
+        RegexBudget::standalone().compile(pattern, mode)
     }
 
-    /// Returns the expression as it was written.
+    /// Returns the original pattern.
     pub fn pattern(&self) -> &str {
         &self.pattern
     }
 
-    /// Returns the expression in the syntax of the `regex` crates, anchors included, for those who extract literals.
-    /// It has to be parsed with UTF-8 mode off.
+    /// Returns the pattern in `regex-syntax` syntax, including anchors, for literal extraction. It must be
+    /// parsed with UTF-8 mode disabled.
     pub fn translated(&self) -> &str {
         &self.translated
     }
 
-    /// Returns the names of the capture groups; the first one is that of group 1. Names may repeat.
+    /// Returns the capture group names, starting with group 1. Names may repeat.
     pub fn groups(&self) -> &[Option<String>] {
         &self.groups
     }
 
-    /// Returns true if the expression matches in `haystack`. If the search can take long, it ends with false when the work of
-    /// the thread [is cancelled](crate::Cancellation::of_thread).
+    /// Returns `true` if the expression matches `haystack`. A potentially slow search aborts and returns
+    /// `false` when the [current token](crate::Cancellation::current) is cancelled.
     pub fn is_match(&self, haystack: &[u8]) -> bool {
-        match &self.stepped {
-            Some(stepped) if haystack.len() > stepped::SHORT_BYTES => stepped.is_match(haystack),
+        match &self.cancellable {
+            Some(search) if haystack.len() > cancellable::SHORT_HAYSTACK_BYTES => search.is_match(haystack),
             _ => self.engine.is_match(haystack),
         }
     }
 
-    /// Returns true if the engine can search `text` for groups in about a second. With large expressions and long texts this could take
-    /// minutes, and nothing could end it.
-    pub fn is_easy(&self, text: &[u8]) -> bool {
-        match &self.stepped {
-            Some(stepped) if text.len() > stepped::SHORT_BYTES => stepped.is_easy(text),
+    /// Returns `true` if a capture search over `text` will finish within about a second. With a large
+    /// expression and a long haystack it could take minutes, and it cannot be cancelled.
+    pub fn can_capture_quickly(&self, text: &[u8]) -> bool {
+        match &self.cancellable {
+            Some(search) if text.len() > cancellable::SHORT_HAYSTACK_BYTES => {
+                search.can_capture_quickly(text)
+            }
             _ => true,
         }
     }
 
-    /// Returns true if the expression is so large that a search in a long text can take minutes.
+    /// Returns `true` if the expression uses the cancellable search for long haystacks.
     #[cfg(test)]
-    pub(crate) fn is_slow(&self) -> bool {
-        self.stepped.is_some()
+    pub(crate) fn is_large(&self) -> bool {
+        self.cancellable.is_some()
     }
 
     /// Returns the engine, for captures and iteration.
@@ -84,8 +89,8 @@ impl Regex {
         &self.engine
     }
 
-    /// Appends `template` with `$1`, `${1}`, `$name` and `${name}` replaced by what the groups matched, and `$$` by
-    /// `$`, as Go's `Regexp.Expand`.
+    /// Appends `template` to `out`, like Go's `Regexp.Expand`. Replaces `$1`, `${1}`, `$name` and `${name}`
+    /// with the captured text, and `$$` with `$`.
     pub fn expand(
         &self,
         template: &str,
@@ -118,9 +123,9 @@ impl Regex {
             }
             rest = after;
             let group = |g: usize| captures.get_group(g).map(|span| &haystack[span.start..span.end]);
-            let digits =
+            let is_index =
                 name.bytes().all(|b| b.is_ascii_digit()) && (name.len() == 1 || !name.starts_with('0'));
-            let value = if digits {
+            let value = if is_index {
                 name.parse().ok().and_then(group)
             } else {
                 let named = self.groups.iter().enumerate().filter(|(_, g)| g.as_deref() == Some(name));
@@ -160,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn follows_re2_and_not_the_crate() {
+    fn follows_re2_semantics() {
         check(r"^\d$", "٣", false);
         check(r"^\w$", "é", false);
         check(r"\bé", "aé", true);
@@ -191,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_go_words() {
+    fn errors_match_go() {
         for (pattern, text) in [
             ("(", "missing closing ): `(`"),
             ("a)", "unexpected ): `a)`"),

@@ -1,4 +1,4 @@
-//! Relabeling, as Prometheus has it: of targets, of alerts, and of series.
+//! Prometheus-compatible relabeling of targets, alerts and series.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 use crate::label_text::is_label_name;
 use crate::regex::{Mode, Regex};
 
-/// The labels that are changed, those of a target for example, `__` labels included.
+/// The mutable label set that rules operate on, including `__`-prefixed labels.
 pub type TargetLabels = BTreeMap<String, String>;
 
-/// A rule as written.
+/// One rule, in the format of Prometheus' `relabel_config`.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RelabelConfig {
-    /// The labels whose values are joined and compared with the expression.
+    /// The labels whose values are joined and matched against `regex`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub source_labels: Vec<String>,
-    /// The text between the joined values.
+    /// The separator between the joined values.
     pub separator: String,
-    /// The expression. It has to match the whole text.
+    /// A regular expression, anchored at both ends.
     pub regex: String,
-    /// The number of different results of the action `hashmod`.
+    /// The modulus for the `hashmod` action.
     pub modulus: u64,
-    /// The label that gets the result.
+    /// The label that receives the result.
     pub target_label: String,
-    /// The result, with the groups of the expression.
+    /// The replacement template, which may reference capture groups.
     pub replacement: String,
-    /// The name of what is done.
+    /// The action name, case-insensitive.
     pub action: String,
 }
 
@@ -75,7 +75,7 @@ const ACTIONS: [(&str, Action); 11] = [
     ("uppercase", Action::Uppercase),
 ];
 
-/// Changes labels by some rules, one after the other.
+/// A compiled list of relabeling rules, applied in order.
 #[derive(Clone, Debug, Default)]
 pub struct Relabeling(Vec<Rule>);
 
@@ -87,20 +87,21 @@ struct Rule {
 }
 
 impl Relabeling {
-    /// Reads the rules.
+    /// Compiles the rules.
     ///
     /// # Errors
-    /// Fails if a rule lacks something that its action needs, or if its expression is not valid.
+    /// Fails if a rule has an unknown action or an invalid regex, or if a field that its action requires is
+    /// missing or invalid.
     pub fn compile(configs: &[RelabelConfig]) -> Result<Self, String> {
         configs.iter().map(Rule::compile).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Returns true if there is no rule.
+    /// Returns `true` if there are no rules.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Applies the rules. Returns false if they drop what has these labels.
+    /// Applies the rules in place. Returns `false` if a rule drops the label set.
     pub fn apply(&self, labels: &mut TargetLabels) -> bool {
         self.0.iter().all(|rule| rule.apply(labels))
     }
@@ -108,10 +109,10 @@ impl Relabeling {
 
 impl Rule {
     fn compile(config: &RelabelConfig) -> Result<Self, String> {
-        let wanted = config.action.to_lowercase();
+        let action_name = config.action.to_lowercase();
         let (name, action) = ACTIONS
             .into_iter()
-            .find(|(name, _)| *name == wanted)
+            .find(|(name, _)| *name == action_name)
             .ok_or_else(|| format!("unknown relabel action {:?}", config.action))?;
         let regex = Regex::new(&config.regex, Mode::Anchored)?;
         let target = &config.target_label;
@@ -173,7 +174,7 @@ impl Rule {
         true
     }
 
-    /// Returns a template with the groups of the expression; `None` if the expression does not match the text.
+    /// Expands `template` with the groups captured from `text`. Returns `None` if the regex does not match.
     fn expand(&self, template: &str, text: &str) -> Option<String> {
         let engine = self.regex.engine();
         let mut captures = engine.create_captures();
@@ -187,7 +188,7 @@ impl Rule {
     }
 }
 
-/// Sets a label. The empty value removes it.
+/// Sets a label, or removes it if `value` is empty.
 fn set(labels: &mut TargetLabels, name: String, value: String) {
     if value.is_empty() {
         labels.remove(&name);
@@ -200,9 +201,9 @@ fn set(labels: &mut TargetLabels, name: String, value: String) {
 mod tests {
     use super::*;
 
-    fn rule(change: impl FnOnce(&mut RelabelConfig)) -> Relabeling {
+    fn rule(configure: impl FnOnce(&mut RelabelConfig)) -> Relabeling {
         let mut config = RelabelConfig::default();
-        change(&mut config);
+        configure(&mut config);
         Relabeling::compile(&[config]).unwrap()
     }
 
@@ -211,35 +212,35 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_replaced_and_an_empty_result_removes_the_label() {
-        let both = rule(|c| {
+    fn replace_expands_groups_and_removes_empty_labels() {
+        let replace = rule(|c| {
             c.source_labels = vec!["region".into(), "zone".into()];
             c.regex = "(.+);(.).*".into();
             c.replacement = "${2}-$1".into();
             c.target_label = "short".into();
         });
         let mut target = labels(&[("region", "eu"), ("zone", "west")]);
-        assert!(both.apply(&mut target));
+        assert!(replace.apply(&mut target));
         assert_eq!(target["short"], "w-eu");
         rule(|c| (c.source_labels, c.target_label) = (vec!["none".into()], "zone".into())).apply(&mut target);
         assert!(!target.contains_key("zone"));
     }
 
     #[test]
-    fn targets_are_kept_and_dropped() {
-        let with = |action: &str| {
+    fn keeps_and_drops_targets() {
+        let rule_with_action = |action: &str| {
             rule(|c| {
                 (c.source_labels, c.regex, c.action) = (vec!["env".into()], "prod".into(), action.into())
             })
         };
         for (env, kept) in [("prod", true), ("production", false)] {
-            assert_eq!(with("keep").apply(&mut labels(&[("env", env)])), kept);
-            assert_eq!(with("drop").apply(&mut labels(&[("env", env)])), !kept);
+            assert_eq!(rule_with_action("keep").apply(&mut labels(&[("env", env)])), kept);
+            assert_eq!(rule_with_action("drop").apply(&mut labels(&[("env", env)])), !kept);
         }
     }
 
     #[test]
-    fn hashes_are_those_of_prometheus() {
+    fn hashmod_matches_prometheus() {
         let hash = rule(|c| {
             (c.source_labels, c.modulus, c.target_label, c.action) =
                 (vec!["a".into()], 8, "shard".into(), "HashMod".into());

@@ -1,59 +1,58 @@
-//! Entries that are deleted or have expired: the answer to "does this stay?", and the rules as services send them to each
-//! other.
+//! Delete and retention rules as exchanged between services, and the result of evaluating them.
 //!
-//! These are words only; `skald-removal` compiles the rules, because delete requests are LogQL.
+//! This module only defines the types. Delete requests contain LogQL, so `skald-removal` compiles the rules.
 
 use std::sync::Arc;
 
 use crate::time::{TimeRange, Timestamp};
 
-/// The answer to "does this stay?" about entries that lie together: those of a block, of a stream, or of some time.
+/// The result of evaluating removal rules on a group of entries, such as a block, a stream or a time range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict<T = ()> {
-    /// All of them stay.
+    /// Keep all entries.
     Keep,
-    /// All of them go.
+    /// Drop all entries.
     Drop,
-    /// Some of them may go. What is inside decides about their parts: about the rows of a stream, for example.
+    /// Some entries may be dropped. The payload evaluates the rules at a finer granularity, such as per row.
     Check(T),
 }
 
-/// The time before which nothing has expired.
+/// The cutoff at which no entry has expired.
 pub const NEVER: Timestamp = Timestamp::MIN;
 
-/// A delete request as queries apply it.
+/// A delete request in the form that queries apply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DeleteRule {
-    /// The generation of the tenant's requests that it came with. Each block says up to which generation it was
-    /// rewritten.
+    /// The generation of the tenant's delete requests that introduced this rule. Each block records the
+    /// generation up to which it has been rewritten.
     pub generation: u64,
-    /// The second in which it was accepted. It deletes only entries that were received up to then.
+    /// When the request was accepted, in Unix seconds. Entries received later are not deleted.
     pub accepted: i64,
-    /// The times of the entries that it deletes.
+    /// The time range to delete.
     pub range: TimeRange,
-    /// The log query that matches them.
+    /// The log query that selects the entries to delete.
     pub query: Arc<str>,
 }
 
-/// Streams with a retention period of their own.
+/// A retention cutoff for the streams that match a selector.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CutoffRule {
-    /// Selects the streams.
+    /// A LogQL stream selector.
     pub selector: Arc<str>,
-    /// Older entries have expired; [`NEVER`] if none have.
+    /// Entries older than this have expired. [`NEVER`] if none expire.
     pub cutoff: Timestamp,
 }
 
-/// All removals of one tenant that a query applies. Every task of the query gets the same ones.
+/// All of a tenant's removal rules that apply to a query. Every task of the query gets the same spec.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RemovalSpec {
-    /// The generation of the tenant's requests.
+    /// The generation of the tenant's delete requests.
     pub generation: u64,
     /// Delete requests.
     pub deletes: Vec<DeleteRule>,
-    /// The first one that matches a stream says when its entries expire.
+    /// Per-stream retention cutoffs. The first rule that matches a stream applies.
     pub cutoffs: Vec<CutoffRule>,
-    /// Older entries of all other streams have expired.
+    /// The retention cutoff for all other streams.
     pub cutoff: Timestamp,
 }
 

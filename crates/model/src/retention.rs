@@ -1,4 +1,4 @@
-//! Retention: the periods after which the entries of streams expire.
+//! Retention periods and expiry cutoffs.
 
 use crate::labels::LabelsRef;
 use crate::limits::Limits;
@@ -6,88 +6,95 @@ use crate::matcher::Selector;
 use crate::removal::NEVER;
 use crate::time::{SECOND, Timestamp};
 
-/// The shortest period that a retention rule may have, as in Loki.
-pub const STREAM_PERIOD_MIN: i64 = 24 * 3600 * SECOND;
+/// The minimum period of a `retention_stream` rule in nanoseconds, as in Loki.
+pub const MIN_STREAM_PERIOD: i64 = 24 * 3600 * SECOND;
 
-/// Cut-offs are whole multiples of this: then all queries of a minute share remembered answers.
-const GRAIN: i64 = 60 * SECOND;
+/// Cutoffs advance in steps of this size, so that queries within the same minute share cached results.
+const CUTOFF_GRANULARITY: i64 = 60 * SECOND;
 
-/// The retention rules of one tenant, compiled.
+/// The compiled retention rules of one tenant.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Retention {
-    /// The first rule that matches a stream counts.
+    /// The first rule that matches a stream applies.
     rules: Vec<RetentionRule>,
-    /// The period of streams that no rule matches, nanoseconds; 0 is for ever.
+    /// The default period in nanoseconds. 0 means forever.
     period: i64,
 }
 
-/// A period for some streams.
+/// A retention period for the streams that match a selector.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RetentionRule {
     /// Selects the streams.
     pub selector: Selector,
-    /// Their entries expire this long after their time, nanoseconds; 0 is never.
+    /// Age at which entries expire, in nanoseconds. 0 means never.
     pub period: i64,
 }
 
 impl Retention {
-    /// Compiles the rules of a tenant in Loki's order: the highest priority first, of equal ones the shortest period.
+    /// Compiles a tenant's rules in Loki's order: by descending priority, then by ascending period.
     ///
     /// # Errors
-    /// Says which rule is wrong, in Loki's words where it has some.
-    pub fn of(limits: &Limits) -> Result<Self, String> {
+    /// Fails on a negative `retention_period`, an invalid selector, or a period below [`MIN_STREAM_PERIOD`].
+    /// Uses Loki's message where there is one.
+    pub fn from_limits(limits: &Limits) -> Result<Self, String> {
         if limits.retention_period < 0 {
             return Err(format!(
-                "retention_period is {}; it must not be negative (0 keeps everything)",
-                seconds(limits.retention_period)
+                "invalid retention_period: expected a non-negative duration (0 disables retention), got {}",
+                format_seconds(limits.retention_period)
             ));
         }
         let mut rules = limits.retention_stream.iter().collect::<Vec<_>>();
         rules.sort_by_key(|r| (std::cmp::Reverse(r.priority), r.period));
-        let rule = |r: &&crate::limits::StreamRetention| {
-            let named = |e: &dyn std::fmt::Display| format!("retention_stream: selector {}: {e}", r.selector);
+        let compile_rule = |r: &&crate::limits::StreamRetention| {
+            let with_context =
+                |e: &dyn std::fmt::Display| format!("retention_stream: selector {}: {e}", r.selector);
             let selector = crate::label_text::parse_selector(&r.selector)
-                .map_err(|e| named(&format!("invalid labels matchers: {e}")))?;
-            if r.period < STREAM_PERIOD_MIN {
-                let period = seconds(r.period);
-                return Err(named(&format!("retention period must be >= 24h was {period}")));
+                .map_err(|e| with_context(&format!("invalid labels matchers: {e}")))?;
+            if r.period < MIN_STREAM_PERIOD {
+                let period = format_seconds(r.period);
+                return Err(with_context(&format!("retention period must be >= 24h was {period}")));
             }
             Ok(RetentionRule { selector, period: r.period })
         };
-        Ok(Self { rules: rules.iter().map(rule).collect::<Result<_, _>>()?, period: limits.retention_period })
+        Ok(Self {
+            rules: rules.iter().map(compile_rule).collect::<Result<_, _>>()?,
+            period: limits.retention_period,
+        })
     }
 
-    /// Returns true if nothing ever expires.
+    /// Returns `true` if no entries ever expire.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty() && self.period == 0
     }
 
-    /// Returns the rules; the first that matches a stream counts.
+    /// Returns the rules in evaluation order. The first match applies.
     pub fn rules(&self) -> &[RetentionRule] {
         &self.rules
     }
 
-    /// Returns the period of streams that no rule matches, nanoseconds; 0 is for ever.
+    /// Returns the period for streams that match no rule, in nanoseconds. 0 means forever.
     pub fn period(&self) -> i64 {
         self.period
     }
 
-    /// Returns the period of the stream with `labels`, nanoseconds; 0 is for ever.
-    pub fn period_of(&self, labels: LabelsRef<'_>) -> i64 {
+    /// Returns the period for the stream with `labels`, in nanoseconds. 0 means forever.
+    pub fn period_for(&self, labels: LabelsRef<'_>) -> i64 {
         self.rules.iter().find(|r| r.selector.matches(labels)).map_or(self.period, |r| r.period)
     }
 }
 
-/// Returns the time before which entries with this period have expired at `now`; [`NEVER`] for 0. It moves once a
-/// minute.
+/// Returns the timestamp before which entries have expired at `now`, or [`NEVER`] if `period` is 0. The
+/// cutoff advances once per minute.
 pub fn cutoff(now: Timestamp, period: i64) -> Timestamp {
     match period {
         0 => NEVER,
-        period => now.div_euclid(GRAIN).saturating_mul(GRAIN).saturating_sub(period),
+        period => {
+            now.div_euclid(CUTOFF_GRANULARITY).saturating_mul(CUTOFF_GRANULARITY).saturating_sub(period)
+        }
     }
 }
 
-fn seconds(nanos: i64) -> String {
+fn format_seconds(nanos: i64) -> String {
     format!("{}s", nanos as f64 / SECOND as f64)
 }
 
@@ -103,18 +110,18 @@ mod tests {
         StreamRetention { selector: selector.into(), priority, period: hours * HOUR }
     }
 
-    fn hours(rules: &[StreamRetention], default: i64, labels: &[(&str, &str)]) -> i64 {
+    fn period_hours(rules: &[StreamRetention], default: i64, labels: &[(&str, &str)]) -> i64 {
         let limits = Limits {
             retention_period: default * HOUR,
             retention_stream: rules.to_vec(),
             ..Limits::default()
         };
         let labels = Labels::from_pairs(labels.iter().copied());
-        Retention::of(&limits).unwrap().period_of(labels.as_ref()) / HOUR
+        Retention::from_limits(&limits).unwrap().period_for(labels.as_ref()) / HOUR
     }
 
     #[test]
-    fn the_highest_priority_counts_then_the_shortest_then_the_tenants() {
+    fn prefers_priority_then_shortest_period_then_default() {
         let rules =
             [rule(r#"{app="a"}"#, 1, 30), rule(r#"{env="dev"}"#, 2, 90), rule(r#"{env=~"d.*"}"#, 2, 48)];
         for (labels, expected) in [
@@ -123,20 +130,25 @@ mod tests {
             (&[("env", "dev")], 48),
             (&[("env", "prod")], 100),
         ] {
-            assert_eq!(hours(&rules, 100, labels), expected, "{labels:?}");
+            assert_eq!(period_hours(&rules, 100, labels), expected, "{labels:?}");
         }
-        assert_eq!(hours(&rules, 0, &[("env", "prod")]), 0, "for ever");
-        assert_eq!(hours(&[rule("{}", 0, 24)], 0, &[("env", "prod")]), 24, "the empty selector is all");
+        assert_eq!(period_hours(&rules, 0, &[("env", "prod")]), 0, "retained forever");
+        assert_eq!(
+            period_hours(&[rule("{}", 0, 24)], 0, &[("env", "prod")]),
+            24,
+            "empty selector matches all"
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn reports_invalid_rules() {
         let error = |period: i64, rules: &[StreamRetention]| {
             let limits =
                 Limits { retention_period: period, retention_stream: rules.to_vec(), ..Limits::default() };
-            Retention::of(&limits).unwrap_err()
+            Retention::from_limits(&limits).unwrap_err()
         };
-        assert!(error(-SECOND, &[]).contains("retention_period is -1s"));
+        let negative = error(-SECOND, &[]);
+        assert!(negative.contains("invalid retention_period") && negative.contains("got -1s"), "{negative}");
         let short = error(0, &[rule(r#"{app="a"}"#, 0, 5)]);
         assert!(
             short.contains("retention period must be >= 24h was 18000s") && short.contains("{app="),
@@ -148,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn cutoffs_move_once_a_minute_and_do_not_overflow() {
+    fn cutoff_advances_per_minute_and_saturates() {
         assert_eq!(cutoff(61 * SECOND, 0), NEVER);
         assert_eq!(cutoff(61 * SECOND, 10 * SECOND), 50 * SECOND);
         assert_eq!(cutoff(119 * SECOND, 10 * SECOND), 50 * SECOND);

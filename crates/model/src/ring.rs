@@ -1,4 +1,5 @@
-//! Placement of streams on a hash ring: a pure function of the members.
+//! Consistent hash ring with zone-aware replication and shuffle sharding. Stream placement is a pure function
+//! of the members.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +10,24 @@ use crate::tenant::TenantId;
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingMember {
-    /// Node name, unique.
+    /// Unique node name.
     pub name: String,
     /// Availability zone, empty when zones are not used.
     pub zone: String,
-    /// Its places on the ring.
+    /// The member's positions on the ring.
     pub tokens: Vec<u32>,
 }
 
-/// A ring of members. The same members in any order give the same ring.
+/// A consistent hash ring. Independent of the order in which members are given.
 #[derive(Clone, Debug, Default)]
 pub struct Ring {
     members: Vec<RingMember>,
-    /// (token, member), sorted.
+    /// Sorted `(token, member index)` pairs.
     tokens: Vec<(u32, usize)>,
 }
 
 impl Ring {
-    /// Returns a ring of `members`.
+    /// Builds a ring from `members`, deduplicated by name.
     pub fn new(mut members: Vec<RingMember>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         members.dedup_by(|a, b| a.name == b.name);
@@ -36,37 +37,38 @@ impl Ring {
         Self { members, tokens }
     }
 
-    /// Returns the members by name.
+    /// Returns the members, sorted by name.
     pub fn members(&self) -> &[RingMember] {
         &self.members
     }
 
-    /// Returns for each of [`Ring::members`] the part of all streams, from 0 to 1, that it is the first replica of.
-    pub fn shares(&self) -> Vec<f64> {
-        let mut shares = vec![0.0; self.members.len()];
-        let Some((last, _)) = self.tokens.last() else { return shares };
-        let mut before = *last;
+    /// Returns, for each of [`Ring::members`], the fraction of the token space (0 to 1) for which it is the
+    /// first replica.
+    pub fn ownership(&self) -> Vec<f64> {
+        let mut fractions = vec![0.0; self.members.len()];
+        let Some((last, _)) = self.tokens.last() else { return fractions };
+        let mut previous = *last;
         for (n, (token, member)) in self.tokens.iter().enumerate() {
-            let places = match (n, token.wrapping_sub(before)) {
-                // A ring of one place: all of it.
+            let width = match (n, token.wrapping_sub(previous)) {
+                // A single token owns the entire ring.
                 (0, 0) => 1u64 << 32,
-                (_, places) => u64::from(places),
+                (_, width) => u64::from(width),
             };
-            shares[*member] += places as f64 / (1u64 << 32) as f64;
-            before = *token;
+            fractions[*member] += width as f64 / (1u64 << 32) as f64;
+            previous = *token;
         }
-        shares
+        fractions
     }
 
-    /// Returns the first `factor` distinct members clockwise from the stream's place, in ring order. Where zones are
-    /// set, zones are distinct too, as far as there are enough of them.
+    /// Returns the first `factor` distinct members clockwise from the stream's position. Members in distinct
+    /// zones are preferred; a zone is reused only if there are too few zones.
     pub fn replicas(&self, stream: StreamId, factor: usize) -> Vec<&RingMember> {
-        self.places(stream, factor, None).into_iter().map(|m| &self.members[m]).collect()
+        self.replica_indices(stream, factor, None).into_iter().map(|m| &self.members[m]).collect()
     }
 
-    /// Returns the positions in [`Ring::members`] of the stream's replicas, as [`Ring::replicas`] chooses them among
-    /// the members of `subset`; `None` is all.
-    pub fn places(&self, stream: StreamId, factor: usize, subset: Option<&Subset>) -> Vec<usize> {
+    /// Like [`Ring::replicas`], but returns indices into [`Ring::members`] and considers only members of
+    /// `subset`, if given.
+    pub fn replica_indices(&self, stream: StreamId, factor: usize, subset: Option<&Subset>) -> Vec<usize> {
         let walk = || self.walk(stream).filter(|m| subset.is_none_or(|s| s.0[*m]));
         let mut chosen: Vec<usize> = Vec::with_capacity(factor);
         for m in walk() {
@@ -92,8 +94,8 @@ impl Ring {
         chosen
     }
 
-    /// Returns the positions of all members with places on the ring, clockwise from the stream's place, each once.
-    pub fn order(&self, stream: StreamId) -> Vec<usize> {
+    /// Returns the distinct indices of all members that have tokens, clockwise from the stream's position.
+    pub fn preference_list(&self, stream: StreamId) -> Vec<usize> {
         let mut order = Vec::with_capacity(self.members.len());
         let mut seen = vec![false; self.members.len()];
         for m in self.walk(stream) {
@@ -104,51 +106,52 @@ impl Ring {
         order
     }
 
-    /// Walks over the ring's places clockwise from the stream's, and returns the member of each.
+    /// Yields the member index of each token, clockwise from the stream's position.
     fn walk(&self, stream: StreamId) -> impl Iterator<Item = usize> {
         let key = (stream.0 >> 32) as u32;
         let start = self.tokens.partition_point(|(t, _)| *t < key);
         self.tokens[start..].iter().chain(&self.tokens[..start]).map(|(_, m)| *m)
     }
 
-    /// Returns the `size` members that serve a tenant, as many from each zone where zones are set (so there may be some
-    /// more): those with the highest scores for it, so that a member that comes or goes changes the choice by one.
-    /// `None` if all of them do.
+    /// Returns the tenant's shuffle shard of `size` members, or `None` if the tenant uses all members.
+    ///
+    /// Each zone contributes equally, so the size is rounded up to a multiple of the zone count. Members are
+    /// chosen by rendezvous hashing, so a join or leave replaces at most one of them.
     pub fn subset(&self, tenant: &TenantId, size: usize) -> Option<Subset> {
-        let serving: Vec<usize> =
+        let candidates: Vec<usize> =
             (0..self.members.len()).filter(|m| !self.members[*m].tokens.is_empty()).collect();
-        if size == 0 || size >= serving.len() {
+        if size == 0 || size >= candidates.len() {
             return None;
         }
-        let zones: BTreeSet<&str> = serving.iter().map(|m| &*self.members[*m].zone).collect();
-        let of_each = size.div_ceil(zones.len());
+        let zones: BTreeSet<&str> = candidates.iter().map(|m| &*self.members[*m].zone).collect();
+        let per_zone = size.div_ceil(zones.len());
         let mut chosen = vec![false; self.members.len()];
         for zone in zones {
-            let inside: Vec<usize> =
-                serving.iter().copied().filter(|m| self.members[*m].zone == zone).collect();
-            let names = inside.iter().map(|m| &*self.members[*m].name);
-            for at in rank(tenant.as_str(), names).take(of_each) {
-                chosen[inside[at]] = true;
+            let zone_members: Vec<usize> =
+                candidates.iter().copied().filter(|m| self.members[*m].zone == zone).collect();
+            let names = zone_members.iter().map(|m| &*self.members[*m].name);
+            for index in rank(tenant.as_str(), names).take(per_zone) {
+                chosen[zone_members[index]] = true;
             }
         }
         Some(Subset(chosen))
     }
 }
 
-/// A choice of the ring's members.
+/// A subset of the ring's members: a tenant's shuffle shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subset(Vec<bool>);
 
 impl Subset {
-    /// Returns their positions in [`Ring::members`].
-    pub fn positions(&self) -> impl Iterator<Item = usize> {
+    /// Returns the members' indices into [`Ring::members`].
+    pub fn indices(&self) -> impl Iterator<Item = usize> {
         self.0.iter().enumerate().filter(|(_, chosen)| **chosen).map(|(m, _)| m)
     }
 }
 
-/// Returns `count` tokens for the member called `name`. They depend on the name alone, so that a member comes back to
-/// its old places.
-pub fn tokens_of(name: &str, count: usize) -> Vec<u32> {
+/// Generates `count` tokens for the member `name`. They depend only on the name, so a restarted member
+/// regains its ring positions.
+pub fn generate_tokens(name: &str, count: usize) -> Vec<u32> {
     (0..count as u64)
         .map(|i| (xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), i) >> 32) as u32)
         .collect()
@@ -165,7 +168,7 @@ mod tests {
                 .map(|i| RingMember {
                     name: format!("n{i}"),
                     zone: if zones == 0 { String::new() } else { format!("z{}", i % zones) },
-                    tokens: tokens_of(&format!("n{i}"), 128),
+                    tokens: generate_tokens(&format!("n{i}"), 128),
                 })
                 .collect(),
         )
@@ -186,80 +189,81 @@ mod tests {
         }
 
         #[test]
-        fn a_leaver_moves_only_its_own_streams(id in any::<u64>()) {
+        fn removing_member_moves_only_its_streams(id in any::<u64>()) {
             let before = ring(5, 0);
             let after = Ring::new(before.members()[1..].to_vec());
-            let was = before.replicas(StreamId(id), 2);
-            if was.iter().all(|m| m.name != "n0") {
-                prop_assert_eq!(was, after.replicas(StreamId(id), 2));
+            let old_replicas = before.replicas(StreamId(id), 2);
+            if old_replicas.iter().all(|m| m.name != "n0") {
+                prop_assert_eq!(old_replicas, after.replicas(StreamId(id), 2));
             }
         }
     }
 
     proptest! {
         #[test]
-        fn a_tenant_has_its_share_of_members_and_keeps_most_of_them(
+        fn subset_is_zone_balanced_and_stable(
             tenant in "[a-z]{1,9}", nodes in 1usize..12, zones in 0usize..4, size in 0usize..14,
         ) {
             let tenant = TenantId::new(&tenant).unwrap();
             let all = ring(nodes, zones);
             let names = |ring: &Ring| -> Option<BTreeSet<String>> {
                 let subset = ring.subset(&tenant, size)?;
-                Some(subset.positions().map(|m| ring.members()[m].name.clone()).collect())
+                Some(subset.indices().map(|m| ring.members()[m].name.clone()).collect())
             };
             let Some(chosen) = names(&all) else {
                 prop_assert!(size == 0 || size >= nodes);
                 return Ok(());
             };
-            let of_zone = |z: usize| chosen.iter().filter(|n| zones == 0 || n[1..].parse::<usize>().unwrap() % zones == z).count();
+            let count_in_zone = |z: usize| chosen.iter().filter(|n| zones == 0 || n[1..].parse::<usize>().unwrap() % zones == z).count();
             for z in 0..zones.min(nodes) {
-                prop_assert!(of_zone(z) <= size.div_ceil(zones.min(nodes)));
+                prop_assert!(count_in_zone(z) <= size.div_ceil(zones.min(nodes)));
             }
             if zones == 0 {
                 prop_assert_eq!(chosen.len(), size);
             } else if nodes >= size + zones {
                 prop_assert!(chosen.len() >= size);
             }
-            let fewer = Ring::new(all.members()[1..].to_vec());
-            if zones < 2 && let Some(after) = names(&fewer) {
+            let shrunk = Ring::new(all.members()[1..].to_vec());
+            if zones < 2 && let Some(after) = names(&shrunk) {
                 prop_assert!(chosen.difference(&after).count() <= 1);
             }
             let subset = all.subset(&tenant, size).unwrap();
-            let inside: Vec<_> = subset.positions().collect();
-            let places = all.places(StreamId(7 << 60), 2, Some(&subset));
-            prop_assert_eq!(places.len(), 2.min(inside.len()));
-            prop_assert!(places.iter().all(|p| inside.contains(p)));
+            let subset_members: Vec<_> = subset.indices().collect();
+            let placed = all.replica_indices(StreamId(7 << 60), 2, Some(&subset));
+            prop_assert_eq!(placed.len(), 2.min(subset_members.len()));
+            prop_assert!(placed.iter().all(|p| subset_members.contains(p)));
         }
 
         #[test]
-        fn the_order_begins_with_the_replicas_where_there_are_no_zones(id in any::<u64>(), nodes in 1usize..9) {
+        fn preference_list_starts_with_replicas_without_zones(id in any::<u64>(), nodes in 1usize..9) {
             let r = ring(nodes, 0);
-            let order = r.order(StreamId(id));
+            let order = r.preference_list(StreamId(id));
             prop_assert_eq!(order.len(), nodes);
-            prop_assert_eq!(&order[..nodes.min(3)], &r.places(StreamId(id), 3, None)[..]);
+            prop_assert_eq!(&order[..nodes.min(3)], &r.replica_indices(StreamId(id), 3, None)[..]);
         }
     }
 
     #[test]
-    fn shares_are_those_of_the_streams() {
-        assert!(Ring::default().shares().is_empty());
-        let alone = |token| RingMember { name: "a".into(), zone: String::new(), tokens: vec![token] };
-        assert_eq!(Ring::new(vec![alone(7)]).shares(), [1.0]);
+    fn ownership_matches_stream_distribution() {
+        assert!(Ring::default().ownership().is_empty());
+        let single_token_member =
+            |token| RingMember { name: "a".into(), zone: String::new(), tokens: vec![token] };
+        assert_eq!(Ring::new(vec![single_token_member(7)]).ownership(), [1.0]);
         let r = ring(4, 0);
-        let shares = r.shares();
-        assert!((shares.iter().sum::<f64>() - 1.0).abs() < 1e-9);
+        let fractions = r.ownership();
+        assert!((fractions.iter().sum::<f64>() - 1.0).abs() < 1e-9);
         let mut counts = [0u32; 4];
         for key in 0..1u64 << 16 {
             let first = r.replicas(StreamId(key << 48), 1)[0];
             counts[r.members().iter().position(|m| m.name == first.name).unwrap()] += 1;
         }
-        for (share, count) in shares.iter().zip(counts) {
-            assert!((share - f64::from(count) / 65536.0).abs() < 0.01, "{shares:?} {counts:?}");
+        for (fraction, count) in fractions.iter().zip(counts) {
+            assert!((fraction - f64::from(count) / 65536.0).abs() < 0.01, "{fractions:?} {counts:?}");
         }
     }
 
     #[test]
-    fn an_empty_ring_has_no_replicas() {
+    fn empty_ring_has_no_replicas() {
         assert!(Ring::default().replicas(StreamId(7), 3).is_empty());
     }
 }

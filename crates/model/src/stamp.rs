@@ -1,46 +1,47 @@
-//! The stamp of a push, by which the cluster knows it again.
+//! Push stamps, which identify a push across replicas and retries.
 
-/// Names the push that a batch belongs to, and when it came. The distributor makes the stamp, all replicas get the same
-/// one, and retries inside the cluster keep it. So replicas know for each entry with which push it came, and can
-/// compare the pushes that they have without looking at entries.
+/// Identifies the push that a batch belongs to, and records when it was received.
+///
+/// The distributor assigns the stamp. All replicas and all retries within the cluster use the same one.
+/// Replicas track each entry's push, so they can compare their contents by push instead of by entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PushStamp {
-    /// The process that received the push: a number that no two processes share; 0 if the push is not numbered.
+    /// The unique ID of the process that received the push, or 0 if the push has no sequence number.
     pub origin: u64,
-    /// Its number among all pushes of that process, below 2^63.
+    /// The push's sequence number within that process, below 2^63.
     pub sequence: u64,
-    /// The time at which it was received, in whole seconds since the Unix epoch by the clock of that process.
+    /// The receive time in Unix seconds, according to that process's clock.
     pub second: i64,
-    /// An ingester has refused some of its entries, so that it does not hold the whole push. Others may have taken
-    /// them.
+    /// Whether the ingester rejected some entries and holds only part of the push. Other replicas may have
+    /// accepted them.
     pub partial: bool,
-    /// Its entries come from another store: see [`Push::imported`](crate::Push::imported). This matters only on the way into
-    /// memory, and is not encoded.
+    /// See [`Push::imported`](crate::Push::imported). Only relevant during ingestion, and not encoded.
     pub imported: bool,
 }
 
-/// The bit of an encoded sequence that tells a partial push.
-const PARTIAL: u64 = 1 << 63;
+/// The bit of the encoded sequence number that marks a partial push.
+const PARTIAL_BIT: u64 = 1 << 63;
 
 impl PushStamp {
-    /// Bytes of the encoded form.
+    /// Length of the encoded form in bytes.
     pub const ENCODED_LEN: usize = 24;
 
-    /// Returns the stamp of a push that is not numbered.
+    /// Creates a stamp without an origin or a sequence number.
     pub fn unnumbered(second: i64) -> Self {
         Self { second, ..Self::default() }
     }
 
-    /// Returns the identity of the push; `None` if it is not numbered.
-    pub fn push(&self) -> Option<PushId> {
+    /// Returns the push's ID, or `None` if the stamp is unnumbered.
+    pub fn push_id(&self) -> Option<PushId> {
         (self.origin != 0).then_some(PushId { origin: self.origin, sequence: self.sequence })
     }
 
-    /// Encodes origin, sequence and second, little endian.
+    /// Encodes `origin`, `sequence` and `second` as little-endian 64-bit integers. The top bit of `sequence`
+    /// holds `partial`.
     pub fn encode(&self) -> [u8; Self::ENCODED_LEN] {
         let mut out = [0; Self::ENCODED_LEN];
         out[..8].copy_from_slice(&self.origin.to_le_bytes());
-        let sequence = self.sequence & !PARTIAL | if self.partial { PARTIAL } else { 0 };
+        let sequence = self.sequence & !PARTIAL_BIT | if self.partial { PARTIAL_BIT } else { 0 };
         out[8..16].copy_from_slice(&sequence.to_le_bytes());
         out[16..].copy_from_slice(&self.second.to_le_bytes());
         out
@@ -48,19 +49,20 @@ impl PushStamp {
 
     /// Decodes a stamp from [`PushStamp::encode`].
     pub fn decode(bytes: &[u8; Self::ENCODED_LEN]) -> Self {
-        let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap_or_default());
-        let sequence = number(8);
+        let read_u64 =
+            |offset: usize| u64::from_le_bytes(bytes[offset..offset + 8].try_into().unwrap_or_default());
+        let sequence = read_u64(8);
         Self {
-            origin: number(0),
-            sequence: sequence & !PARTIAL,
-            second: number(16) as i64,
-            partial: sequence & PARTIAL != 0,
+            origin: read_u64(0),
+            sequence: sequence & !PARTIAL_BIT,
+            second: read_u64(16) as i64,
+            partial: sequence & PARTIAL_BIT != 0,
             imported: false,
         }
     }
 }
 
-/// The identity of a push: the process that received it, and its number there.
+/// The cluster-wide unique ID of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PushId {
     /// See [`PushStamp::origin`].
@@ -80,7 +82,7 @@ mod tests {
             assert_eq!(PushStamp::decode(&stamp.encode()), stamp);
         }
         let stamp = PushStamp { origin: u64::MAX, sequence: 7, ..PushStamp::default() };
-        assert_eq!(stamp.push(), Some(PushId { origin: u64::MAX, sequence: 7 }));
-        assert_eq!(PushStamp::unnumbered(5).push(), None);
+        assert_eq!(stamp.push_id(), Some(PushId { origin: u64::MAX, sequence: 7 }));
+        assert_eq!(PushStamp::unnumbered(5).push_id(), None);
     }
 }

@@ -1,23 +1,28 @@
-//! Tenants.
+//! Tenant IDs and their validation.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
 
-/// The longest tenant id in bytes, as in Loki.
+/// Maximum length of a tenant ID in bytes, as in Loki.
 pub const MAX_TENANT_ID_BYTES: usize = 150;
 
-/// The folder beside those of the tenants. The cluster keeps objects there that belong to no tenant.
+/// The directory for cluster-wide objects. It is a sibling of the tenant directories, so no tenant may use
+/// its name.
 const RESERVED: &str = "_skald";
 
-/// A valid tenant id: up to 150 bytes of `0-9A-Za-z!-_.*'()`, neither `.` nor `..`, so it is safe as a folder name, and
-/// not `_skald`.
+/// A validated tenant ID that is safe to use as a directory name: up to 150 bytes of `0-9A-Za-z!-_.*'()`,
+/// excluding `.`, `..` and `_skald`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantId(Arc<str>);
 
 impl TenantId {
-    /// Checks `id`; the error has Loki's words.
+    /// Validates a single tenant ID.
+    ///
+    /// # Errors
+    /// Returns `Unauthenticated` if `id` is empty and `InvalidArgument` if it is invalid, with Loki's
+    /// messages.
     pub fn new(id: &str) -> Result<Self> {
         if id.is_empty() {
             return Err(Error::new(crate::Kind::Unauthenticated, "no org id"));
@@ -37,9 +42,9 @@ impl TenantId {
         Ok(Self(id.into()))
     }
 
-    /// Returns the id of a query for several tenants: their ids, sorted, with `|` between. Only queries have such ids;
-    /// nothing is stored under one. The id of one tenant is its own.
-    pub fn joined(mut tenants: Vec<TenantId>) -> Option<Self> {
+    /// Builds the ID for a multi-tenant query: the distinct IDs, sorted and joined by `|`. Returns `None` if
+    /// `tenants` is empty. Multi-tenant IDs are used only for queries; no data is stored under them.
+    pub fn from_tenants(mut tenants: Vec<TenantId>) -> Option<Self> {
         tenants.sort();
         tenants.dedup();
         match &tenants[..] {
@@ -49,23 +54,26 @@ impl TenantId {
         }
     }
 
-    /// Checks the id of a query, which may be for several tenants: `a|b`.
-    pub fn of_query(ids: &str) -> Result<Self> {
+    /// Parses one or more tenant IDs separated by `|`, such as `a|b`.
+    ///
+    /// # Errors
+    /// Fails like [`TenantId::new`] if any of the IDs is invalid.
+    pub fn parse_multi(ids: &str) -> Result<Self> {
         let tenants = ids.split('|').map(Self::new).collect::<Result<Vec<_>>>()?;
-        Self::joined(tenants).ok_or_else(|| Error::new(crate::Kind::Unauthenticated, "no org id"))
+        Self::from_tenants(tenants).ok_or_else(|| Error::new(crate::Kind::Unauthenticated, "no org id"))
     }
 
-    /// Returns the tenants that a query is for.
-    pub fn parts(&self) -> impl Iterator<Item = TenantId> {
+    /// Iterates over the individual tenants in this ID.
+    pub fn tenants(&self) -> impl Iterator<Item = TenantId> {
         self.0.split('|').map(|id| TenantId(id.into()))
     }
 
-    /// Returns true if a query is for several tenants.
-    pub fn is_joined(&self) -> bool {
+    /// Returns `true` if this ID contains more than one tenant.
+    pub fn is_multi_tenant(&self) -> bool {
         self.0.contains('|')
     }
 
-    /// Returns the id as text.
+    /// Returns the ID as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -88,19 +96,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_may_be_for_several_tenants() {
-        let several = TenantId::of_query("b|a|b").unwrap();
-        assert_eq!((several.as_str(), several.is_joined()), ("a|b", true));
-        assert_eq!(several.parts().map(|t| t.to_string()).collect::<Vec<_>>(), ["a", "b"]);
-        let one = TenantId::of_query("a|a").unwrap();
-        assert_eq!((one.as_str(), one.is_joined()), ("a", false));
-        for wrong in ["", "|", "a|", "a|b/c"] {
-            assert!(TenantId::of_query(wrong).is_err(), "{wrong}");
+    fn parses_multi_tenant_ids() {
+        let multi = TenantId::parse_multi("b|a|b").unwrap();
+        assert_eq!((multi.as_str(), multi.is_multi_tenant()), ("a|b", true));
+        assert_eq!(multi.tenants().map(|t| t.to_string()).collect::<Vec<_>>(), ["a", "b"]);
+        let one = TenantId::parse_multi("a|a").unwrap();
+        assert_eq!((one.as_str(), one.is_multi_tenant()), ("a", false));
+        for invalid in ["", "|", "a|", "a|b/c"] {
+            assert!(TenantId::parse_multi(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn accepts_what_loki_accepts() {
+    fn validation_matches_loki() {
         for id in ["fake", "team-a", "a.b", "x_(1)!*'", &"a".repeat(150)] {
             assert!(TenantId::new(id).is_ok(), "{id}");
         }

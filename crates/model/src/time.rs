@@ -1,4 +1,4 @@
-//! Points and ranges of time.
+//! Timestamps and time ranges.
 
 use std::ops::Range;
 
@@ -11,64 +11,64 @@ pub type Timestamp = i64;
 pub const SECOND: i64 = 1_000_000_000;
 /// Nanoseconds in one day.
 pub const DAY: i64 = 86_400 * SECOND;
-/// Nanoseconds of a minute.
+/// Nanoseconds in one minute.
 pub const MINUTE: i64 = 60 * SECOND;
 
-/// The times `start <= t < end`, in nanoseconds.
+/// The half-open range `start <= t < end`, in Unix nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeRange {
-    /// First nanosecond inside.
+    /// Inclusive start.
     pub start: Timestamp,
-    /// First nanosecond after it.
+    /// Exclusive end.
     pub end: Timestamp,
 }
 
 impl TimeRange {
-    /// All of time.
+    /// The unbounded range.
     pub const ALL: TimeRange = TimeRange { start: i64::MIN, end: i64::MAX };
 
-    /// Returns the times `start <= t < end`.
+    /// Creates the range `start..end`.
     pub fn new(start: Timestamp, end: Timestamp) -> Self {
         Self { start, end }
     }
 
-    /// Returns the times from `min` to `max`, both inclusive.
+    /// Creates the range `min..=max`.
     pub fn inclusive(min: Timestamp, max: Timestamp) -> Self {
         Self { start: min, end: max.saturating_add(1) }
     }
 
-    /// Returns true if the range has no time.
+    /// Returns `true` if the range contains no timestamps.
     pub fn is_empty(&self) -> bool {
         self.start >= self.end
     }
 
-    /// Returns true if `t` is inside.
+    /// Returns `true` if the range contains `t`.
     pub fn contains(&self, t: Timestamp) -> bool {
         self.start <= t && t < self.end
     }
 
-    /// Returns true if any time from `min` to `max`, both inclusive, is inside.
+    /// Returns `true` if the range overlaps `min..=max`.
     pub fn overlaps(&self, min: Timestamp, max: Timestamp) -> bool {
         min < self.end && self.start <= max
     }
 
-    /// Returns true if all times from `min` to `max`, both inclusive, are inside.
+    /// Returns `true` if the range contains all of `min..=max`.
     pub fn covers(&self, min: Timestamp, max: Timestamp) -> bool {
         self.start <= min && max < self.end
     }
 
-    /// Returns the places of those `times` that are inside. The times ascend.
-    pub fn places(&self, times: &[Timestamp]) -> Range<usize> {
+    /// Returns the indices of the `times` within this range. `times` must be sorted in ascending order.
+    pub fn index_range(&self, times: &[Timestamp]) -> Range<usize> {
         let start = times.partition_point(|t| *t < self.start);
         start..times.partition_point(|t| *t < self.end).max(start)
     }
 
-    /// Returns the times inside both.
+    /// Returns the intersection of both ranges.
     pub fn intersect(&self, other: &TimeRange) -> TimeRange {
         TimeRange { start: self.start.max(other.start), end: self.end.min(other.end) }
     }
 
-    /// Returns the shortest range that has both.
+    /// Returns the smallest range that contains both ranges.
     pub fn hull(&self, other: &TimeRange) -> TimeRange {
         TimeRange { start: self.start.min(other.start), end: self.end.max(other.end) }
     }
@@ -84,7 +84,7 @@ pub enum Direction {
     Backward,
 }
 
-/// Returns the UTC day of `t` in days since the Unix epoch. Tables are partitioned by it.
-pub fn day_of(t: Timestamp) -> i32 {
+/// Returns the UTC day of `t`, in days since the Unix epoch. This is the table partition key.
+pub fn epoch_day(t: Timestamp) -> i32 {
     t.div_euclid(DAY) as i32
 }

@@ -1,8 +1,8 @@
-//! Volumes: the entries, bytes and chunks of streams in each step of time.
+//! Volume aggregation: entry, byte and chunk counts per stream group and time step.
 //!
-//! A *chunk* is the part of one stream that one source (a block, or a segment in memory) holds. A chunk that lies
-//! inside of a step is counted there exactly. Of one that crosses a border only the first and last time are known, so
-//! its entries and bytes are spread evenly over that time, and add up to the whole again.
+//! A *chunk* is the part of a stream stored in one block or in-memory segment. A chunk within a single step
+//! is counted exactly. For a chunk that spans steps, only the first and last timestamps are known, so its
+//! entries and bytes are prorated over that interval. The prorated parts sum to the chunk's totals.
 
 use std::collections::BTreeMap;
 
@@ -10,41 +10,42 @@ use crate::error::{Error, Result};
 use crate::labels::{Labels, LabelsRef};
 use crate::time::{TimeRange, Timestamp};
 
-/// Most places (group and step) that one answer has: about 40 bytes each, and the labels of the groups.
-const PLACES_MAX: usize = 1 << 20;
+/// Maximum number of (group, step) points in a result. Each uses about 40 bytes, excluding the group's
+/// labels.
+const MAX_POINTS: usize = 1 << 20;
 
-/// The streams that are counted together.
+/// How streams are grouped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum VolumeGroups {
-    /// Each stream by itself.
+    /// One group per stream.
     #[default]
     Streams,
-    /// Streams with the same values of these labels, sorted; the group has only these labels.
+    /// Group by the values of these labels, which are sorted by name. A group has only these labels.
     Labels(Vec<String>),
-    /// All streams that have a label of a name, for each of these names, or for each that is met if there are none.
-    /// Such a group has one label, whose name and value are both that name.
+    /// One group per label name, containing all streams with that label. An empty list selects all names. A
+    /// group has the single label `name="name"`.
     Names(Vec<String>),
 }
 
-/// The way in which volumes are counted.
+/// Parameters of a volume aggregation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VolumeSpec {
-    /// Length of a step in nanoseconds. Steps begin at its multiples since the epoch; 0 makes all of time one step.
+    /// Step length in nanoseconds. Steps are aligned to the Unix epoch. 0 means a single unbounded step.
     pub step: i64,
-    /// The streams that are counted together.
+    /// How streams are grouped.
     pub groups: VolumeGroups,
-    /// Rounds the bytes of each chunk to KiB, as Loki's index keeps them.
-    pub whole_kib: bool,
+    /// Rounds each chunk's bytes to the nearest KiB, like Loki's index.
+    pub round_to_kib: bool,
 }
 
 /// The volume of a group in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StepVolume {
-    /// Number of the step: the multiple of its length at which it begins.
+    /// The step index: its start timestamp divided by the step length.
     pub step: i64,
-    /// Chunks that reach into it.
+    /// Number of chunks that overlap the step.
     pub chunks: u64,
-    /// Entries.
+    /// Number of entries.
     pub entries: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
@@ -53,86 +54,86 @@ pub struct StepVolume {
 /// The volume of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupVolume {
-    /// The labels that its streams have in common; see [`VolumeGroups`].
+    /// The group's labels; see [`VolumeGroups`].
     pub labels: Labels,
-    /// Ascending, each step once.
+    /// Sorted by step index, without duplicates.
     pub steps: Vec<StepVolume>,
 }
 
-/// The part of one stream that one source holds.
+/// Statistics for the part of a stream stored in one block or segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Oldest entry.
+    /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
-    /// Newest entry.
+    /// Timestamp of the newest entry.
     pub max_ts: Timestamp,
-    /// Entries.
+    /// Number of entries.
     pub entries: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
 }
 
 impl VolumeSpec {
-    /// Returns the number of the step that `t` lies in.
-    pub fn step_of(&self, t: Timestamp) -> i64 {
+    /// Returns the index of the step that contains `t`.
+    pub fn step_index(&self, t: Timestamp) -> i64 {
         if self.step > 0 { t.div_euclid(self.step) } else { 0 }
     }
 
-    /// Returns the first time after step `number`.
-    pub fn end_of(&self, number: i64) -> Timestamp {
-        if self.step > 0 { number.saturating_add(1).saturating_mul(self.step) } else { Timestamp::MAX }
+    /// Returns the exclusive end timestamp of step `index`.
+    pub fn step_end(&self, index: i64) -> Timestamp {
+        if self.step > 0 { index.saturating_add(1).saturating_mul(self.step) } else { Timestamp::MAX }
     }
 
-    fn bytes(&self, bytes: u64) -> u64 {
-        if self.whole_kib { bytes.saturating_add(512) >> 10 << 10 } else { bytes }
+    fn round_bytes(&self, bytes: u64) -> u64 {
+        if self.round_to_kib { bytes.saturating_add(512) >> 10 << 10 } else { bytes }
     }
 }
 
-/// Adds up volumes.
+/// Accumulates volumes by group and step.
 #[derive(Debug)]
 pub struct VolumeCollector {
     spec: VolumeSpec,
     range: TimeRange,
     groups: BTreeMap<Labels, Vec<StepVolume>>,
-    places: usize,
+    points: usize,
 }
 
 impl VolumeCollector {
-    /// Returns a collector for entries in `range`.
+    /// Creates a collector for entries in `range`.
     pub fn new(spec: VolumeSpec, range: TimeRange) -> Self {
-        Self { spec, range, groups: BTreeMap::new(), places: 0 }
+        Self { spec, range, groups: BTreeMap::new(), points: 0 }
     }
 
-    /// Returns the way in which it counts.
+    /// Returns the aggregation parameters.
     pub fn spec(&self) -> &VolumeSpec {
         &self.spec
     }
 
-    /// Adds a chunk of the stream with `labels` of which only the sums are known.
+    /// Adds a chunk of the stream with `labels`, prorating its totals over the steps that it overlaps.
     ///
     /// # Errors
-    /// Fails if the answer becomes too large.
+    /// Fails if the result exceeds 2^20 points.
     pub fn add_chunk(&mut self, labels: &Labels, chunk: &Chunk) -> Result<()> {
-        let steps = self.spread(chunk);
+        let steps = self.prorate(chunk);
         self.add_steps(labels, &steps)
     }
 
-    /// Adds a chunk of the stream with `labels` whose entries were counted one by one. With [`VolumeSpec::whole_kib`]
+    /// Adds exact per-step counts for a chunk of the stream with `labels`. With [`VolumeSpec::round_to_kib`],
     /// each step is rounded.
     ///
     /// # Errors
-    /// Fails if the answer becomes too large.
-    pub fn add_counted(&mut self, labels: &Labels, mut steps: Vec<StepVolume>) -> Result<()> {
-        steps.iter_mut().for_each(|s| s.bytes = self.spec.bytes(s.bytes));
+    /// Fails if the result exceeds 2^20 points.
+    pub fn add_exact(&mut self, labels: &Labels, mut steps: Vec<StepVolume>) -> Result<()> {
+        steps.iter_mut().for_each(|s| s.bytes = self.spec.round_bytes(s.bytes));
         self.add_steps(labels, &steps)
     }
 
-    /// Adds a group that another collector of the same kind has made.
+    /// Merges a group from another collector with the same spec.
     ///
     /// # Errors
-    /// Fails if the answer becomes too large.
+    /// Fails if the result exceeds 2^20 points.
     pub fn merge(&mut self, group: GroupVolume) -> Result<()> {
-        self.add_to(group.labels, &group.steps)
+        self.add_to_group(group.labels, &group.steps)
     }
 
     /// Returns the groups, sorted by labels.
@@ -145,88 +146,89 @@ impl VolumeCollector {
             return Ok(());
         }
         match &self.spec.groups {
-            VolumeGroups::Streams => self.add_to(labels.clone(), steps),
+            VolumeGroups::Streams => self.add_to_group(labels.clone(), steps),
             VolumeGroups::Labels(names) => {
-                let group = Labels::from_pairs(labels.iter().filter(|(n, _)| has(names, n)));
-                self.add_to(group, steps)
+                let group = Labels::from_pairs(labels.iter().filter(|(n, _)| contains_name(names, n)));
+                self.add_to_group(group, steps)
             }
             VolumeGroups::Names(names) => {
-                let wanted = |name: &str| names.is_empty() || has(names, name);
+                let is_selected = |name: &str| names.is_empty() || contains_name(names, name);
                 let present: Vec<Labels> = labels
                     .iter()
-                    .filter(|(n, _)| wanted(n))
+                    .filter(|(n, _)| is_selected(n))
                     .map(|(n, _)| Labels::from_pairs([(n, n)]))
                     .collect();
-                present.into_iter().try_for_each(|group| self.add_to(group, steps))
+                present.into_iter().try_for_each(|group| self.add_to_group(group, steps))
             }
         }
     }
 
-    fn add_to(&mut self, labels: Labels, steps: &[StepVolume]) -> Result<()> {
-        let known = self.groups.entry(labels).or_default();
-        let before = known.len();
-        add_up(known, steps);
-        self.places += known.len() - before;
-        if self.places > PLACES_MAX {
+    fn add_to_group(&mut self, labels: Labels, steps: &[StepVolume]) -> Result<()> {
+        let existing = self.groups.entry(labels).or_default();
+        let before = existing.len();
+        merge_steps(existing, steps);
+        self.points += existing.len() - before;
+        if self.points > MAX_POINTS {
             return Err(Error::invalid(format!(
-                "the volume has more than {PLACES_MAX} points; use a larger step, fewer labels, a narrower selector or a \
-                 shorter time range"
+                "volume result has more than {MAX_POINTS} points; use a larger step, fewer labels, a narrower \
+                 selector or a shorter time range"
             )));
         }
         Ok(())
     }
 
-    /// Spreads a chunk over the steps that it reaches into.
-    fn spread(&self, chunk: &Chunk) -> Vec<StepVolume> {
+    /// Distributes a chunk's totals evenly over the steps that it overlaps.
+    fn prorate(&self, chunk: &Chunk) -> Vec<StepVolume> {
         let Chunk { min_ts, max_ts, entries, .. } = *chunk;
-        let bytes = self.spec.bytes(chunk.bytes);
+        let bytes = self.spec.round_bytes(chunk.bytes);
         let (from, to) = (self.range.start.max(min_ts), self.range.end.min(max_ts.saturating_add(1)));
         let span = i128::from(max_ts) - i128::from(min_ts) + 1;
-        // The part before `t`. The parts of steps are differences of it, so they add up.
-        let before = |whole: u64, t: Timestamp| {
-            let share = i128::from(whole) * (i128::from(t) - i128::from(min_ts)) / span;
-            u64::try_from(share).unwrap_or(0)
+        // The portion of `total` before `t`. Each step gets a difference of prefixes, so rounding errors
+        // cancel out.
+        let prefix = |total: u64, t: Timestamp| {
+            let portion = i128::from(total) * (i128::from(t) - i128::from(min_ts)) / span;
+            u64::try_from(portion).unwrap_or(0)
         };
         let mut steps = Vec::new();
-        let mut at = from;
-        while at < to {
-            let step = self.spec.step_of(at);
-            let end = self.spec.end_of(step).min(to);
+        let mut start = from;
+        while start < to {
+            let step = self.spec.step_index(start);
+            let end = self.spec.step_end(step).min(to);
             let part = StepVolume {
                 step,
                 chunks: 1,
-                entries: before(entries, end) - before(entries, at),
-                bytes: before(bytes, end) - before(bytes, at),
+                entries: prefix(entries, end) - prefix(entries, start),
+                bytes: prefix(bytes, end) - prefix(bytes, start),
             };
             if part.entries > 0 || part.bytes > 0 || self.spec.step <= 0 {
                 steps.push(part);
             }
-            at = end;
+            start = end;
         }
         steps
     }
 }
 
-fn has(names: &[String], name: &str) -> bool {
+fn contains_name(names: &[String], name: &str) -> bool {
     names.iter().any(|n| n == name)
 }
 
-/// Adds `more` to `known`, both ascending.
-fn add_up(known: &mut Vec<StepVolume>, more: &[StepVolume]) {
-    for new in more {
-        match known.binary_search_by_key(&new.step, |s| s.step) {
-            Ok(at) => {
-                let s = &mut known[at];
+/// Merges `additional` into `existing`. Both are sorted by step index.
+fn merge_steps(existing: &mut Vec<StepVolume>, additional: &[StepVolume]) {
+    for new in additional {
+        match existing.binary_search_by_key(&new.step, |s| s.step) {
+            Ok(index) => {
+                let s = &mut existing[index];
                 s.chunks += new.chunks;
                 s.entries += new.entries;
                 s.bytes += new.bytes;
             }
-            Err(at) => known.insert(at, *new),
+            Err(index) => existing.insert(index, *new),
         }
     }
 }
 
-/// Returns the bytes that the names and values of structured metadata count for as volume.
+/// Returns the total length of the metadata's names and values, which is how it counts toward volume.
 pub fn metadata_text_bytes(metadata: LabelsRef<'_>) -> u64 {
     metadata.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
 }
@@ -241,11 +243,11 @@ mod tests {
     }
 
     fn collector(step: i64, groups: VolumeGroups, range: TimeRange) -> VolumeCollector {
-        VolumeCollector::new(VolumeSpec { step, groups, whole_kib: false }, range)
+        VolumeCollector::new(VolumeSpec { step, groups, round_to_kib: false }, range)
     }
 
     #[test]
-    fn chunks_inside_a_step_are_exact_and_others_are_spread() {
+    fn prorates_chunks_across_steps() {
         let mut c = collector(10, VolumeGroups::Streams, TimeRange::new(0, 30));
         let a = labels(&[("app", "a")]);
         c.add_chunk(&a, &Chunk { min_ts: 12, max_ts: 19, entries: 3, bytes: 100 }).unwrap();
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_grouped_by_labels_or_by_names() {
+    fn groups_by_labels_or_names() {
         let chunk = Chunk { min_ts: 0, max_ts: 5, entries: 1, bytes: 10 };
         let streams = [
             labels(&[("app", "a"), ("pod", "1")]),
@@ -279,8 +281,8 @@ mod tests {
     }
 
     #[test]
-    fn kib_are_rounded_per_chunk_when_asked_for() {
-        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, whole_kib: true };
+    fn rounds_each_chunk_to_kib() {
+        let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: true };
         let mut c = VolumeCollector::new(spec, TimeRange::ALL);
         for bytes in [511, 512, 2000] {
             c.add_chunk(&Labels::empty(), &Chunk { min_ts: 0, max_ts: 0, entries: 1, bytes }).unwrap();
@@ -289,9 +291,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_becomes_too_large_is_refused() {
+    fn rejects_too_many_points() {
         let mut c = collector(1, VolumeGroups::Streams, TimeRange::ALL);
-        let n = PLACES_MAX as i64;
+        let n = MAX_POINTS as i64;
         let chunk = Chunk { min_ts: 0, max_ts: n, entries: n as u64 + 1, bytes: 1 };
         let error = c.add_chunk(&Labels::empty(), &chunk).unwrap_err();
         assert!(error.message.contains("larger step"), "{error}");
@@ -299,9 +301,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_parts_of_a_chunk_add_up(
+        fn prorated_parts_sum_to_total(
             start in -100i64..100, length in 0i64..100, step in 1i64..50, entries in 0u64..1000, bytes in 0u64..1000,
-            cut in -50i64..150,
+            split in -50i64..150,
         ) {
             let chunk = Chunk { min_ts: start, max_ts: start + length, entries, bytes };
             let total = |ranges: &[TimeRange]| {
@@ -318,7 +320,7 @@ mod tests {
                 Ok(())
             };
             total(&[TimeRange::new(-1000, 1000)])?;
-            total(&[TimeRange::new(-1000, cut), TimeRange::new(cut, 1000)])?;
+            total(&[TimeRange::new(-1000, split), TimeRange::new(split, 1000)])?;
         }
     }
 }

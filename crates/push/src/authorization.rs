@@ -1,4 +1,4 @@
-//! Credentials that change while a client runs: tokens in files, and those that an OAuth 2 server gives.
+//! Credentials that can rotate at run time: secret files and OAuth 2.0 access tokens.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,94 +12,95 @@ use url::Url;
 
 use crate::{Credentials, HttpClient, Request, RetryPolicy};
 
-/// A secret that stands in the configuration, or in a file that is read each time it is needed.
+/// A secret that is given inline or read from a file on every use.
 #[derive(Clone)]
 pub enum SecretSource {
-    /// The secret itself.
-    Text(String),
-    /// The file that holds it.
+    /// The value of the secret.
+    Inline(String),
+    /// The path of a file that contains the secret. Surrounding whitespace is trimmed.
     File(PathBuf),
 }
 
-/// Where the header `Authorization` comes from.
+/// Source of the `Authorization` header.
 pub enum Authorization {
-    /// A user and a password.
+    /// HTTP Basic authentication (RFC 7617).
     Basic {
-        /// The name of the user.
+        /// The username.
         username: SecretSource,
         /// The password.
         password: SecretSource,
     },
-    /// A token after a word that says of what kind it is, `Bearer` for example.
+    /// A header of the form `<scheme> <token>`.
     Token {
-        /// The kind.
-        kind: String,
+        /// The authentication scheme, for example `Bearer`.
+        scheme: String,
         /// The token.
         token: SecretSource,
     },
-    /// A server that gives tokens.
+    /// Access tokens from an OAuth 2.0 authorization server.
     OAuth2(Box<OAuth2>),
 }
 
-/// A server that gives tokens for a client's own secret, and the last token.
+/// Fetches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4), and caches the
+/// latest one.
 pub struct OAuth2 {
     settings: OAuth2Settings,
-    token: Mutex<Option<Token>>,
+    token: Mutex<Option<CachedToken>>,
 }
 
-/// The settings of an OAuth 2 server.
+/// Settings of the OAuth 2.0 client credentials grant.
 #[derive(Clone)]
 pub struct OAuth2Settings {
-    /// Makes the requests for tokens.
+    /// The client for token requests.
     pub http: HttpClient,
-    /// The address that gives tokens.
+    /// The token endpoint.
     pub url: Url,
-    /// The name of the client.
+    /// The client ID.
     pub client_id: String,
-    /// The secret of the client.
+    /// The client secret.
     pub client_secret: SecretSource,
-    /// The scopes that the token shall have.
+    /// The scopes to request.
     pub scopes: Vec<String>,
-    /// Further parameters of the request.
+    /// Additional form parameters of the token request.
     pub parameters: Vec<(String, String)>,
 }
 
-struct Token {
+struct CachedToken {
     header: HeaderValue,
-    until: Instant,
+    expires_at: Instant,
 }
 
-/// There are no credentials for a request.
+/// A failure to build the `Authorization` header.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorizationError {
-    /// The file of a secret cannot be read.
+    /// A secret file could not be read.
     #[error("failed to read the secret in {}: {source}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The secret has characters that no header can carry.
-    #[error("the credentials have characters that no header can carry")]
-    Characters(#[from] http::header::InvalidHeaderValue),
-    /// The server gives no token.
-    #[error("failed to get a token: {0}")]
+    /// The secret contains characters that are invalid in an HTTP header.
+    #[error("credentials contain characters that are invalid in an HTTP header")]
+    InvalidHeaderValue(#[from] http::header::InvalidHeaderValue),
+    /// The token request failed.
+    #[error("failed to fetch OAuth2 token: {0}")]
     Token(String),
 }
 
-/// A token is not used in its last seconds.
-const TOKEN_RESERVE: Duration = Duration::from_secs(10);
+/// A token is refreshed this long before it expires.
+const TOKEN_EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 
-/// The time for which a token is used that does not say how long it is good for.
-const TOKEN_LIFE: Duration = Duration::from_secs(600);
+/// Assumed lifetime of a token whose response has no `expires_in`.
+const DEFAULT_TOKEN_LIFETIME: Duration = Duration::from_secs(600);
 
 impl SecretSource {
     async fn read(&self) -> Result<String, AuthorizationError> {
         match self {
-            Self::Text(text) => Ok(text.clone()),
+            Self::Inline(secret) => Ok(secret.clone()),
             Self::File(path) => match tokio::fs::read_to_string(path).await {
-                Ok(text) => Ok(text.trim().to_owned()),
+                Ok(secret) => Ok(secret.trim().to_owned()),
                 Err(source) => Err(AuthorizationError::File { path: path.clone(), source }),
             },
         }
@@ -107,31 +108,32 @@ impl SecretSource {
 }
 
 impl Authorization {
-    /// Returns the value of the header for the next request.
+    /// Returns the header value for the next request.
     ///
     /// # Errors
-    /// Fails if a file cannot be read, or if the server gives no token.
+    /// Fails if a secret file cannot be read, the token request fails, or the result is not a valid header
+    /// value.
     pub async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         match self {
             Self::Basic { username, password } => {
                 let (username, password) = (username.read().await?, password.read().await?);
                 Ok(Credentials::Basic { username, password }.header()?)
             }
-            Self::Token { kind, token } => secret_header(&format!("{kind} {}", token.read().await?)),
-            Self::OAuth2(server) => server.header().await,
+            Self::Token { scheme, token } => sensitive_header(&format!("{scheme} {}", token.read().await?)),
+            Self::OAuth2(oauth2) => oauth2.header().await,
         }
     }
 
-    /// Forgets what a server has refused, so that the next header is a new one.
-    pub async fn refused(&self) {
-        if let Self::OAuth2(server) = self {
-            *server.token.lock().await = None;
+    /// Discards the cached OAuth 2.0 token, if any. Call this after a server has rejected it.
+    pub async fn invalidate_token(&self) {
+        if let Self::OAuth2(oauth2) = self {
+            *oauth2.token.lock().await = None;
         }
     }
 }
 
 impl OAuth2 {
-    /// Sets up a source of tokens. It asks for one when the first is needed.
+    /// Creates a token source. The first token is fetched on first use.
     pub fn new(settings: OAuth2Settings) -> Self {
         Self { settings, token: Mutex::new(None) }
     }
@@ -139,49 +141,55 @@ impl OAuth2 {
     async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         let mut token = self.token.lock().await;
         match &*token {
-            Some(token) if Instant::now() < token.until => Ok(token.header.clone()),
-            _ => Ok(token.insert(self.settings.ask().await?).header.clone()),
+            Some(token) if Instant::now() < token.expires_at => Ok(token.header.clone()),
+            _ => Ok(token.insert(self.settings.fetch_token().await?).header.clone()),
         }
     }
 }
 
 impl OAuth2Settings {
-    async fn ask(&self) -> Result<Token, AuthorizationError> {
+    async fn fetch_token(&self) -> Result<CachedToken, AuthorizationError> {
         let secret = self.client_secret.read().await?;
-        // Most servers want the secret in the header; some know it only in the body.
-        match self.ask_with(&secret, true).await {
-            Err(AuthorizationError::Token(_)) => self.ask_with(&secret, false).await,
+        // Most servers expect the secret in the `Authorization` header, but some accept it only in the body.
+        match self.request_token(&secret, true).await {
+            Err(AuthorizationError::Token(_)) => self.request_token(&secret, false).await,
             result => result,
         }
     }
 
-    async fn ask_with(&self, secret: &str, in_header: bool) -> Result<Token, AuthorizationError> {
+    async fn request_token(
+        &self,
+        secret: &str,
+        use_basic_auth: bool,
+    ) -> Result<CachedToken, AuthorizationError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-        if in_header {
+        if use_basic_auth {
             let (username, password) = (self.client_id.clone(), secret.to_owned());
             headers.insert(AUTHORIZATION, Credentials::Basic { username, password }.header()?);
         }
-        let body = Bytes::from(self.form(if in_header { None } else { Some(secret) }));
+        let body = Bytes::from(self.encode_form(if use_basic_auth { None } else { Some(secret) }));
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
-        let answer = self.http.fetch(&request, &RetryPolicy::ONCE, |_, _| {}).await;
-        let answer = answer.map_err(|e| AuthorizationError::Token(e.to_string()))?;
-        let answer: serde_json::Value =
-            serde_json::from_slice(&answer).map_err(|e| AuthorizationError::Token(e.to_string()))?;
-        let text = |key: &str| answer.get(key).and_then(serde_json::Value::as_str);
-        let token = text("access_token")
-            .ok_or_else(|| AuthorizationError::Token("the answer has no access_token".into()))?;
-        let kind = text("token_type").filter(|kind| !kind.eq_ignore_ascii_case("bearer")).unwrap_or("Bearer");
-        let life = answer
+        let response = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
+        let response = response.map_err(|e| AuthorizationError::Token(e.to_string()))?;
+        let response: serde_json::Value =
+            serde_json::from_slice(&response).map_err(|e| AuthorizationError::Token(e.to_string()))?;
+        let string_field = |key: &str| response.get(key).and_then(serde_json::Value::as_str);
+        let token = string_field("access_token")
+            .ok_or_else(|| AuthorizationError::Token("response has no access_token".into()))?;
+        let scheme = string_field("token_type")
+            .filter(|scheme| !scheme.eq_ignore_ascii_case("bearer"))
+            .unwrap_or("Bearer");
+        let lifetime = response
             .get("expires_in")
             .and_then(serde_json::Value::as_u64)
-            .map_or(TOKEN_LIFE, Duration::from_secs);
-        let header = secret_header(&format!("{kind} {token}"))?;
-        Ok(Token { header, until: Instant::now() + life.saturating_sub(TOKEN_RESERVE) })
+            .map_or(DEFAULT_TOKEN_LIFETIME, Duration::from_secs);
+        let header = sensitive_header(&format!("{scheme} {token}"))?;
+        Ok(CachedToken { header, expires_at: Instant::now() + lifetime.saturating_sub(TOKEN_EXPIRY_MARGIN) })
     }
 
-    /// Returns the parameters of a request, with the client's name and secret if they are not in its head.
-    fn form(&self, secret: Option<&str>) -> String {
+    /// Encodes the body of a token request. It includes the client ID and secret if `secret` is given.
+    fn encode_form(&self, secret: Option<&str>) -> String {
         let mut form = url::form_urlencoded::Serializer::new(String::new());
         form.append_pair("grant_type", "client_credentials");
         if !self.scopes.is_empty() {
@@ -195,7 +203,7 @@ impl OAuth2Settings {
     }
 }
 
-fn secret_header(text: &str) -> Result<HeaderValue, AuthorizationError> {
+fn sensitive_header(text: &str) -> Result<HeaderValue, AuthorizationError> {
     let mut value = HeaderValue::from_str(text)?;
     value.set_sensitive(true);
     Ok(value)
@@ -213,19 +221,19 @@ mod tests {
     use crate::http_client::tests::{client, serve};
 
     #[tokio::test]
-    async fn a_token_is_asked_for_once_and_again_after_a_refusal() {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counter = asked.clone();
+    async fn caches_token_until_invalidated() {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counter = requests.clone();
         let handler = any(move |body: String| async move {
             assert!(body.contains("grant_type=client_credentials") && body.contains("scope=a+b"), "{body}");
-            let number = counter.fetch_add(1, Ordering::SeqCst);
-            format!(r#"{{"access_token":"t{number}","token_type":"bearer","expires_in":3600}}"#)
+            let index = counter.fetch_add(1, Ordering::SeqCst);
+            format!(r#"{{"access_token":"t{index}","token_type":"bearer","expires_in":3600}}"#)
         });
         let settings = OAuth2Settings {
             http: client(),
             url: serve(Router::new().route("/x", handler)).await,
             client_id: "me".into(),
-            client_secret: SecretSource::Text("secret".into()),
+            client_secret: SecretSource::Inline("secret".into()),
             scopes: vec!["a".into(), "b".into()],
             parameters: vec![],
         };
@@ -233,8 +241,8 @@ mod tests {
         for expected in ["Bearer t0", "Bearer t0"] {
             assert_eq!(authorization.header().await.unwrap(), expected);
         }
-        authorization.refused().await;
+        authorization.invalidate_token().await;
         assert_eq!(authorization.header().await.unwrap(), "Bearer t1");
-        assert_eq!(asked.load(Ordering::SeqCst), 2);
+        assert_eq!(requests.load(Ordering::SeqCst), 2);
     }
 }

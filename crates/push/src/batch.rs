@@ -1,4 +1,4 @@
-//! Entries as Loki's push message: protobuf in a snappy block.
+//! Encoding of Loki's `PushRequest`: protobuf, compressed in the Snappy block format.
 
 use std::collections::HashMap;
 
@@ -8,63 +8,64 @@ use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
 use tokio::time::Instant;
 
-/// An entry on its way into a batch.
+/// A borrowed log entry to add to a [`Batch`].
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
-    /// The time of the entry.
+    /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
-    /// Its line.
+    /// The log line.
     pub line: &'a str,
-    /// Its structured metadata.
+    /// Structured metadata as name-value pairs.
     pub metadata: &'a [(String, String)],
 }
 
-/// The entries of one stream as a push carries them. A line is copied once, and may hold any bytes.
+/// The protobuf-encoded entries of one stream. Each line is copied once and need not be valid UTF-8.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEntries(Vec<u8>);
 
-/// Entries that go in one request. They are encoded as they come, so that a line is not kept a second time.
+/// The entries of one push request. They are encoded on insertion, so each line is buffered only once.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// The encoded entries of each stream, with their tags and lengths.
+    /// The encoded entries of each stream, including field tags and lengths.
     streams: HashMap<Labels, EncodedEntries>,
     entries: u64,
     bytes: usize,
-    opened: Option<Instant>,
+    opened_at: Option<Instant>,
 }
 
-/// The body of a push.
+/// The body of a push request.
 #[derive(Clone, Debug)]
 pub struct EncodedBatch {
-    /// The number of its entries.
+    /// The number of entries.
     pub entries: u64,
-    /// The compressed message.
+    /// The Snappy-compressed `PushRequest`.
     pub body: Bytes,
 }
 
-/// Makes bodies of pushes, and keeps its memory from one to the next: new pages cost as much as a third of the compression.
+/// Builds push request bodies. Reuses its buffers, because page faults on fresh memory cost as much as a
+/// third of the compression.
 pub struct Compressor {
     message: Vec<u8>,
-    packed: Vec<u8>,
+    compressed: Vec<u8>,
     encoder: snap::raw::Encoder,
 }
 
 impl Default for Compressor {
     fn default() -> Self {
-        Self { message: vec![], packed: vec![], encoder: snap::raw::Encoder::new() }
+        Self { message: vec![], compressed: vec![], encoder: snap::raw::Encoder::new() }
     }
 }
 
-/// A compressor keeps at most this many bytes of memory for a message.
-const MESSAGE_KEPT_BYTES: usize = 2 << 20;
+/// A [`Compressor`] frees its buffers after a message larger than this.
+const MAX_RETAINED_BUFFER_BYTES: usize = 2 << 20;
 
-/// Snappy cannot compress so much at once.
+/// The batch exceeds Snappy's maximum input size.
 #[derive(Debug, thiserror::Error)]
-#[error("a batch of {0} bytes is too large to be compressed")]
-pub struct TooLarge(usize);
+#[error("batch of {0} bytes is too large to compress")]
+pub struct BatchTooLarge(usize);
 
 impl Batch {
-    /// Returns true if there is nothing to send.
+    /// Returns `true` if the batch has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries == 0
     }
@@ -74,19 +75,19 @@ impl Batch {
         self.entries
     }
 
-    /// Returns the size before compression.
+    /// Returns the approximate uncompressed size in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the time at which the first entry was added.
-    pub fn opened(&self) -> Option<Instant> {
-        self.opened
+    /// Returns when the first entry was added, or `None` if the batch is empty.
+    pub fn opened_at(&self) -> Option<Instant> {
+        self.opened_at
     }
 
     /// Adds an entry to the stream with `labels`.
     pub fn add(&mut self, labels: &Labels, entry: Entry<'_>) {
-        self.opened.get_or_insert_with(Instant::now);
+        self.opened_at.get_or_insert_with(Instant::now);
         let stream = match self.streams.get_mut(labels) {
             Some(stream) => stream,
             None => {
@@ -100,46 +101,48 @@ impl Batch {
         self.entries += 1;
     }
 
-    /// Returns the body of a request.
+    /// Encodes the batch as a request body.
     ///
     /// # Errors
-    /// Fails if the batch has 4 GiB or more.
-    pub fn encode(self) -> Result<EncodedBatch, TooLarge> {
-        let streams: Vec<_> = self.streams.iter().map(|(labels, all)| (labels.to_string(), all)).collect();
-        let streams: Vec<_> = streams.iter().map(|(labels, all)| (labels.as_str(), *all)).collect();
+    /// Fails if the batch is 4 GiB or larger.
+    pub fn encode(self) -> Result<EncodedBatch, BatchTooLarge> {
+        let streams: Vec<_> =
+            self.streams.iter().map(|(labels, entries)| (labels.to_string(), entries)).collect();
+        let streams: Vec<_> = streams.iter().map(|(labels, entries)| (labels.as_str(), *entries)).collect();
         Compressor::default().encode(self.entries, &streams)
     }
 }
 
 impl Compressor {
-    /// Returns the body of a request with these streams: the labels of each as text, `{app="x"}`, and its entries.
+    /// Encodes `streams` as a request body. Each stream is a label string such as `{app="x"}` and its
+    /// entries. `entries` is the total entry count.
     ///
     /// # Errors
-    /// Fails if the batch has 4 GiB or more.
+    /// Fails if the batch is 4 GiB or larger.
     pub fn encode(
         &mut self,
         entries: u64,
         streams: &[(&str, &EncodedEntries)],
-    ) -> Result<EncodedBatch, TooLarge> {
-        let length = |labels: &str, entries: &EncodedEntries| field_len(labels.len()) + entries.bytes();
-        let total = streams.iter().map(|(labels, entries)| field_len(length(labels, entries))).sum();
-        let Self { message, packed, encoder } = self;
+    ) -> Result<EncodedBatch, BatchTooLarge> {
+        let stream_len = |labels: &str, entries: &EncodedEntries| field_len(labels.len()) + entries.bytes();
+        let total = streams.iter().map(|(labels, entries)| field_len(stream_len(labels, entries))).sum();
+        let Self { message, compressed, encoder } = self;
         message.clear();
         message.reserve(total);
         for (labels, entries) in streams {
-            put_head(message, 1, length(labels, entries));
-            put_field(message, 1, labels.as_bytes());
+            put_field_header(message, 1, stream_len(labels, entries));
+            put_bytes_field(message, 1, labels.as_bytes());
             message.extend_from_slice(&entries.0);
         }
-        let packed_max = snap::raw::max_compress_len(total);
-        if packed.len() < packed_max {
-            packed.resize(packed_max, 0);
+        let max_compressed = snap::raw::max_compress_len(total);
+        if compressed.len() < max_compressed {
+            compressed.resize(max_compressed, 0);
         }
-        let length = encoder.compress(message, packed).map_err(|_| TooLarge(total))?;
-        // Bodies wait long while a server is away, so they have just the memory that they need.
-        let body = Bytes::copy_from_slice(&packed[..length]);
-        if total > MESSAGE_KEPT_BYTES {
-            (*message, *packed) = (vec![], vec![]);
+        let length = encoder.compress(message, compressed).map_err(|_| BatchTooLarge(total))?;
+        // Bodies can stay queued throughout an outage, so allocate exactly the required size.
+        let body = Bytes::copy_from_slice(&compressed[..length]);
+        if total > MAX_RETAINED_BUFFER_BYTES {
+            (*message, *compressed) = (vec![], vec![]);
         }
         Ok(EncodedBatch { entries, body })
     }
@@ -151,73 +154,73 @@ impl EncodedEntries {
         self.0.len()
     }
 
-    /// Removes all entries and keeps the memory, if it is not more than `bytes_max`.
-    pub fn clear(&mut self, bytes_max: usize) {
+    /// Removes all entries and retains up to `max_bytes` of capacity.
+    pub fn clear(&mut self, max_bytes: usize) {
         self.0.clear();
-        self.0.shrink_to(bytes_max);
+        self.0.shrink_to(max_bytes);
     }
 
-    /// Adds an entry.
+    /// Appends an entry.
     pub fn add<T: AsRef<[u8]>>(&mut self, timestamp: Timestamp, line: &[u8], metadata: &[(T, T)]) {
         let out = &mut self.0;
-        let message = message_len(timestamp, line, metadata);
-        out.reserve(field_len(message));
-        put_head(out, 2, message);
-        let [seconds, nanoseconds] = time(timestamp);
-        put_head(out, 1, time_len(timestamp));
-        put_number(out, 1, seconds);
-        put_number(out, 2, nanoseconds);
-        put_field(out, 2, line);
+        let message_len = entry_message_len(timestamp, line, metadata);
+        out.reserve(field_len(message_len));
+        put_field_header(out, 2, message_len);
+        let [seconds, nanoseconds] = split_timestamp(timestamp);
+        put_field_header(out, 1, timestamp_len(timestamp));
+        put_varint_field(out, 1, seconds);
+        put_varint_field(out, 2, nanoseconds);
+        put_bytes_field(out, 2, line);
         for (name, value) in metadata {
             let (name, value) = (name.as_ref(), value.as_ref());
-            put_head(out, 3, field_len(name.len()) + field_len(value.len()));
-            put_field(out, 1, name);
-            put_field(out, 2, value);
+            put_field_header(out, 3, field_len(name.len()) + field_len(value.len()));
+            put_bytes_field(out, 1, name);
+            put_bytes_field(out, 2, value);
         }
     }
 }
 
 impl Entry<'_> {
-    /// Returns the number of bytes by which the entry makes a batch larger, without its labels.
+    /// Returns the number of bytes that the entry adds to a batch, excluding stream labels.
     pub fn encoded_len(&self) -> usize {
-        field_len(message_len(self.timestamp, self.line.as_bytes(), self.metadata))
+        field_len(entry_message_len(self.timestamp, self.line.as_bytes(), self.metadata))
     }
 }
 
-fn message_len<T: AsRef<[u8]>>(timestamp: Timestamp, line: &[u8], metadata: &[(T, T)]) -> usize {
-    let pair =
+fn entry_message_len<T: AsRef<[u8]>>(timestamp: Timestamp, line: &[u8], metadata: &[(T, T)]) -> usize {
+    let pair_len =
         |(name, value): &(T, T)| field_len(field_len(name.as_ref().len()) + field_len(value.as_ref().len()));
-    field_len(time_len(timestamp)) + field_len(line.len()) + metadata.iter().map(pair).sum::<usize>()
+    field_len(timestamp_len(timestamp)) + field_len(line.len()) + metadata.iter().map(pair_len).sum::<usize>()
 }
 
-/// Returns seconds and nanoseconds, as `google.protobuf.Timestamp` has them.
-fn time(timestamp: Timestamp) -> [u64; 2] {
+/// Splits a timestamp into the `seconds` and `nanos` fields of `google.protobuf.Timestamp`.
+fn split_timestamp(timestamp: Timestamp) -> [u64; 2] {
     [timestamp.div_euclid(SECOND), timestamp.rem_euclid(SECOND)].map(i64::cast_unsigned)
 }
 
-fn time_len(timestamp: Timestamp) -> usize {
-    time(timestamp).map(|number| 1 + varint_len(number)).iter().sum()
+fn timestamp_len(timestamp: Timestamp) -> usize {
+    split_timestamp(timestamp).map(|value| 1 + varint_len(value)).iter().sum()
 }
 
-/// Writes a number as a field of a protobuf message.
-fn put_number(out: &mut Vec<u8>, tag: u64, value: u64) {
+/// Writes a protobuf varint field.
+fn put_varint_field(out: &mut Vec<u8>, tag: u64, value: u64) {
     put_varint(out, tag << 3);
     put_varint(out, value);
 }
 
-/// Writes a text as a field of a protobuf message.
-fn put_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
-    put_head(out, tag, bytes.len());
+/// Writes a length-delimited protobuf field.
+fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
+    put_field_header(out, tag, bytes.len());
     out.extend_from_slice(bytes);
 }
 
-/// Writes what stands before a text or a message of `length` bytes.
-fn put_head(out: &mut Vec<u8>, tag: u64, length: usize) {
+/// Writes the tag and length of a length-delimited protobuf field.
+fn put_field_header(out: &mut Vec<u8>, tag: u64, length: usize) {
     put_varint(out, tag << 3 | 2);
     put_varint(out, length as u64);
 }
 
-/// Returns the size of a field that holds `length` bytes. All tags here take one byte.
+/// Returns the encoded size of a field with `length` bytes of payload. All tags used here fit in one byte.
 fn field_len(length: usize) -> usize {
     1 + varint_len(length as u64) + length
 }
@@ -230,16 +233,16 @@ fn varint_len(value: u64) -> usize {
 mod tests {
     use super::*;
 
-    fn message(batch: Batch) -> Vec<u8> {
+    fn decompressed_message(batch: Batch) -> Vec<u8> {
         snap::raw::Decoder::new().decompress_vec(&batch.encode().unwrap().body).unwrap()
     }
 
     #[test]
-    fn a_batch_has_the_bytes_of_the_wire_format() {
+    fn encodes_wire_format() {
         let labels = Labels::from_pairs([("app", "a\"b")]);
-        let pair = [("k".to_owned(), "v".to_owned())];
+        let metadata = [("k".to_owned(), "v".to_owned())];
         let mut batch = Batch::default();
-        batch.add(&labels, Entry { timestamp: 1_000_000_300, line: "x", metadata: &pair });
+        batch.add(&labels, Entry { timestamp: 1_000_000_300, line: "x", metadata: &metadata });
         batch.add(&labels, Entry { timestamp: 1_000_000_300, line: "y", metadata: &[] });
         assert_eq!(batch.entries(), 2);
 
@@ -252,21 +255,24 @@ mod tests {
         }
         let mut request = vec![0x0a, stream.len() as u8];
         request.extend_from_slice(&stream);
-        assert_eq!(message(batch), request);
+        assert_eq!(decompressed_message(batch), request);
     }
 
     #[test]
-    fn lengths_are_known_before_anything_is_written() {
+    fn encoded_len_matches_output() {
         let labels = Labels::from_pairs([("app", "x")]);
         for size in [0, 1, 127, 128, 16_383, 16_384, 100_000] {
-            let (line, pair) = ("l".repeat(size), [("k".repeat(size), "v".repeat(size))]);
+            let (line, metadata) = ("l".repeat(size), [("k".repeat(size), "v".repeat(size))]);
             for timestamp in [0, -1, i64::MAX] {
-                let entry = Entry { timestamp, line: &line, metadata: &pair };
+                let entry = Entry { timestamp, line: &line, metadata: &metadata };
                 let mut batch = Batch::default();
                 batch.add(&labels, entry);
                 let added = batch.bytes() - labels.packed().len();
                 assert_eq!(entry.encoded_len(), added, "{size} {timestamp}");
-                assert_eq!(message(batch).len(), field_len(field_len(r#"{app="x"}"#.len()) + added));
+                assert_eq!(
+                    decompressed_message(batch).len(),
+                    field_len(field_len(r#"{app="x"}"#.len()) + added)
+                );
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Sends batches and returns the outcome of each.
+//! Push client: sends batches and classifies the responses.
 
 use std::time::Duration;
 
@@ -6,62 +6,65 @@ use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 use url::Url;
 
-use crate::http_client::BLOCKED;
+use crate::http_client::STATUS_INGESTION_BLOCKED;
 use crate::{EncodedBatch, Error, HttpClient, Request, RetryPolicy};
 
-/// The path at which Loki takes pushes.
+/// The path of Loki's push endpoint.
 pub const PUSH_PATH: &str = "/loki/api/v1/push";
 
-/// Pushes to one server.
+/// Pushes batches to one server.
 #[derive(Clone, Debug)]
 pub struct PushClient {
-    /// Makes the requests, for a tenant and with credentials.
+    /// The HTTP client, configured with the tenant and credentials.
     pub http: HttpClient,
-    /// The address of pushes, path included.
+    /// The URL of the push endpoint, including the path.
     pub url: Url,
-    /// The rules for repetitions.
+    /// The retry policy for [`PushClient::push`].
     pub retry: RetryPolicy,
 }
 
 /// The outcome of a push.
 #[derive(Debug)]
 pub enum PushOutcome {
-    /// The server has stored all entries.
+    /// The server stored all entries.
     Accepted,
-    /// The server does not want some or all of the entries. It would refuse them again, but may take other batches.
-    Refused {
-        /// The status of the refusal.
+    /// The server rejected some or all entries. Retrying this batch is pointless, but other batches may
+    /// succeed.
+    Rejected {
+        /// The response status.
         status: StatusCode,
-        /// The reason that the server gives.
+        /// The server's error message.
         reason: String,
     },
-    /// The server cannot be reached, fails, or does not let this client in, and the tries are used up. It may have stored
-    /// the entries all the same. Another batch would fare no better now.
-    GivenUp(Error),
+    /// The server is unreachable, failing or denying access, and no retries remain. It may still have stored
+    /// the entries. Other batches would currently fail too.
+    Failed(Error),
 }
 
 impl PushClient {
-    /// Sends a batch until the server has decided about it, or the tries are used up. `on_retry` is told of each failure and
-    /// the pause that follows.
+    /// Sends a batch, retrying until the server accepts or rejects it or the retries are exhausted.
+    /// `on_retry` receives each retried error and the backoff delay.
     ///
-    /// The future may be dropped at any time. Whether the server has stored the entries is not known then; sent again, they
-    /// are the same entries, which a server keeps once.
+    /// # Cancel safety
+    /// If the future is dropped, the entries may or may not have been stored. Resending is safe, because the
+    /// server deduplicates identical entries.
     pub async fn push(&self, batch: &EncodedBatch, on_retry: impl Fn(&Error, Duration)) -> PushOutcome {
         match self.http.fetch(&self.request(batch, HeaderMap::new()), &self.retry, on_retry).await {
             Ok(_) => PushOutcome::Accepted,
-            Err(Error::Status { status, message, .. }) if is_about_entries(status) => {
-                PushOutcome::Refused { status, reason: message }
+            Err(Error::Status { status, message, .. }) if is_batch_rejection(status) => {
+                PushOutcome::Rejected { status, reason: message }
             }
-            Err(error) => PushOutcome::GivenUp(error),
+            Err(error) => PushOutcome::Failed(error),
         }
     }
 
-    /// Sends a batch once, with headers of its own: its tenant, and credentials that may change.
+    /// Sends a batch without retrying. `headers` are per-request headers, such as the tenant and rotating
+    /// credentials.
     ///
     /// # Errors
-    /// Fails if the server does not accept the batch, for whatever reason.
+    /// Fails if the server does not accept the batch, for any reason.
     pub async fn push_once(&self, batch: &EncodedBatch, headers: HeaderMap) -> Result<(), Error> {
-        self.http.fetch(&self.request(batch, headers), &RetryPolicy::ONCE, |_, _| {}).await.map(drop)
+        self.http.fetch(&self.request(batch, headers), &RetryPolicy::NO_RETRY, |_, _| {}).await.map(drop)
     }
 
     fn request(&self, batch: &EncodedBatch, mut headers: HeaderMap) -> Request {
@@ -70,9 +73,9 @@ impl PushClient {
     }
 }
 
-/// Returns true if the server refuses what it was sent, and not who sent it.
-fn is_about_entries(status: StatusCode) -> bool {
-    matches!(status.as_u16(), BLOCKED | 400 | 413 | 422)
+/// Returns `true` if `status` rejects the content of the batch rather than the client.
+fn is_batch_rejection(status: StatusCode) -> bool {
+    matches!(status.as_u16(), STATUS_INGESTION_BLOCKED | 400 | 413 | 422)
 }
 
 #[cfg(test)]
@@ -82,12 +85,13 @@ mod tests {
     use skald_model::Labels;
 
     use super::*;
-    use crate::http_client::tests::{POLICY, client, serve, turns};
+    use crate::http_client::tests::{POLICY, client, scripted_router, serve};
     use crate::{Batch, Entry};
 
-    /// Pushes one entry to a server that answers these statuses in turn, then 200. Returns the outcome and the tries.
+    /// Pushes one entry to a server that responds with `statuses` in order, then with 200. Returns the
+    /// outcome and the number of attempts.
     async fn push(statuses: &'static [u16]) -> (PushOutcome, usize) {
-        let (router, calls) = turns(statuses);
+        let (router, calls) = scripted_router(statuses);
         let client = PushClient { http: client(), url: serve(router).await, retry: POLICY };
         let mut batch = Batch::default();
         let entry = Entry { timestamp: 1, line: "hello", metadata: &[] };
@@ -97,24 +101,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_push_goes_through_when_the_server_is_back() {
+    async fn retries_until_accepted() {
         assert!(matches!(push(&[503, 429]).await, (PushOutcome::Accepted, 3)));
     }
 
     #[tokio::test]
-    async fn refused_entries_are_told_from_a_server_that_takes_nothing() {
+    async fn distinguishes_rejection_from_failure() {
         for statuses in [&[400][..], &[413], &[422], &[260], &[500, 400]] {
-            let (outcome, tries) = push(statuses).await;
+            let (outcome, attempts) = push(statuses).await;
             let last = statuses.last().copied();
-            let PushOutcome::Refused { status, reason } = outcome else {
+            let PushOutcome::Rejected { status, reason } = outcome else {
                 panic!("{statuses:?}: {outcome:?}")
             };
-            assert_eq!((Some(status.as_u16()), reason.as_str(), tries), (last, "not now", statuses.len()));
+            assert_eq!((Some(status.as_u16()), reason.as_str(), attempts), (last, "not now", statuses.len()));
         }
         for (statuses, expected) in [(&[401][..], 1), (&[404], 1), (&[503; 9], 4)] {
-            let (outcome, tries) = push(statuses).await;
-            let PushOutcome::GivenUp(error) = outcome else { panic!("{statuses:?}: {outcome:?}") };
-            assert_eq!((error.status().map(|s| s.as_u16()), tries), (statuses.first().copied(), expected));
+            let (outcome, attempts) = push(statuses).await;
+            let PushOutcome::Failed(error) = outcome else { panic!("{statuses:?}: {outcome:?}") };
+            assert_eq!((error.status().map(|s| s.as_u16()), attempts), (statuses.first().copied(), expected));
         }
     }
 }

@@ -1,28 +1,28 @@
-//! Credentials as a header.
+//! Static credentials for the `Authorization` header.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use http::header::InvalidHeaderValue;
 
-/// Credentials of a client.
+/// Static client credentials.
 pub enum Credentials {
-    /// A user and a password.
+    /// HTTP Basic authentication (RFC 7617).
     Basic {
-        /// The name of the user.
+        /// The username.
         username: String,
         /// The password.
         password: String,
     },
-    /// A bearer token.
+    /// A bearer token (RFC 6750).
     Bearer(String),
 }
 
 impl Credentials {
-    /// Returns the value of the header `Authorization`. It does not show in debug output.
+    /// Returns the `Authorization` header value, marked as sensitive so that debug output redacts it.
     ///
     /// # Errors
-    /// Fails if a token has characters that no header can carry.
+    /// Fails if the token contains characters that are invalid in an HTTP header.
     pub fn header(&self) -> Result<HeaderValue, InvalidHeaderValue> {
         let text = match self {
             Self::Basic { username, password } => {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_a_header_that_is_not_shown() {
+    fn builds_sensitive_header() {
         let basic = Credentials::Basic { username: "me".into(), password: "secret".into() }.header().unwrap();
         assert_eq!(basic, "Basic bWU6c2VjcmV0");
         assert!(!format!("{basic:?}").contains("bWU6"));

@@ -1,4 +1,4 @@
-//! Requests to a server, repeated where that helps.
+//! HTTP client with retries.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -12,64 +12,64 @@ use url::Url;
 
 use crate::retry::{RetryPolicy, retry_after};
 
-/// No answer may be larger, unpacked, in bytes: a page of a query is far below.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+/// Maximum size of a decompressed response body. A page of query results is far smaller.
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
-/// Longer texts of errors are cut off here, in bytes.
-const ERROR_TEXT_BYTES_MAX: usize = 2000;
+/// Longer error messages from a server are truncated.
+const MAX_ERROR_MESSAGE_BYTES: usize = 2000;
 
-/// The longest wait for a connection.
+/// Timeout for establishing a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The name of this client in requests.
+/// The `User-Agent` header of all requests.
 pub const USER_AGENT: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
-/// The answer of Loki when ingestion is blocked. Clients that look no further take it for a success.
-pub(crate) const BLOCKED: u16 = 260;
+/// Loki's status code for blocked ingestion. It is in the 2xx range, so it must be checked explicitly.
+pub(crate) const STATUS_INGESTION_BLOCKED: u16 = 260;
 
-/// A request failed.
+/// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The server refused the request, or failed.
-    #[error("{path}: the server answered {status}: {message}")]
+    /// The server returned an error status.
+    #[error("{path}: server returned {status}: {message}")]
     Status {
-        /// The path of the request.
+        /// The request path.
         path: String,
-        /// The status.
+        /// The response status.
         status: StatusCode,
-        /// The reason that the server gives.
+        /// The error message from the response body.
         message: String,
-        /// The pause that the server asks for.
+        /// The delay from the `Retry-After` header.
         retry_after: Option<Duration>,
     },
-    /// There is no connection.
+    /// The connection could not be established.
     #[error("failed to connect to {server}")]
     Connect {
-        /// The address of the server, without a path.
+        /// The server's origin: scheme, host and port.
         server: String,
-        /// The cause.
+        /// The underlying error.
         source: reqwest::Error,
     },
-    /// The connection ended before the answer did.
-    #[error("no whole answer from {server}")]
-    Broken {
-        /// The address of the server, without a path.
+    /// The connection failed or timed out before the response was complete.
+    #[error("incomplete response from {server}")]
+    IncompleteResponse {
+        /// The server's origin: scheme, host and port.
         server: String,
-        /// The cause.
+        /// The underlying error.
         source: reqwest::Error,
     },
-    /// The answer cannot be taken.
+    /// The response is malformed or too large.
     #[error("{path}: {reason}")]
-    Answer {
-        /// The path of the request.
+    InvalidResponse {
+        /// The request path.
         path: String,
-        /// The reason.
+        /// Why the response is invalid.
         reason: String,
     },
 }
 
 impl Error {
-    /// Returns the status, if the server gave one.
+    /// Returns the response status of an [`Error::Status`].
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Status { status, .. } => Some(*status),
@@ -77,7 +77,7 @@ impl Error {
         }
     }
 
-    /// Returns the pause that the server asks for.
+    /// Returns the delay from the `Retry-After` header, if any.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Status { retry_after, .. } => *retry_after,
@@ -86,49 +86,49 @@ impl Error {
     }
 }
 
-/// Settings of all requests of a client.
+/// Settings that apply to all requests of an [`HttpClient`].
 #[derive(Clone, Debug)]
 pub struct HttpSettings {
-    /// Headers of every request, such as the tenant and the credentials.
+    /// Default headers, such as the tenant and credentials.
     pub headers: HeaderMap,
-    /// The servers that the client trusts, and the certificate that it shows.
+    /// The trusted roots and the client certificate.
     pub tls: ClientConfig,
-    /// Asks servers to compress their answers.
-    pub compress_answers: bool,
-    /// The longest wait for an answer, or for its next part.
+    /// Whether to send `Accept-Encoding: gzip`.
+    pub accept_gzip: bool,
+    /// Read timeout for the response headers and for each chunk of the body.
     pub timeout: Duration,
 }
 
-/// A request that can be sent more than once.
+/// A request that can be retried.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The method.
+    /// The HTTP method.
     pub method: Method,
-    /// The address, with parameters.
+    /// The URL, including the query string.
     pub url: Url,
-    /// Headers besides those of every request.
+    /// Headers to send in addition to the default headers.
     pub headers: HeaderMap,
-    /// The body.
+    /// The request body.
     pub body: Bytes,
 }
 
-/// Makes requests. Clones share their connections.
+/// An HTTP client. Clones share the connection pool.
 #[derive(Clone, Debug)]
 pub struct HttpClient(reqwest::Client);
 
 impl HttpClient {
-    /// Sets up a client, which connects with its first request.
+    /// Creates a client. It connects on the first request.
     ///
     /// # Errors
-    /// Fails if the system's settings for proxies cannot be used.
+    /// Fails if the system proxy settings are invalid.
     pub fn new(settings: HttpSettings) -> Result<Self, reqwest::Error> {
         Self::with_proxy(settings, None)
     }
 
-    /// Sets up a client whose requests all go through `proxy`, if there is one.
+    /// Creates a client that sends all requests through `proxy`, if given.
     ///
     /// # Errors
-    /// Fails if the proxy, or the system's settings for proxies, cannot be used.
+    /// Fails if `proxy` or the system proxy settings are invalid.
     pub fn with_proxy(settings: HttpSettings, proxy: Option<&Url>) -> Result<Self, reqwest::Error> {
         let mut builder = reqwest::Client::builder();
         if let Some(proxy) = proxy {
@@ -137,17 +137,17 @@ impl HttpClient {
         Self::build(builder, settings)
     }
 
-    /// Sets up a client whose requests all go to the server behind a socket in the file system, whatever their address is.
+    /// Creates a client that sends all requests to a Unix domain socket, regardless of the host in their URL.
     ///
     /// # Errors
-    /// Fails if the settings cannot be used.
-    pub fn over_socket(settings: HttpSettings, socket: &Path) -> Result<Self, reqwest::Error> {
+    /// Fails if the settings are invalid.
+    pub fn with_unix_socket(settings: HttpSettings, socket: &Path) -> Result<Self, reqwest::Error> {
         Self::build(reqwest::Client::builder().unix_socket(socket), settings)
     }
 
     fn build(builder: reqwest::ClientBuilder, settings: HttpSettings) -> Result<Self, reqwest::Error> {
-        let HttpSettings { mut headers, tls, compress_answers, timeout } = settings;
-        if compress_answers {
+        let HttpSettings { mut headers, tls, accept_gzip, timeout } = settings;
+        if accept_gzip {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
         let client = builder
@@ -160,13 +160,14 @@ impl HttpClient {
         Ok(Self(client))
     }
 
-    /// Returns the body of a successful answer. The request is repeated as `policy` says; `on_retry` is told of each failure
-    /// and the pause that follows.
+    /// Sends a request, retrying according to `policy`, and returns the body of the successful response.
+    /// `on_retry` receives each retried error and the backoff delay.
     ///
-    /// The future may be dropped at any time. Whether the server has carried out the request is not known then.
+    /// # Cancel safety
+    /// If the future is dropped, the server may or may not have executed the request.
     ///
     /// # Errors
-    /// The last failure, when the request is not worth another try.
+    /// Returns the last error if it is not retryable or the retries are exhausted.
     pub async fn fetch(
         &self,
         request: &Request,
@@ -180,110 +181,120 @@ impl HttpClient {
                 Err(error) => error,
             };
             failures += 1;
-            let Some(pause) = policy.next_pause(failures, &error) else { return Err(error) };
-            on_retry(&error, pause);
-            tokio::time::sleep(pause).await;
+            let Some(delay) = policy.next_delay(failures, &error) else { return Err(error) };
+            on_retry(&error, delay);
+            tokio::time::sleep(delay).await;
         }
     }
 
     async fn fetch_once(&self, request: &Request) -> Result<Bytes, Error> {
-        self.open(request).await?.whole().await
+        self.open(request).await?.into_bytes().await
     }
 
-    /// Sends a request once and returns its answer as soon as that begins. It may go on for hours.
+    /// Sends a request without retrying, and returns as soon as the response headers arrive. The body may
+    /// stream for hours.
     ///
     /// # Errors
-    /// Fails if the server cannot be reached, or answers that the request has failed.
-    pub async fn open(&self, request: &Request) -> Result<Answer, Error> {
+    /// Fails if the server is unreachable or returns an error status.
+    pub async fn open(&self, request: &Request) -> Result<HttpResponse, Error> {
         let Request { method, url, headers, body } = request.clone();
-        let sent = self.0.request(method, url).headers(headers).body(body).send().await;
-        let response = sent.map_err(|error| unanswered(&request.url, error))?;
-        let (status, retry_after) = (response.status(), retry_after(response.headers()));
-        let answer = Answer { url: request.url.clone(), response };
-        if status.is_success() && status.as_u16() != BLOCKED {
-            return Ok(answer);
+        let result = self.0.request(method, url).headers(headers).body(body).send().await;
+        let inner = result.map_err(|error| transport_error(&request.url, error))?;
+        let (status, retry_after) = (inner.status(), retry_after(inner.headers()));
+        let response = HttpResponse { url: request.url.clone(), inner };
+        if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {
+            return Ok(response);
         }
         let path = request.url.path().to_owned();
-        Err(Error::Status { path, status, message: error_text(&answer.whole().await?), retry_after })
+        Err(Error::Status {
+            path,
+            status,
+            message: parse_error_body(&response.into_bytes().await?),
+            retry_after,
+        })
     }
 }
 
-/// The answer to a request, whose body may still be on its way.
+/// A response with a streaming body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     url: Url,
-    response: reqwest::Response,
+    inner: reqwest::Response,
 }
 
-impl Answer {
-    /// Returns the next part of the body, or `None` at its end. The future may be dropped; no part is lost.
+impl HttpResponse {
+    /// Returns the next chunk of the body, or `None` at its end. This method is cancel safe.
     ///
     /// # Errors
-    /// Fails if the connection ends before the body does.
-    pub async fn next_part(&mut self) -> Result<Option<Bytes>, Error> {
-        self.response.chunk().await.map_err(|error| unanswered(&self.url, error))
+    /// Fails if the connection closes before the body is complete.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        self.inner.chunk().await.map_err(|error| transport_error(&self.url, error))
     }
 
-    /// Returns the whole body, unpacked.
+    /// Reads the entire body and decompresses it if it is gzip-encoded.
     ///
     /// # Errors
-    /// Fails if the connection ends before the body does, or if the body is too large.
-    pub async fn whole(mut self) -> Result<Bytes, Error> {
+    /// Fails if the connection closes before the body is complete, or if the body exceeds 1 GiB or is invalid
+    /// gzip.
+    pub async fn into_bytes(mut self) -> Result<Bytes, Error> {
         let mut body = Vec::new();
-        while let Some(part) = self.next_part().await? {
-            if body.len() + part.len() > ANSWER_BYTES_MAX {
-                return Err(too_large(self.url.path()));
+        while let Some(chunk) = self.next_chunk().await? {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(response_too_large(self.url.path()));
             }
-            body.extend_from_slice(&part);
+            body.extend_from_slice(&chunk);
         }
-        let encoding = self.response.headers().get(CONTENT_ENCODING);
-        match encoding.is_some_and(|encoding| encoding == "gzip") {
-            true => unzip(self.url.path(), &body),
-            false => Ok(body.into()),
+        let encoding = self.inner.headers().get(CONTENT_ENCODING);
+        if encoding.is_some_and(|encoding| encoding == "gzip") {
+            gunzip(self.url.path(), &body)
+        } else {
+            Ok(body.into())
         }
     }
 }
 
-fn unanswered(url: &Url, error: reqwest::Error) -> Error {
+fn transport_error(url: &Url, error: reqwest::Error) -> Error {
     let server = url.origin().ascii_serialization();
-    // The address with the whole query would hide the reason.
+    // A URL with a long query string would bury the cause in the error message.
     let source = error.without_url();
-    match source.is_connect() {
-        true => Error::Connect { server, source },
-        false => Error::Broken { server, source },
+    if source.is_connect() {
+        Error::Connect { server, source }
+    } else {
+        Error::IncompleteResponse { server, source }
     }
 }
 
-fn too_large(path: &str) -> Error {
-    let reason = format!("the answer is larger than {ANSWER_BYTES_MAX} bytes; ask for less at a time");
-    Error::Answer { path: path.to_owned(), reason }
+fn response_too_large(path: &str) -> Error {
+    let reason = format!("response exceeds {MAX_RESPONSE_BYTES} bytes; request less data at a time");
+    Error::InvalidResponse { path: path.to_owned(), reason }
 }
 
-fn unzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
-    let mut plain = Vec::new();
-    let mut reader = flate2::read::MultiGzDecoder::new(body).take(ANSWER_BYTES_MAX as u64 + 1);
-    reader.read_to_end(&mut plain).map_err(|error| Error::Answer {
+fn gunzip(path: &str, body: &[u8]) -> Result<Bytes, Error> {
+    let mut decompressed = Vec::new();
+    let mut reader = flate2::read::MultiGzDecoder::new(body).take(MAX_RESPONSE_BYTES as u64 + 1);
+    reader.read_to_end(&mut decompressed).map_err(|error| Error::InvalidResponse {
         path: path.to_owned(),
-        reason: format!("the answer is not gzip, although it says so: {error}"),
+        reason: format!("failed to decompress gzip response: {error}"),
     })?;
-    if plain.len() > ANSWER_BYTES_MAX {
-        return Err(too_large(path));
+    if decompressed.len() > MAX_RESPONSE_BYTES {
+        return Err(response_too_large(path));
     }
-    Ok(plain.into())
+    Ok(decompressed.into())
 }
 
-/// Returns the reason in the body of an error, which is plain text, or JSON with a message.
-pub fn error_text(body: &[u8]) -> String {
+/// Extracts the message from an error response body: plain text, or JSON with a `message` or `error` field.
+/// Truncates it to about 2,000 bytes.
+pub fn parse_error_body(body: &[u8]) -> String {
     let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
-    let inside = json.as_ref().and_then(|json| {
+    let json_message = json.as_ref().and_then(|json| {
         ["message", "error"].iter().find_map(|key| json.get(key).and_then(|text| text.as_str()))
     });
-    let text = inside.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned);
+    let text = json_message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned);
     if text.is_empty() {
         return "(no reason given)".into();
     }
-    match text.char_indices().find(|(at, _)| *at >= ERROR_TEXT_BYTES_MAX) {
-        Some((at, _)) => format!("{}…", &text[..at]),
+    match text.char_indices().find(|(offset, _)| *offset >= MAX_ERROR_MESSAGE_BYTES) {
+        Some((offset, _)) => format!("{}…", &text[..offset]),
         None => text,
     }
 }
@@ -302,7 +313,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) const POLICY: RetryPolicy = RetryPolicy {
-        retries: 3,
+        max_retries: 3,
         backoff: Backoff { min: Duration::from_millis(1), max: Duration::from_millis(2) },
         waits_for_server: false,
     };
@@ -310,14 +321,14 @@ pub(crate) mod tests {
     pub(crate) fn client() -> HttpClient {
         let settings = HttpSettings {
             headers: HeaderMap::new(),
-            tls: client_config(Trust::Anybody, None).unwrap(),
-            compress_answers: true,
+            tls: client_config(Trust::SkipVerification, None).unwrap(),
+            accept_gzip: true,
             timeout: Duration::from_secs(60),
         };
         HttpClient::new(settings).unwrap()
     }
 
-    /// Serves on a port of its own and returns the address of `/x`.
+    /// Serves `router` on an ephemeral port and returns the URL of `/x`.
     pub(crate) async fn serve(router: Router) -> Url {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/x", listener.local_addr().unwrap());
@@ -325,13 +336,13 @@ pub(crate) mod tests {
         address.parse().unwrap()
     }
 
-    /// Answers each status in turn, then 200.
-    pub(crate) fn turns(statuses: &'static [u16]) -> (Router, Arc<AtomicUsize>) {
+    /// Returns a router that responds with `statuses` in order and then with 200, and its request counter.
+    pub(crate) fn scripted_router(statuses: &'static [u16]) -> (Router, Arc<AtomicUsize>) {
         let calls = Arc::new(AtomicUsize::new(0));
-        let counted = calls.clone();
+        let counter = calls.clone();
         let handler = any(move || async move {
-            let turn = counted.fetch_add(1, Ordering::SeqCst);
-            match statuses.get(turn) {
+            let attempt = counter.fetch_add(1, Ordering::SeqCst);
+            match statuses.get(attempt) {
                 Some(status) => {
                     let status = StatusCode::from_u16(*status).unwrap();
                     (status, [("Retry-After", "0")], "not now\n").into_response()
@@ -348,47 +359,47 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn temporary_refusals_are_tried_again() {
-        let (router, calls) = turns(&[429, 503, 500]);
+    async fn retries_transient_errors() {
+        let (router, calls) = scripted_router(&[429, 503, 500]);
         assert_eq!(fetch(serve(router).await).await.unwrap(), "done");
         assert_eq!(calls.load(Ordering::SeqCst), 4);
     }
 
     #[tokio::test]
-    async fn tries_come_to_an_end_and_the_servers_words_are_kept() {
-        let (router, calls) = turns(&[429; 9]);
+    async fn returns_server_error_after_last_retry() {
+        let (router, calls) = scripted_router(&[429; 9]);
         let error = fetch(serve(router).await).await.unwrap_err();
-        assert_eq!(error.to_string(), "/x: the server answered 429 Too Many Requests: not now");
+        assert_eq!(error.to_string(), "/x: server returned 429 Too Many Requests: not now");
         assert_eq!(calls.load(Ordering::SeqCst), 4);
     }
 
     #[tokio::test]
-    async fn a_refusal_for_good_is_not_tried_again() {
-        let (router, calls) = turns(&[400]);
+    async fn does_not_retry_permanent_error() {
+        let (router, calls) = scripted_router(&[400]);
         let error = fetch(serve(router).await).await.unwrap_err();
         assert_eq!((error.status(), calls.load(Ordering::SeqCst)), (Some(StatusCode::BAD_REQUEST), 1));
     }
 
     #[tokio::test]
-    async fn zipped_answers_are_unpacked() {
-        let mut zip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        std::io::Write::write_all(&mut zip, b"plain").unwrap();
-        let body = zip.finish().unwrap();
+    async fn decompresses_gzip_response() {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut encoder, b"plain").unwrap();
+        let body = encoder.finish().unwrap();
         let handler = any(move || async move { ([("Content-Encoding", "gzip")], body) });
         assert_eq!(fetch(serve(Router::new().route("/x", handler)).await).await.unwrap(), "plain");
     }
 
     #[tokio::test]
-    async fn a_server_that_is_not_there_is_named() {
+    async fn connect_error_names_server() {
         let error = fetch("http://127.0.0.1:1/x".parse().unwrap()).await.unwrap_err();
         assert_eq!(error.to_string(), "failed to connect to http://127.0.0.1:1");
     }
 
     #[test]
-    fn reasons_are_taken_out_of_json_and_kept_short() {
-        assert_eq!(error_text(b"parse error\n"), "parse error");
-        assert_eq!(error_text(br#"{"message":"no","x":1}"#), "no");
-        assert_eq!(error_text(b""), "(no reason given)");
-        assert!(error_text("ä".repeat(5000).as_bytes()).len() < 2010);
+    fn extracts_and_truncates_error_message() {
+        assert_eq!(parse_error_body(b"parse error\n"), "parse error");
+        assert_eq!(parse_error_body(br#"{"message":"no","x":1}"#), "no");
+        assert_eq!(parse_error_body(b""), "(no reason given)");
+        assert!(parse_error_body("ä".repeat(5000).as_bytes()).len() < 2010);
     }
 }

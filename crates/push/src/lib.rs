@@ -1,34 +1,48 @@
-//! Pushes entries to a server over Loki's HTTP API, and repeats what may pass later.
+//! Client for Loki's HTTP push API, with retries.
 //!
-//! A [`Batch`] gathers entries in the form in which they travel. A [`PushClient`] sends one and returns what became of it,
-//! for the caller to act on. Both stand on [`HttpClient`], which makes single requests, with credentials and TLS, and
-//! repeats them as a [`RetryPolicy`] says; commands that query a server use it too.
+//! - [`Batch`] accumulates entries in the protobuf wire format.
+//! - [`PushClient`] sends a batch and returns a [`PushOutcome`].
+//! - [`HttpClient`] is the underlying HTTP client. It handles credentials and TLS, and retries according to a
+//!   [`RetryPolicy`]. Query commands use it too.
+//! - [`settings`] has the Prometheus-style configuration types for HTTP clients.
+//! - [`lookup_srv`] discovers servers through DNS SRV records.
 //!
-//! [`settings`] are those that configuration files have for such clients, and [`services()`] finds servers by DNS.
+//! This crate does not print, read configuration files or spawn tasks. It does not buffer failed pushes: for
+//! at-least-once delivery, the caller must retain a batch until it is accepted.
 //!
-//! This crate prints nothing, reads no configuration file and starts no task. It keeps nothing of a request that has ended: whoever
-//! must not lose entries keeps them until they are accepted.
+//! # Example
+//! ```
+//! use skald_model::Labels;
+//! use skald_push::{Batch, BatchTooLarge, Entry, PushClient, PushOutcome};
+//!
+//! async fn push_line(client: &PushClient, timestamp: i64, line: &str) -> Result<PushOutcome, BatchTooLarge> {
+//!     let mut batch = Batch::default();
+//!     batch.add(&Labels::from_pairs([("app", "shop")]), Entry { timestamp, line, metadata: &[] });
+//!     let encoded = batch.encode()?;
+//!     Ok(client.push(&encoded, |error, delay| eprintln!("retrying in {delay:?}: {error}")).await)
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 mod authorization;
 mod batch;
 mod client;
 mod credentials;
+mod dns;
 mod http_client;
 mod retry;
-mod services;
 pub mod settings;
 
 pub use authorization::{Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource};
-pub use batch::{Batch, Compressor, EncodedBatch, EncodedEntries, Entry, TooLarge};
+pub use batch::{Batch, BatchTooLarge, Compressor, EncodedBatch, EncodedEntries, Entry};
 pub use client::{PUSH_PATH, PushClient, PushOutcome};
 pub use credentials::Credentials;
+pub use dns::{SrvRecord, lookup_srv};
 pub use http_client::{
-    Answer, CONNECT_TIMEOUT, Error, HttpClient, HttpSettings, Request, USER_AGENT, error_text,
+    CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, USER_AGENT, parse_error_body,
 };
-pub use retry::{RetryPolicy, is_temporary, retry_after};
-pub use services::{Service, services};
+pub use retry::{RetryPolicy, is_retryable_status, retry_after};

@@ -1,4 +1,4 @@
-//! Decides which requests are sent again, and how long the client waits before.
+//! Retry policy: which errors are retried, and after what delay.
 
 use std::time::Duration;
 
@@ -9,73 +9,76 @@ use skald_runtime::Backoff;
 
 use crate::Error;
 
-/// Work that waits for a server repeats a request so many times more often if the server says that it is busy.
-const BUSY_PATIENCE: u32 = 10;
+/// Multiplies the retry limit for 429 responses if [`RetryPolicy::waits_for_server`] is set.
+const RATE_LIMIT_RETRY_FACTOR: u32 = 10;
 
-/// No server may keep a client waiting for longer.
-const ASKED_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Upper bound on the delay that a server can request with `Retry-After`.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
-/// The rules for repetitions of a request.
+/// Determines whether and when a failed request is retried.
 #[derive(Clone, Copy, Debug)]
 pub struct RetryPolicy {
-    /// The most repetitions of one request.
-    pub retries: u32,
-    /// Pauses before repetitions, unless the server asks for one.
+    /// Maximum number of retries after the first attempt.
+    pub max_retries: u32,
+    /// The delay between attempts, unless the server sends `Retry-After`.
     pub backoff: Backoff,
-    /// Waits for a server that cannot be reached at all, instead of failing at once. Work that should survive a restart of
-    /// the server needs that; somebody who waits for an answer wants to know.
+    /// Whether to retry connection errors, and to allow ten times as many retries after a 429 response. Set
+    /// this for jobs that must survive a server restart. Interactive commands should fail fast instead.
     pub waits_for_server: bool,
 }
 
 impl RetryPolicy {
-    /// One try, for callers that decide about repetitions themselves.
-    pub const ONCE: Self = Self {
-        retries: 0,
+    /// A single attempt, for callers that implement their own retries.
+    pub const NO_RETRY: Self = Self {
+        max_retries: 0,
         backoff: Backoff { min: Duration::ZERO, max: Duration::ZERO },
         waits_for_server: false,
     };
 
-    /// Returns the pause after so many failures of one request, or `None` if it is not worth another try.
-    pub fn next_pause(&self, failures: u32, error: &Error) -> Option<Duration> {
-        let may_pass = match error {
-            Error::Status { status, .. } => is_temporary(*status),
+    /// Returns the delay before the next attempt after `failures` failed attempts, or `None` if the request
+    /// should not be retried.
+    pub fn next_delay(&self, failures: u32, error: &Error) -> Option<Duration> {
+        let is_retryable = match error {
+            Error::Status { status, .. } => is_retryable_status(*status),
             Error::Connect { .. } => self.waits_for_server,
-            Error::Broken { .. } => true,
-            Error::Answer { .. } => false,
+            Error::IncompleteResponse { .. } => true,
+            Error::InvalidResponse { .. } => false,
         };
-        // A server that is busy, and no more than that, deserves more patience.
-        let is_busy = error.status() == Some(StatusCode::TOO_MANY_REQUESTS);
-        let retries = if is_busy && self.waits_for_server {
-            self.retries.saturating_mul(BUSY_PATIENCE)
+        // A server that is only rate limiting is healthy, so it gets more retries.
+        let is_rate_limited = error.status() == Some(StatusCode::TOO_MANY_REQUESTS);
+        let max_retries = if is_rate_limited && self.waits_for_server {
+            self.max_retries.saturating_mul(RATE_LIMIT_RETRY_FACTOR)
         } else {
-            self.retries
+            self.max_retries
         };
-        (may_pass && failures <= retries).then(|| self.pause(failures, error.retry_after()))
+        (is_retryable && failures <= max_retries).then(|| self.delay(failures, error.retry_after()))
     }
 
-    /// Returns the pause after so many failures in a row: the one that the server `asked` for, if it did.
-    pub fn pause(&self, failures: u32, asked: Option<Duration>) -> Duration {
-        match asked {
-            Some(asked) => asked.min(ASKED_PAUSE_MAX),
-            None => self.backoff.pause(failures),
+    /// Returns the delay after `failures` consecutive failures. The server's `retry_after`, capped at five
+    /// minutes, takes precedence over the backoff.
+    pub fn delay(&self, failures: u32, retry_after: Option<Duration>) -> Duration {
+        match retry_after {
+            Some(retry_after) => retry_after.min(MAX_RETRY_AFTER),
+            None => self.backoff.delay(failures),
         }
     }
 }
 
-/// Returns true if the same request may get another answer later.
-pub fn is_temporary(status: StatusCode) -> bool {
+/// Returns `true` if `status` indicates a transient failure.
+pub fn is_retryable_status(status: StatusCode) -> bool {
     matches!(status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504)
 }
 
-/// Reads the pause that the server asks for: seconds, or a date, which is compared with the server's own clock.
+/// Parses the `Retry-After` header (RFC 9110, section 10.2.3). A date is interpreted relative to the `Date`
+/// header, so clock skew has no effect.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).map(str::trim);
-    let after = text(RETRY_AFTER)?;
+    let header = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).map(str::trim);
+    let after = header(RETRY_AFTER)?;
     if let Ok(seconds) = after.parse() {
         return Some(Duration::from_secs(seconds));
     }
     let until = DateTime::parse_from_rfc2822(after).ok()?;
-    let now = DateTime::parse_from_rfc2822(text(DATE)?).ok()?;
+    let now = DateTime::parse_from_rfc2822(header(DATE)?).ok()?;
     Some((until - now).to_std().unwrap_or_default())
 }
 
@@ -84,45 +87,45 @@ mod tests {
     use super::*;
 
     const POLICY: RetryPolicy = RetryPolicy {
-        retries: 2,
+        max_retries: 2,
         backoff: Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) },
         waits_for_server: false,
     };
 
-    fn refusal(status: u16, retry_after: Option<Duration>) -> Error {
+    fn status_error(status: u16, retry_after: Option<Duration>) -> Error {
         let status = StatusCode::from_u16(status).unwrap();
         Error::Status { path: "/x".into(), status, message: "no".into(), retry_after }
     }
 
     #[test]
-    fn only_temporary_answers_are_worth_another_try() {
+    fn retries_only_transient_statuses() {
         for (status, expected) in
             [(429, true), (500, true), (503, true), (400, false), (401, false), (501, false)]
         {
-            assert_eq!(POLICY.next_pause(1, &refusal(status, None)).is_some(), expected, "{status}");
+            assert_eq!(POLICY.next_delay(1, &status_error(status, None)).is_some(), expected, "{status}");
         }
-        assert!(POLICY.next_pause(2, &refusal(503, None)).is_some());
-        assert_eq!(POLICY.next_pause(3, &refusal(503, None)), None);
+        assert!(POLICY.next_delay(2, &status_error(503, None)).is_some());
+        assert_eq!(POLICY.next_delay(3, &status_error(503, None)), None);
     }
 
     #[test]
-    fn the_server_decides_how_long_if_it_says_something() {
-        let pause = |asked| POLICY.next_pause(1, &refusal(429, Some(Duration::from_secs(asked))));
-        assert_eq!(pause(3), Some(Duration::from_secs(3)));
-        assert_eq!(pause(86_400), Some(ASKED_PAUSE_MAX));
+    fn honors_retry_after_up_to_limit() {
+        let delay = |seconds| POLICY.next_delay(1, &status_error(429, Some(Duration::from_secs(seconds))));
+        assert_eq!(delay(3), Some(Duration::from_secs(3)));
+        assert_eq!(delay(86_400), Some(MAX_RETRY_AFTER));
     }
 
     #[test]
-    fn a_date_is_read_by_the_servers_clock() {
-        let read = |after: &'static str, date: &'static str| {
+    fn retry_after_date_is_relative_to_date_header() {
+        let parse = |after: &'static str, date: &'static str| {
             let value = http::HeaderValue::from_static;
             retry_after(&HeaderMap::from_iter([(RETRY_AFTER, value(after)), (DATE, value(date))]))
         };
         let now = "Sun, 06 Nov 1994 08:48:20 GMT";
-        assert_eq!(read("7", now), Some(Duration::from_secs(7)));
-        assert_eq!(read("Sun, 06 Nov 1994 08:49:37 GMT", now), Some(Duration::from_secs(77)));
-        assert_eq!(read("Sat, 06 Nov 1993 08:49:37 GMT", now), Some(Duration::ZERO));
-        assert_eq!(read("soon", now), None);
-        assert_eq!(read("Sun, 06 Nov 1994 08:49:37 GMT", "today"), None);
+        assert_eq!(parse("7", now), Some(Duration::from_secs(7)));
+        assert_eq!(parse("Sun, 06 Nov 1994 08:49:37 GMT", now), Some(Duration::from_secs(77)));
+        assert_eq!(parse("Sat, 06 Nov 1993 08:49:37 GMT", now), Some(Duration::ZERO));
+        assert_eq!(parse("soon", now), None);
+        assert_eq!(parse("Sun, 06 Nov 1994 08:49:37 GMT", "today"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Settings of HTTP clients, as the configuration files of Prometheus and its relatives have them.
+//! HTTP client settings in the format of Prometheus' `http_config`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,13 +16,13 @@ use url::Url;
 use crate::authorization::{self, OAuth2Settings, SecretSource};
 use crate::{HttpClient, HttpSettings};
 
-/// A text that pages and logs do not show.
+/// A string that is redacted in debug output and when serialized.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
 impl Secret {
-    /// Returns true if it is not set.
+    /// Returns `true` if the secret is not set.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -40,30 +40,30 @@ impl Serialize for Secret {
     }
 }
 
-/// A user and a password.
+/// The `basic_auth` section.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BasicAuth {
-    /// The name of the user.
+    /// The username.
     pub username: String,
-    /// A file with the name.
+    /// A file that contains the username.
     pub username_file: Option<PathBuf>,
     /// The password.
     pub password: Secret,
-    /// A file with the password.
+    /// A file that contains the password.
     pub password_file: Option<PathBuf>,
 }
 
-/// The header `Authorization` of another kind than `Basic`.
+/// The `authorization` section: an `Authorization` header with a scheme other than `Basic`.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Authorization {
-    /// The first word of the header.
+    /// The authentication scheme. Defaults to `Bearer`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The rest of the header.
+    /// The credentials that follow the scheme.
     pub credentials: Secret,
-    /// A file with the rest of the header.
+    /// A file that contains the credentials.
     pub credentials_file: Option<PathBuf>,
 }
 
@@ -73,106 +73,106 @@ impl Default for Authorization {
     }
 }
 
-/// Tokens that an OAuth 2 server gives for a client's own secret.
+/// The `oauth2` section: the OAuth 2.0 client credentials grant.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OAuth2 {
-    /// The name of the client.
+    /// The client ID.
     pub client_id: String,
-    /// The secret of the client.
+    /// The client secret.
     pub client_secret: Secret,
-    /// A file with the secret.
+    /// A file that contains the client secret.
     pub client_secret_file: Option<PathBuf>,
-    /// The scopes that the token shall have.
+    /// The scopes to request.
     pub scopes: Vec<String>,
-    /// The address that gives tokens.
+    /// The URL of the token endpoint.
     pub token_url: String,
-    /// Further parameters of the request.
+    /// Additional form parameters of the token request.
     pub endpoint_params: BTreeMap<String, String>,
-    /// The certificates for requests to the server.
+    /// TLS settings for token requests.
     pub tls_config: TlsConfig,
-    /// The proxy for requests to the server.
+    /// The proxy for token requests.
     pub proxy_url: String,
 }
 
-/// The certificates that a client trusts and shows.
+/// The `tls_config` section. Certificates and keys are PEM-encoded.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
-    /// A file with the authorities that are trusted. Without it those of the system count.
+    /// A file with the trusted CA certificates. Defaults to the system roots.
     pub ca_file: PathBuf,
-    /// A file with the certificate of the client.
+    /// A file with the client certificate.
     pub cert_file: PathBuf,
-    /// A file with the key of the certificate.
+    /// A file with the client's private key.
     pub key_file: PathBuf,
-    /// The authorities as text.
+    /// Inline CA certificates.
     pub ca: String,
-    /// The certificate as text.
+    /// An inline client certificate.
     pub cert: String,
-    /// The key as text.
+    /// An inline private key.
     pub key: Secret,
-    /// The name that the certificate of the server must have, if it is not that of its address.
+    /// The name to verify the server certificate against, instead of the host in the URL.
     pub server_name: String,
-    /// Accepts any certificate.
+    /// Disables verification of the server certificate.
     pub insecure_skip_verify: bool,
-    /// Without effect: the oldest version of TLS.
+    /// The minimum TLS version. Accepted but ignored.
     pub min_version: String,
-    /// Without effect: the newest version of TLS.
+    /// The maximum TLS version. Accepted but ignored.
     pub max_version: String,
 }
 
 impl TlsConfig {
-    /// Returns true if nothing is set.
+    /// Returns `true` if no field is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Reads the certificates.
-    fn client(&self) -> Result<ClientConfig, String> {
-        let roots = match pem("ca", &self.ca, &self.ca_file)? {
+    /// Loads the certificates and builds the rustls configuration.
+    fn to_client_config(&self) -> Result<ClientConfig, String> {
+        let roots = match load_pem("ca", &self.ca, &self.ca_file)? {
             None => system_roots(),
-            Some(authority) => {
+            Some(ca) => {
                 let mut roots = rustls::RootCertStore::empty();
-                authority.add_to(&mut roots).map_err(|e| e.to_string())?;
+                ca.add_to(&mut roots).map_err(|e| e.to_string())?;
                 roots
             }
         };
         let trust = match self.server_name.as_str() {
-            _ if self.insecure_skip_verify => Trust::Anybody,
+            _ if self.insecure_skip_verify => Trust::SkipVerification,
             "" => Trust::SignedBy(roots),
             name => {
                 let name = ServerName::try_from(name.to_owned());
-                Trust::Named(roots, name.map_err(|e| format!("tls_config.server_name: {e}"))?)
+                Trust::SignedForName(roots, name.map_err(|e| format!("tls_config.server_name: {e}"))?)
             }
         };
-        let certificate = pem("cert", &self.cert, &self.cert_file)?;
-        let identity = match (certificate, pem("key", &self.key.0, &self.key_file)?) {
+        let certificate = load_pem("cert", &self.cert, &self.cert_file)?;
+        let identity = match (certificate, load_pem("key", &self.key.0, &self.key_file)?) {
             (None, None) => None,
             (Some(certificate), Some(key)) => {
                 Some(Identity::new(&certificate, &key).map_err(|e| e.to_string())?)
             }
-            _ => return Err("tls_config: a certificate and its key go together".into()),
+            _ => return Err("tls_config: certificate and key must be set together".into()),
         };
         client_config(trust, identity).map_err(|e| e.to_string())
     }
 }
 
-/// Returns what stands in a setting, or in the file that it names.
-fn pem(setting: &str, text: &str, file: &Path) -> Result<Option<Pem>, String> {
+/// Returns the inline PEM value if it is set, and otherwise reads `file`.
+fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, String> {
     let setting = format!("tls_config.{setting}");
-    match (text, file.as_os_str().is_empty()) {
+    match (inline, file.as_os_str().is_empty()) {
         ("", true) => Ok(None),
         ("", false) => Pem::read(&format!("{setting}_file"), file).map(Some).map_err(|e| e.to_string()),
-        (text, _) => Ok(Some(Pem::inline(&setting, text.into()))),
+        (inline, _) => Ok(Some(Pem::inline(&setting, inline.into()))),
     }
 }
 
 impl HttpClient {
-    /// Sets up a client with `headers` in each request. An empty `proxy` is none.
+    /// Creates a client that sends `headers` with every request. An empty `proxy` means no explicit proxy.
     ///
     /// # Errors
-    /// Fails if a file of the certificates or the proxy cannot be used. The error names the setting.
-    pub fn of_settings(
+    /// Fails if the TLS settings or the proxy URL are invalid. The error names the setting.
+    pub fn from_settings(
         headers: HeaderMap,
         tls: &TlsConfig,
         proxy: &str,
@@ -182,13 +182,13 @@ impl HttpClient {
             "" => None,
             proxy => Some(proxy.parse().map_err(|e| format!("invalid proxy_url {proxy}: {e}"))?),
         };
-        let settings = HttpSettings { headers, tls: tls.client()?, compress_answers: false, timeout };
+        let settings = HttpSettings { headers, tls: tls.to_client_config()?, accept_gzip: false, timeout };
         Self::with_proxy(settings, proxy.as_ref())
             .map_err(|e| format!("failed to set up the HTTP client: {e}"))
     }
 }
 
-/// The places of a configuration in which credentials can stand.
+/// The mutually exclusive authentication settings of an HTTP client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CredentialSettings<'a> {
     /// `basic_auth`
@@ -204,67 +204,68 @@ pub struct CredentialSettings<'a> {
 }
 
 impl CredentialSettings<'_> {
-    /// Returns the credentials for requests to `url`, which may have some itself. `timeout` is for requests for tokens.
+    /// Returns the configured credentials, falling back to the userinfo of `url`. `timeout` applies to OAuth
+    /// 2.0 token requests.
     ///
     /// # Errors
-    /// Fails if there is more than one kind of credentials.
+    /// Fails if more than one authentication method is configured, or if the `oauth2` section is invalid.
     pub fn authorization(
         &self,
         url: &Url,
         timeout: Duration,
     ) -> Result<Option<authorization::Authorization>, String> {
         use authorization::Authorization as Source;
-        let mut found = vec![];
+        let mut sources = vec![];
         if let Some(basic) = self.basic_auth {
             let username = match &basic.username_file {
                 Some(file) => SecretSource::File(file.clone()),
-                None => SecretSource::Text(basic.username.clone()),
+                None => SecretSource::Inline(basic.username.clone()),
             };
-            let password = secret(&basic.password, basic.password_file.as_deref());
-            found.push(Source::Basic { username, password });
+            let password = secret_source(&basic.password, basic.password_file.as_deref());
+            sources.push(Source::Basic { username, password });
         }
-        if let Some(other) = self.authorization {
-            let token = secret(&other.credentials, other.credentials_file.as_deref());
-            found.push(Source::Token { kind: other.kind.clone(), token });
+        if let Some(custom) = self.authorization {
+            let token = secret_source(&custom.credentials, custom.credentials_file.as_deref());
+            sources.push(Source::Token { scheme: custom.kind.clone(), token });
         }
         let bearer_token = self.bearer_token.filter(|token| !token.is_empty());
         if bearer_token.is_some() || self.bearer_token_file.is_some() {
-            let token = secret(bearer_token.unwrap_or(&Secret::default()), self.bearer_token_file);
-            found.push(Source::Token { kind: "Bearer".into(), token });
+            let token = secret_source(bearer_token.unwrap_or(&Secret::default()), self.bearer_token_file);
+            sources.push(Source::Token { scheme: "Bearer".into(), token });
         }
-        if let Some(server) = self.oauth2 {
-            let invalid = |e: url::ParseError| format!("invalid oauth2.token_url {}: {e}", server.token_url);
+        if let Some(oauth2) = self.oauth2 {
+            let invalid = |e: url::ParseError| format!("invalid oauth2.token_url {}: {e}", oauth2.token_url);
             let http =
-                HttpClient::of_settings(HeaderMap::new(), &server.tls_config, &server.proxy_url, timeout)?;
-            found.push(Source::OAuth2(Box::new(authorization::OAuth2::new(OAuth2Settings {
+                HttpClient::from_settings(HeaderMap::new(), &oauth2.tls_config, &oauth2.proxy_url, timeout)?;
+            sources.push(Source::OAuth2(Box::new(authorization::OAuth2::new(OAuth2Settings {
                 http,
-                url: server.token_url.parse().map_err(invalid)?,
-                client_id: server.client_id.clone(),
-                client_secret: secret(&server.client_secret, server.client_secret_file.as_deref()),
-                scopes: server.scopes.clone(),
-                parameters: server.endpoint_params.clone().into_iter().collect(),
+                url: oauth2.token_url.parse().map_err(invalid)?,
+                client_id: oauth2.client_id.clone(),
+                client_secret: secret_source(&oauth2.client_secret, oauth2.client_secret_file.as_deref()),
+                scopes: oauth2.scopes.clone(),
+                parameters: oauth2.endpoint_params.clone().into_iter().collect(),
             }))));
         }
-        if found.len() > 1 {
+        if sources.len() > 1 {
             return Err("at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured".into());
         }
-        Ok(found.pop().or_else(|| of_url(url)))
+        Ok(sources.pop().or_else(|| credentials_from_url(url)))
     }
 }
 
-/// Returns the credentials that stand in a URL.
-fn of_url(url: &Url) -> Option<authorization::Authorization> {
-    let plain = |text: &str| SecretSource::Text(percent_decode_str(text).decode_utf8_lossy().into_owned());
+/// Returns Basic credentials from the userinfo of `url`, if any.
+fn credentials_from_url(url: &Url) -> Option<authorization::Authorization> {
+    let decode = |text: &str| SecretSource::Inline(percent_decode_str(text).decode_utf8_lossy().into_owned());
     (!url.username().is_empty()).then(|| authorization::Authorization::Basic {
-        username: plain(url.username()),
-        password: plain(url.password().unwrap_or_default()),
+        username: decode(url.username()),
+        password: decode(url.password().unwrap_or_default()),
     })
 }
 
-fn secret(text: &Secret, file: Option<&Path>) -> SecretSource {
+fn secret_source(inline: &Secret, file: Option<&Path>) -> SecretSource {
     match file {
         Some(file) => SecretSource::File(file.to_owned()),
-        None => SecretSource::Text(text.0.clone()),
+        None => SecretSource::Inline(inline.0.clone()),
     }
 }
 
@@ -275,7 +276,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(1);
 
     #[tokio::test]
-    async fn credentials_of_settings_win_over_those_of_the_url() {
+    async fn settings_override_url_credentials() {
         let url: Url = "http://u%40x:p%2Fq@host/".parse().unwrap();
         let header = |settings: CredentialSettings<'_>| {
             let source = settings.authorization(&url, TIMEOUT).unwrap().unwrap();
@@ -288,21 +289,21 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_certificates_that_cannot_be_used_are_named() {
-        let error = |config: TlsConfig| config.client().unwrap_err();
-        let wrong_name = error(TlsConfig { server_name: "not a name".into(), ..TlsConfig::default() });
-        assert!(wrong_name.starts_with("tls_config.server_name: "), "{wrong_name}");
+    fn tls_errors_name_setting() {
+        let error = |config: TlsConfig| config.to_client_config().unwrap_err();
+        let invalid_name = error(TlsConfig { server_name: "not a name".into(), ..TlsConfig::default() });
+        assert!(invalid_name.starts_with("tls_config.server_name: "), "{invalid_name}");
         let without_key = error(TlsConfig { cert: "-".into(), ..TlsConfig::default() });
-        assert_eq!(without_key, "tls_config: a certificate and its key go together");
+        assert_eq!(without_key, "tls_config: certificate and key must be set together");
     }
 
     #[test]
-    fn there_is_one_kind_of_credentials() {
+    fn rejects_multiple_auth_methods() {
         let url: Url = "http://host/".parse().unwrap();
-        let (basic, other) = (BasicAuth::default(), Authorization::default());
+        let (basic, custom) = (BasicAuth::default(), Authorization::default());
         let settings = CredentialSettings {
             basic_auth: Some(&basic),
-            authorization: Some(&other),
+            authorization: Some(&custom),
             ..CredentialSettings::default()
         };
         assert!(settings.authorization(&url, TIMEOUT).is_err());

@@ -1,4 +1,4 @@
-//! Opens blocks, whose metadata is cached, and fetches their pages from the object store.
+//! Block loading: opens blocks through the metadata caches and fetches their pages from the object store.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use futures::stream::{self, Stream, StreamExt};
 use skald_model::{Chunk, Error, Result, Selector, TenantId, TimeRange, VolumeCollector};
 use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{FieldColumns, HeldStream};
+use skald_rpc::tasks::{FieldColumns, StreamStats};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 use skald_storage::block::{
-    self, BlockMeta, BlockOptions, CountIndex, FetchedBytes, IdFilter, IdFilterPlace, LineIndexKeys,
+    self, BlockMeta, BlockOptions, CountIndex, FetchedBytes, IdFilter, IdFilterLocation, LineIndexKeys,
 };
 use skald_storage::cache::{ByteCache, CacheMetrics, Weigh};
 pub(crate) use skald_storage::reader::ReadPages as Pages;
@@ -21,32 +21,34 @@ use skald_storage::table::Catalog;
 use crate::removals;
 use crate::streams::StreamCollector;
 
-/// Most raw bytes of a file that another tool has written. It is converted in memory.
-const CONVERTED_BYTES_MAX: u64 = 512 << 20;
-/// The part of the cache for the ends of blocks that count indexes may take, and that id filters may take.
-const PART: u64 = 8;
-/// Bytes that the slices for an id take in a block, at most in nearly all cases. There are more only for ids that most lines have.
+/// Maximum uncompressed size of a foreign Parquet file (one written by another tool), which is converted in
+/// memory.
+const MAX_CONVERTED_BYTES: u64 = 512 << 20;
+/// The count index cache and the ID filter cache each get one eighth of the block cache's capacity.
+const INDEX_CACHE_DIVISOR: u64 = 8;
+/// Estimated upper bound on the size of one ID's filter slices in a block. Only IDs that occur in most lines
+/// exceed it.
 const ID_SLICES_BYTES: u64 = 8 << 10;
-/// Most blocks that one task opens at a time.
-pub(crate) const OPENING_MAX: u64 = 32;
+/// Maximum number of blocks that one task opens concurrently.
+pub(crate) const MAX_CONCURRENT_OPENS: u64 = 32;
 
 /// Opens blocks and fetches their pages.
-pub(crate) struct Blocks {
+pub(crate) struct BlockLoader {
     catalog: Arc<Catalog>,
-    opened: ByteCache<(TenantId, Arc<str>), Arc<Block>>,
-    counts: ByteCache<(TenantId, Arc<str>), Arc<CountIndex>>,
-    /// The heads of id filters, with their slices if these are few.
-    ids: ByteCache<(TenantId, Arc<str>), Arc<IdFilter>>,
-    /// Bounds the bytes that are fetched at a time.
+    block_cache: ByteCache<(TenantId, Arc<str>), Arc<Block>>,
+    count_index_cache: ByteCache<(TenantId, Arc<str>), Arc<CountIndex>>,
+    /// ID filter headers. Small filters are cached together with their slices.
+    id_filter_cache: ByteCache<(TenantId, Arc<str>), Arc<IdFilter>>,
+    /// Limits the fetched bytes held in memory.
     memory: MemoryBudget,
 }
 
-/// An open block.
+/// A block whose footer has been read.
 pub(crate) struct Block {
     name: Arc<str>,
     tenant: TenantId,
     pub(crate) meta: BlockMeta,
-    /// The whole file, if another tool has rewritten the block and it was converted back.
+    /// The entire converted file, if another tool rewrote the block in a foreign layout.
     converted: Option<Bytes>,
 }
 
@@ -56,135 +58,138 @@ impl Weigh for Block {
     }
 }
 
-impl Blocks {
+impl BlockLoader {
     pub(crate) fn new(
         catalog: Arc<Catalog>,
         cache_bytes: u64,
-        fetch_bytes_max: u64,
+        max_fetch_bytes: u64,
         metrics: &CacheMetrics,
     ) -> Self {
-        let part = cache_bytes / PART;
+        let index_cache_bytes = cache_bytes / INDEX_CACHE_DIVISOR;
         Self {
             catalog,
-            opened: ByteCache::new("block", cache_bytes - 2 * part, metrics),
-            counts: ByteCache::new("count_index", part, metrics),
-            ids: ByteCache::new("id_filter", part, metrics),
-            memory: MemoryBudget::new(fetch_bytes_max.max(1) as usize),
+            block_cache: ByteCache::new("block", cache_bytes - 2 * index_cache_bytes, metrics),
+            count_index_cache: ByteCache::new("count_index", index_cache_bytes, metrics),
+            id_filter_cache: ByteCache::new("id_filter", index_cache_bytes, metrics),
+            memory: MemoryBudget::new(max_fetch_bytes.max(1) as usize),
         }
     }
 
-    /// Opens a block. Reads its metadata only if it is not cached.
+    /// Opens a block, reading its footer on a cache miss.
     pub(crate) async fn open(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<Block>> {
-        let (catalog, of, wanted) = (self.catalog.clone(), tenant.clone(), block.clone());
-        // Boxed when it begins, because it is large and mostly not needed.
-        let load = async move { Box::pin(load(catalog, of, wanted)).await };
-        match self.opened.get_or_load_apart((tenant.clone(), block.path.clone()), load).await {
+        let (catalog, owned_tenant, owned_block) = (self.catalog.clone(), tenant.clone(), block.clone());
+        // The future is large and unused on a cache hit, so box it only when first polled.
+        let load = async move { Box::pin(load(catalog, owned_tenant, owned_block)).await };
+        match self.block_cache.get_or_spawn_load((tenant.clone(), block.path.clone()), load).await {
             Ok(opened) => opened.map_err(|e: Arc<Error>| (*e).clone()),
             Err(e) => Err(Error::internal(format!("failed to open block {}: {e}", block.path))),
         }
     }
 
-    /// Returns the count index of a block that has one. Reads it only if it is not cached.
-    pub(crate) async fn counts(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<CountIndex>> {
+    /// Returns the count index of `block`, reading it on a cache miss. The block must have one.
+    pub(crate) async fn count_index(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<CountIndex>> {
         let load = async {
-            let place = block.tail_offset.saturating_sub(block.counts_bytes)..block.tail_offset;
-            let pages = self.read(tenant, &block.path, vec![place.clone()]).await?;
-            let index = pages.fetched.get(place).and_then(CountIndex::read);
-            index.map(Arc::new).map_err(|e| damaged(&block.path, &e))
+            let range = block.footer_offset.saturating_sub(block.count_index_bytes)..block.footer_offset;
+            let pages = self.read(tenant, &block.path, vec![range.clone()]).await?;
+            let index = pages.fetched.get(range).and_then(CountIndex::read);
+            index.map(Arc::new).map_err(|e| block_error(&block.path, &e))
         };
-        let loaded = self.counts.get_or_load((tenant.clone(), block.path.clone()), load).await;
+        let loaded = self.count_index_cache.get_or_load((tenant.clone(), block.path.clone()), load).await;
         loaded.map_err(|e: Arc<Error>| (*e).clone())
     }
 
-    /// Returns the id filter of a block, with the slices that tell about `keys`; `None` if it has none apart from its end. Reads only
-    /// what is not cached.
+    /// Returns the block's ID filter with the slices needed to probe `keys`, reading only the uncached parts.
+    /// Returns `None` if `keys` is empty or the block has no ID filter outside its footer.
     pub(crate) async fn id_filter(
         &self,
         tenant: &TenantId,
         block: &BlockRef,
         keys: &[LineIndexKeys],
     ) -> Result<Option<IdFilter>> {
-        let Some(place) = id_filter_place(block).filter(|_| !keys.is_empty()) else { return Ok(None) };
+        let Some(location) = id_filter_location(block).filter(|_| !keys.is_empty()) else { return Ok(None) };
         let load = async {
-            let first = self.read(tenant, &block.path, vec![place.first_read(self.are_far_away())]).await?;
-            let filter = IdFilter::read(&place, first.fetched);
-            filter.map(Arc::new).map_err(|e| damaged(&block.path, &e))
+            let initial =
+                self.read(tenant, &block.path, vec![location.initial_read_range(self.is_remote())]).await?;
+            let filter = IdFilter::read(&location, initial.fetched);
+            filter.map(Arc::new).map_err(|e| block_error(&block.path, &e))
         };
-        let loaded = self.ids.get_or_load((tenant.clone(), block.path.clone()), load).await;
+        let loaded = self.id_filter_cache.get_or_load((tenant.clone(), block.path.clone()), load).await;
         let filter = loaded.map_err(|e: Arc<Error>| (*e).clone())?;
         let missing = filter.missing_slices(keys);
-        Ok(Some(match missing.is_empty() {
-            true => IdFilter::clone(&filter),
-            false => filter.with_slices(self.read(tenant, &block.path, missing).await?.fetched),
-        }))
+        if missing.is_empty() {
+            return Ok(Some(IdFilter::clone(&filter)));
+        }
+        Ok(Some(filter.with_slices(self.read(tenant, &block.path, missing).await?.fetched)))
     }
 
-    /// Returns the bytes that [`Blocks::id_filter`] has of a block in memory for so many ids, about.
-    pub(crate) fn id_filter_bytes(&self, block: &BlockRef, ids: usize) -> u64 {
-        let Some(place) = id_filter_place(block).filter(|_| ids > 0) else { return 0 };
-        let first = place.first_read(self.are_far_away());
-        first.end - first.start + (place.slices.end - place.slices.start).min(ids as u64 * ID_SLICES_BYTES)
+    /// Estimates the bytes that [`Self::id_filter`] holds in memory to probe `block` for `id_count` IDs.
+    pub(crate) fn id_filter_bytes(&self, block: &BlockRef, id_count: usize) -> u64 {
+        let Some(location) = id_filter_location(block).filter(|_| id_count > 0) else { return 0 };
+        let initial = location.initial_read_range(self.is_remote());
+        initial.end - initial.start
+            + (location.slices.end - location.slices.start).min(id_count as u64 * ID_SLICES_BYTES)
     }
 
-    /// Opens blocks side by side and returns them in order, each with the source that it is for removal rules. While the caller works
-    /// on one, the next ones are on their way: as many as have room in a part of the memory for fetched bytes.
+    /// Opens blocks concurrently and yields them in order, each with its [`EntrySource`] for removal rules.
+    /// Prefetches as many footers as fit in a quarter of the fetch budget.
     pub(crate) fn open_all<'a>(
         &'a self,
         tenant: &'a TenantId,
         blocks: impl IntoIterator<Item = &'a BlockRef>,
     ) -> impl Stream<Item = Result<(Arc<Block>, EntrySource)>> + Send + Unpin + 'a {
         let blocks: Vec<&BlockRef> = blocks.into_iter().collect();
-        let largest = blocks.iter().map(|b| end_bytes(b)).max().unwrap_or(0).max(1);
-        let at_once = (self.memory.total() as u64 / 4 / largest).clamp(1, OPENING_MAX) as usize;
-        let open = async |block: &'a BlockRef| Ok((self.open(tenant, block).await?, removals::source(block)));
-        stream::iter(blocks).map(move |block| Box::pin(open(block))).buffered(at_once)
+        let largest = blocks.iter().map(|b| footer_bytes(b)).max().unwrap_or(0).max(1);
+        let concurrency = (self.memory.total() as u64 / 4 / largest).clamp(1, MAX_CONCURRENT_OPENS) as usize;
+        let open =
+            async |block: &'a BlockRef| Ok((self.open(tenant, block).await?, removals::entry_source(block)));
+        stream::iter(blocks).map(move |block| Box::pin(open(block))).buffered(concurrency)
     }
 
-    /// Returns true if the store takes its time, so that pages should be fetched before they are needed.
-    pub(crate) fn are_far_away(&self) -> bool {
-        self.catalog.reader().is_of_bucket()
+    /// Returns `true` if the object store is remote, so that prefetching pages hides latency.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.catalog.reader().is_remote()
     }
 
-    /// Fetches pages of a block, once there is room for them. They count against the bound on fetched bytes until they are
-    /// dropped.
+    /// Fetches pages of a block, with backpressure from the fetch budget. The pages count against the budget
+    /// until they are dropped.
     pub(crate) async fn fetch(&self, block: &Block, pages: &[Range<u64>]) -> Result<Pages> {
         if let Some(file) = &block.converted {
-            let reservation = self.memory.reserve_none();
-            return Ok(Pages { fetched: FetchedBytes::whole(file.clone()), read: 0, reservation });
+            let reservation = self.memory.empty_reservation();
+            return Ok(Pages { fetched: FetchedBytes::from_file(file.clone()), bytes_read: 0, reservation });
         }
         self.read(&block.tenant, &block.name, pages.to_vec()).await
     }
 
-    async fn read(&self, tenant: &TenantId, path: &str, places: Vec<Range<u64>>) -> Result<Pages> {
-        let end = places.iter().map(|place| place.end).max().unwrap_or(0);
-        match self.catalog.reader().read(&self.catalog.location(tenant, path), places, &self.memory).await {
+    async fn read(&self, tenant: &TenantId, path: &str, ranges: Vec<Range<u64>>) -> Result<Pages> {
+        let end = ranges.iter().map(|range| range.end).max().unwrap_or(0);
+        match self.catalog.reader().read(&self.catalog.location(tenant, path), ranges, &self.memory).await {
             Ok(pages) => Ok(pages),
             Err(e) => Err(Box::pin(self.catalog.read_error(tenant, path, end, e)).await.into()),
         }
     }
 }
 
-/// Returns the place of the id filter of a block, if it has one apart from its end.
-fn id_filter_place(block: &BlockRef) -> Option<IdFilterPlace> {
-    let end = block.tail_offset.checked_sub(block.counts_bytes)?;
-    IdFilterPlace::new(end, block.id_head_bytes, block.id_slices_bytes)
+/// Returns the location of the block's ID filter, if it is stored outside the footer.
+fn id_filter_location(block: &BlockRef) -> Option<IdFilterLocation> {
+    let end = block.footer_offset.checked_sub(block.count_index_bytes)?;
+    IdFilterLocation::new(end, block.id_filter_header_bytes, block.id_filter_slices_bytes)
 }
 
-/// Returns the length of the end of a block, which has its indexes.
-pub(crate) fn end_bytes(block: &BlockRef) -> u64 {
-    block.size.saturating_sub(block.tail_offset)
+/// Returns the size of the block's footer, including its indexes.
+pub(crate) fn footer_bytes(block: &BlockRef) -> u64 {
+    block.size.saturating_sub(block.footer_offset)
 }
 
 async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
-    let end = catalog.read_end(&tenant, &block.path, block.size, block.tail_offset).await?;
-    let (meta, converted) = match end {
+    let footer = catalog.read_block_meta(&tenant, &block.path, block.size, block.footer_offset).await?;
+    let (meta, converted) = match footer {
         Ok(meta) => (meta, None),
         Err(block::Error::Foreign(_)) => {
             let file = catalog.read_range(&tenant, &block.path, 0..block.size).await?;
             let (file, meta) = convert(&block.path, file).await?;
             (meta, Some(file))
         }
-        Err(e) => return Err(damaged(&block.path, &e)),
+        Err(e) => return Err(block_error(&block.path, &e)),
     };
     let totals = meta.streams().totals();
     if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
@@ -200,77 +205,82 @@ async fn convert(name: &Arc<str>, file: Bytes) -> Result<(Bytes, BlockMeta)> {
     let name = name.clone();
     let work = move || {
         let options = BlockOptions::default();
-        let block =
-            block::convert_foreign(file, CONVERTED_BYTES_MAX, &options).map_err(|e| damaged(&name, &e))?;
+        let block = block::convert_foreign(file, MAX_CONVERTED_BYTES, &options)
+            .map_err(|e| block_error(&name, &e))?;
         let file = Bytes::from(block.output);
-        let meta = BlockMeta::parse(&file, file.len() as u64).map_err(|e| damaged(&name, &e))?;
+        let meta = BlockMeta::parse(&file, file.len() as u64).map_err(|e| block_error(&name, &e))?;
         Ok((file, meta))
     };
-    skald_runtime::blocking(work).await.unwrap_or_else(|_| Err(Error::internal("converting a block failed")))
+    skald_runtime::blocking(work).await.unwrap_or_else(|_| Err(Error::internal("failed to convert block")))
 }
 
 impl Block {
-    /// Adds the block's name to an error of the format.
-    pub(crate) fn damaged(&self, e: &block::Error) -> Error {
-        damaged(&self.name, e)
+    /// Converts a block format error to a query error that names this block.
+    pub(crate) fn read_error(&self, e: &block::Error) -> Error {
+        block_error(&self.name, e)
     }
 
-    /// Adds the streams that one of the selectors matches and that have entries in `range`, without removed ones.
+    /// Collects the streams that match any selector and have entries in `range`, excluding deleted and
+    /// expired data.
     pub(crate) fn add_streams(
         &self,
         selectors: &[Selector],
         range: TimeRange,
-        (rules, source): (&RemovalRules, &EntrySource),
-        all: &mut StreamCollector,
+        rules: &RemovalRules,
+        source: &EntrySource,
+        collector: &mut StreamCollector,
     ) -> Result<()> {
         let index = self.meta.streams();
-        for ordinal in self.select(selectors, range)? {
-            let s = all.read(index, ordinal).map_err(|e| self.damaged(&e))?;
-            let Some(chunk) = removals::remaining(rules, source, &s, s.bytes) else { continue };
+        for ordinal in self.select_streams(selectors, range)? {
+            let info = collector.read(index, ordinal).map_err(|e| self.read_error(&e))?;
+            let Some(chunk) = removals::remaining_chunk(rules, source, &info, info.bytes) else { continue };
             let Chunk { min_ts, max_ts, entries, bytes } = chunk;
             if range.overlaps(min_ts, max_ts) {
-                let (id, labels, digest) = (s.id, s.labels, s.digest);
-                all.add(HeldStream { id, labels, min_ts, max_ts, entries, bytes, digest });
+                let (id, labels, digest) = (info.id, info.labels, info.digest);
+                collector.add(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest });
             }
         }
         Ok(())
     }
 
-    /// Adds the volumes of the streams that one of the selectors matches.
+    /// Collects the volumes of the streams that match any selector.
     pub(crate) fn add_volumes(
         &self,
         selectors: &[Selector],
         range: TimeRange,
-        (rules, source): (&RemovalRules, &EntrySource),
-        all: &mut VolumeCollector,
+        rules: &RemovalRules,
+        source: &EntrySource,
+        collector: &mut VolumeCollector,
         cancelled: &Cancellation,
     ) -> Result<()> {
-        for ordinal in self.select(selectors, range)? {
+        for ordinal in self.select_streams(selectors, range)? {
             cancelled.check()?;
-            let s = self.meta.streams().get(ordinal).map_err(|e| self.damaged(&e))?;
-            if let Some(chunk) = removals::remaining(rules, source, &s, s.bytes + s.metadata_bytes) {
-                all.add_chunk(&s.labels, &chunk)?;
+            let info = self.meta.streams().get(ordinal).map_err(|e| self.read_error(&e))?;
+            if let Some(chunk) =
+                removals::remaining_chunk(rules, source, &info, info.bytes + info.metadata_bytes)
+            {
+                collector.add_chunk(&info.labels, &chunk)?;
             }
         }
         Ok(())
     }
 
-    /// Returns which fields of lines have columns.
+    /// Returns the block's field columns.
     pub(crate) fn field_columns(&self) -> Result<FieldColumns> {
         let entries = u64::from(self.meta.rows());
-        let columns = self.meta.field_columns().map_err(|e| self.damaged(&e))?;
+        let columns = self.meta.field_columns().map_err(|e| self.read_error(&e))?;
         let fields = columns.into_iter().map(|(name, _)| (name.to_owned(), entries)).collect();
         Ok(FieldColumns { entries, fields })
     }
 
-    /// Returns the numbers of the streams that one of the selectors matches (without selectors, of all) and that have entries in
-    /// `range`.
-    fn select(&self, selectors: &[Selector], range: TimeRange) -> Result<Vec<u32>> {
-        self.meta.streams().select_any(selectors, range).map_err(|e| self.damaged(&e))
+    /// Returns the ordinals of the streams that match any selector and have entries in `range`. An empty
+    /// `selectors` matches all streams.
+    fn select_streams(&self, selectors: &[Selector], range: TimeRange) -> Result<Vec<u32>> {
+        self.meta.streams().select_any(selectors, range).map_err(|e| self.read_error(&e))
     }
 }
 
-fn damaged(name: &str, e: &block::Error) -> Error {
+fn block_error(name: &str, e: &block::Error) -> Error {
     match e {
         block::Error::Cancelled => Error::new(skald_model::Kind::Cancelled, e.to_string()),
         e => Error::corrupt_block(name, e),

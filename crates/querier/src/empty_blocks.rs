@@ -1,5 +1,5 @@
-//! Remembers the blocks that have no entry for a log query. So a query that finds nothing, or little, reads only what is new when
-//! it is asked again.
+//! Negative cache for log queries: records the blocks that contain no matching entry. When a query with few
+//! or no results is repeated, it skips those blocks.
 
 use std::sync::Arc;
 
@@ -8,49 +8,49 @@ use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::LogTask;
 
-use crate::removals::hash_of_block;
-use crate::results::{KnownResult, ResultKey, ResultsCache};
+use crate::removals::block_fingerprint;
+use crate::results::{CacheKey, CachedResult, ResultsCache};
 
-/// The blocks that have no entry for the query of a task, by their hashes.
+/// Fingerprints of the blocks that contain no match for a task's query.
 pub(crate) struct EmptyBlocks<'a> {
     cache: &'a ResultsCache,
-    key: ResultKey,
+    key: CacheKey,
     rules: &'a RemovalRules,
-    known: Arc<FxHashSet<u128>>,
-    new: Vec<u128>,
-    /// False for tasks that must count the bytes of all blocks, or that want no entry.
-    is_used: bool,
+    cached: Arc<FxHashSet<u128>>,
+    added: Vec<u128>,
+    /// `false` if the task has a byte limit, which must count all blocks, or an entry limit of 0.
+    enabled: bool,
 }
 
 impl<'a> EmptyBlocks<'a> {
-    /// Returns those that are known.
-    pub(crate) async fn of(cache: &'a ResultsCache, task: &LogTask, rules: &'a RemovalRules) -> Self {
-        let key = ResultKey::new(&task.tenant, ("empty blocks", &task.query));
-        let is_used = task.max_bytes == u64::MAX && task.limit > 0;
-        let known = match if is_used { cache.get(&key).await } else { None } {
-            Some(KnownResult::EmptyBlocks(known)) => known,
+    /// Loads the cached set for the task's query.
+    pub(crate) async fn load(cache: &'a ResultsCache, task: &LogTask, rules: &'a RemovalRules) -> Self {
+        let key = CacheKey::new(&task.tenant, ("empty blocks", &task.query));
+        let enabled = task.max_bytes == u64::MAX && task.limit > 0;
+        let cached = match if enabled { cache.get(&key).await } else { None } {
+            Some(CachedResult::EmptyBlocks(cached)) => cached,
             _ => Arc::default(),
         };
-        Self { cache, key, rules, known, new: Vec::new(), is_used }
+        Self { cache, key, rules, cached, added: Vec::new(), enabled }
     }
 
-    /// Returns true if the block is known to have no entry.
-    pub(crate) fn has(&self, block: &BlockRef) -> bool {
-        !self.known.is_empty() && self.known.contains(&hash_of_block(self.rules, block))
+    /// Returns `true` if `block` is cached as containing no match.
+    pub(crate) fn contains(&self, block: &BlockRef) -> bool {
+        !self.cached.is_empty() && self.cached.contains(&block_fingerprint(self.rules, block))
     }
 
-    /// Adds a block of which all rows were searched.
-    pub(crate) fn add(&mut self, block: &BlockRef) {
-        if self.is_used {
-            self.new.push(hash_of_block(self.rules, block));
+    /// Records a block that was searched over its entire time range without a match.
+    pub(crate) fn insert(&mut self, block: &BlockRef) {
+        if self.enabled {
+            self.added.push(block_fingerprint(self.rules, block));
         }
     }
 
-    /// Remembers the added blocks.
-    pub(crate) async fn remember(self) {
-        if !self.new.is_empty() {
-            let all = self.known.iter().copied().chain(self.new).collect();
-            self.cache.insert(self.key, KnownResult::EmptyBlocks(Arc::new(all))).await;
+    /// Writes the newly recorded blocks to the cache.
+    pub(crate) async fn store(self) {
+        if !self.added.is_empty() {
+            let all = self.cached.iter().copied().chain(self.added).collect();
+            self.cache.insert(self.key, CachedResult::EmptyBlocks(Arc::new(all))).await;
         }
     }
 }

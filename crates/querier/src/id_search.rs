@@ -1,7 +1,7 @@
-//! Looks for a query's ids in the id filters of blocks, before the blocks are opened.
+//! Block pruning by ID filter, before blocks are opened.
 //!
-//! A query for an id may be about thousands of blocks, of which one has it. Of each of the others only the head of its id filter is
-//! read, which is kept, and a kilobyte or two of the filter's slices.
+//! An ID lookup may span thousands of blocks, of which only one contains the ID. Each of the others costs a
+//! read of its ID filter header, which is cached, and of 1–2 KiB of filter slices.
 
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -10,69 +10,71 @@ use skald_rpc::querier::BlockRef;
 use skald_storage::block::{IdFilter, LineIndexKeys, PageProbe, PreparedPredicate};
 
 use crate::Querier;
-use crate::blocks::OPENING_MAX;
+use crate::blocks::MAX_CONCURRENT_OPENS;
 
-/// Looking for so many ids in so many blocks takes some ten microseconds.
-const SHORT_SEARCH: usize = 8;
+/// Up to this many probes (blocks × IDs) take tens of microseconds, so they run inline.
+const MAX_INLINE_PROBES: usize = 8;
 
-/// The ids that a query looks for.
+/// The IDs that a query searches for.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IdSearch {
-    /// The keys of its predicate, then those of its conditions on metadata, if they have any ids.
+    /// The keys of the predicate, followed by those of the metadata conditions. Keys without IDs are omitted.
     keys: Vec<LineIndexKeys>,
-    ids: usize,
+    id_count: usize,
 }
 
-/// A block, with its id filter if that was read.
+/// A block and its ID filter, if the filter was read.
 pub(crate) type ProbedBlock = (BlockRef, Option<IdFilter>);
 
 impl IdSearch {
     pub(crate) fn new(predicate: &PreparedPredicate, conditions: &[LabelCondition]) -> Self {
-        let of_conditions = conditions.iter().filter_map(|c| c.value()).map(LineIndexKeys::of_metadata);
-        let all = std::iter::once(predicate.keys().clone()).chain(of_conditions);
-        let keys: Vec<_> = all.filter(|keys| keys.count_ids() > 0).collect();
-        let ids = keys.iter().map(LineIndexKeys::count_ids).sum();
-        Self { keys, ids }
+        let condition_keys =
+            conditions.iter().filter_map(|c| c.value()).map(LineIndexKeys::for_metadata_value);
+        let all = std::iter::once(predicate.keys().clone()).chain(condition_keys);
+        let keys: Vec<_> = all.filter(|keys| keys.id_count() > 0).collect();
+        let id_count = keys.iter().map(LineIndexKeys::id_count).sum();
+        Self { keys, id_count }
     }
 
-    /// Returns the keys about which id filters are asked.
+    /// Returns the keys to probe ID filters with.
     pub(crate) fn keys(&self) -> &[LineIndexKeys] {
         &self.keys
     }
 
-    /// Returns the number of ids.
-    pub(crate) fn count(&self) -> usize {
-        self.ids
+    pub(crate) fn id_count(&self) -> usize {
+        self.id_count
     }
 }
 
 impl Querier {
-    /// Divides blocks into those that may have a line that passes `predicate`, and those of which the id filter knows that they have
-    /// none.
+    /// Partitions `blocks` into candidates, which may contain a line that matches `predicate`, and blocks
+    /// that their ID filter prunes.
     pub(crate) async fn probe_ids(
         &self,
         tenant: &TenantId,
-        (search, predicate): (&IdSearch, &PreparedPredicate),
+        search: &IdSearch,
+        predicate: &PreparedPredicate,
         blocks: Vec<BlockRef>,
     ) -> Result<(Vec<ProbedBlock>, Vec<BlockRef>)> {
         if search.keys.is_empty() {
             return Ok((blocks.into_iter().map(|block| (block, None)).collect(), Vec::new()));
         }
-        let mut read = Vec::with_capacity(blocks.len());
+        let mut reads = Vec::with_capacity(blocks.len());
         for block in &blocks {
-            read.push(self.blocks.id_filter(tenant, block, search.keys()).boxed());
+            reads.push(self.blocks.id_filter(tenant, block, search.keys()).boxed());
         }
-        let filters: Vec<_> = stream::iter(read).buffered(OPENING_MAX as usize).try_collect().await?;
-        let is_short = blocks.len() * search.ids <= SHORT_SEARCH;
+        let filters: Vec<_> =
+            stream::iter(reads).buffered(MAX_CONCURRENT_OPENS as usize).try_collect().await?;
+        let inline = blocks.len() * search.id_count <= MAX_INLINE_PROBES;
         let predicate = predicate.clone();
-        let divide = move |_: &_| {
-            let may_hold = |(_, filter): &ProbedBlock| {
+        let probe_all = move |_: &_| {
+            let may_match = |(_, filter): &ProbedBlock| {
                 let probe = PageProbe::new(filter.as_ref(), None, predicate.keys());
-                probe.may_hold_any()
+                probe.may_match_any()
             };
-            let (left, without): (Vec<_>, Vec<_>) = blocks.into_iter().zip(filters).partition(may_hold);
-            Ok((left, without.into_iter().map(|(block, _)| block).collect()))
+            let (candidates, pruned): (Vec<_>, Vec<_>) = blocks.into_iter().zip(filters).partition(may_match);
+            Ok((candidates, pruned.into_iter().map(|(block, _)| block).collect()))
         };
-        Ok(self.pool.run_here_if(is_short, tenant, divide).await?.0)
+        Ok(self.pool.run_inline_if(inline, tenant, probe_all).await?.0)
     }
 }

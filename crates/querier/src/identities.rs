@@ -1,12 +1,12 @@
-//! Collects the identities of entries in blocks.
+//! Collects entry identities from blocks, for deduplication.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use futures::stream::TryStreamExt;
-use skald_model::{EntryHash, MetadataNeeds, Result, Selector, StreamId};
+use skald_model::{EntryHash, MetadataProjection, Result, Selector, StreamId};
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{IDENTITIES_MAX, IdentitiesTask, check_identities};
+use skald_rpc::tasks::{IdentitiesTask, MAX_IDENTITIES, check_identity_limit};
 use skald_runtime::pool::Cancellation;
 use skald_storage::block::{PreparedPredicate, ScanBuffers, ScanRequest, plan_scan, scan_pages};
 
@@ -14,7 +14,7 @@ use crate::Querier;
 use crate::metric::PART_BYTES;
 use crate::removals::RemainingStreams;
 
-/// Returns the identities of the task's entries, each once, in no particular order.
+/// Returns the distinct identities of the task's entries, in no particular order.
 pub(crate) async fn run(
     querier: &Querier,
     task: IdentitiesTask,
@@ -23,64 +23,65 @@ pub(crate) async fn run(
     let IdentitiesTask { tenant, range, streams, removals } = task;
     let rules = querier.rules.compile(&querier.pool, &tenant, removals.as_ref()).await?;
     let wanted: HashSet<StreamId> = streams.into_iter().collect();
-    let everything = PreparedPredicate::all();
-    let mut found = HashSet::new();
+    let match_all = PreparedPredicate::all();
+    let mut identities = HashSet::new();
     let mut opened = querier.blocks.open_all(&tenant, blocks);
     while let Some((block, source)) = opened.try_next().await? {
-        let (_open, _) = querier.open_blocks.enter(&tenant).await?;
-        let damaged = |e| block.damaged(&e);
+        let (_permit, _) = querier.open_block_limiter.acquire(&tenant).await?;
+        let read_error = |e| block.read_error(&e);
         let index = block.meta.streams();
         let mut ordinals = Vec::new();
-        for ordinal in index.select(&Selector::default(), range).map_err(damaged)? {
-            if wanted.contains(&index.id(ordinal).map_err(damaged)?) {
+        for ordinal in index.select(&Selector::default(), range).map_err(read_error)? {
+            if wanted.contains(&index.id(ordinal).map_err(read_error)?) {
                 ordinals.push(ordinal);
             }
         }
-        let RemainingStreams { streams, range, mut sieve } =
-            RemainingStreams::of(&rules, &block, &source, ordinals, range)?;
-        let scan = ScanRequest {
+        let RemainingStreams { streams, range, mut delete_filter } =
+            RemainingStreams::new(&rules, &block, &source, ordinals, range)?;
+        let request = ScanRequest {
             streams: &streams,
             range,
-            predicate: &everything,
+            predicate: &match_all,
             conditions: &[],
-            metadata: &MetadataNeeds::All,
+            metadata: &MetadataProjection::All,
             ids: None,
         };
-        let mut plan = plan_scan(&block.meta, &scan).map_err(damaged)?;
+        let mut plan = plan_scan(&block.meta, &request).map_err(read_error)?;
         for part in plan.parts(&block.meta, PART_BYTES) {
             let pages = querier.blocks.fetch(&block, &plan.part_ranges(&block.meta, &part)).await?;
             let block = block.clone();
             let work = move |cancelled: &Cancellation| {
                 cancelled.check()?;
                 let index = block.meta.streams();
-                let mut outcome = Ok(());
+                let mut result = Ok(());
                 let mut buffers = ScanBuffers::new();
-                buffers.end_with(cancelled);
+                buffers.set_cancellation(cancelled);
                 let scanned = scan_pages(&block.meta, &plan, &part, &pages.fetched, &mut buffers, |row| {
-                    let mut look = || {
-                        if let Some(sieve) = sieve.as_mut().filter(|s| s.tries(row.stream))
-                            && !sieve.keeps(&index.get(row.stream)?.labels, &row)
+                    let mut collect_row = || {
+                        if let Some(delete_filter) =
+                            delete_filter.as_mut().filter(|s| s.applies_to(row.stream))
+                            && !delete_filter.keeps(&index.get(row.stream)?.labels, &row)
                         {
                             return Ok(());
                         }
                         let id = index.id(row.stream)?;
-                        found.insert((id, EntryHash::of(row.timestamp, row.line, row.metadata)));
+                        identities.insert((id, EntryHash::new(row.timestamp, row.line, row.metadata)));
                         Ok(())
                     };
-                    match look() {
+                    match collect_row() {
                         Ok(()) => ControlFlow::Continue(()),
                         Err(e) => {
-                            outcome = Err(block.damaged(&e));
+                            result = Err(block.read_error(&e));
                             ControlFlow::Break(())
                         }
                     }
                 });
-                let _ = scanned.map_err(|e| block.damaged(&e))?;
-                outcome.map(|()| (plan, found, sieve))
+                let _ = scanned.map_err(|e| block.read_error(&e))?;
+                result.map(|()| (plan, identities, delete_filter))
             };
-            ((plan, found, sieve), _) = querier.pool.run_for(&tenant, work).await?;
-            check_identities(found.len(), IDENTITIES_MAX)?;
+            ((plan, identities, delete_filter), _) = querier.pool.run_for(&tenant, work).await?;
+            check_identity_limit(identities.len(), MAX_IDENTITIES)?;
         }
     }
-    Ok(found.into_iter().collect())
+    Ok(identities.into_iter().collect())
 }

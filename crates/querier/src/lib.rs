@@ -1,19 +1,42 @@
-//! The querier runs query tasks over blocks.
+//! The querier executes query tasks over blocks in the object store.
 //!
-//! It keeps nothing but caches: the metadata of blocks (page tables, stream index, word index, heads of id filters), and of recent queries the
-//! compiled text and the removal rules, and results of metric queries. It never asks the table, because the blocks come with the task. Fetching is bounded in bytes. Scans run on blocking
-//! threads, bounded in number. A task whose caller has gone away stops at the next step.
+//! [`Querier`] implements the [`skald_rpc::Querier`] service and is configured by [`Config`]. It does not
+//! plan queries or read table snapshots: the caller passes the blocks with each task.
+//!
+//! The querier is stateless except for its caches: block metadata (page tables, stream indexes, word indexes,
+//! count indexes and ID filter headers), compiled log queries, compiled removal rules, and results.
+//!
+//! # Guarantees
+//! - Log and metric tasks filter out deleted and expired entries, and deduplicate entries across blocks.
+//! - Fetched bytes are bounded by [`Config::max_fetch_bytes`]. Scans beyond that limit see backpressure.
+//! - Scans run on blocking threads, at most [`Config::max_concurrent`] at a time.
+//! - Dropping a task's future cancels the task at its next cancellation check.
+//!
+//! # Example
+//! ```
+//! use skald_querier::Querier;
+//! use skald_rpc::Querier as _;
+//! use skald_rpc::querier::BlockRef;
+//! use skald_rpc::tasks::LogTask;
+//!
+//! async fn print_logs(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>) -> skald_model::Result<()> {
+//!     for entry in querier.query_logs(task, blocks).await?.entries {
+//!         println!("{} {}", entry.timestamp, String::from_utf8_lossy(&entry.line));
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 mod blocks;
-mod compiled;
 mod empty_blocks;
+mod field_pruning;
 mod id_search;
 mod identities;
-mod known_fields;
 mod logs;
 mod metric;
 mod open_blocks;
 mod overlap;
+mod query_cache;
 mod removals;
 mod results;
 mod streams;
@@ -28,32 +51,34 @@ use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId, TenantId, Vol
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_runtime::pool::{Cancellation, WorkPool};
 use skald_storage::cache::CacheMetrics;
 use skald_storage::table::Catalog;
 
-use crate::blocks::Blocks;
-use crate::compiled::LogQueryCache;
-use crate::open_blocks::OpenBlocks;
+use crate::blocks::BlockLoader;
+use crate::open_blocks::OpenBlockLimiter;
+use crate::query_cache::LogQueryCache;
 use crate::results::ResultsCache;
 use crate::streams::StreamCollector;
 
-/// Settings of the querier.
+/// Querier configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Most scans at a time; 0 means one per core. More helps when the object store is slow, less leaves cores to other roles.
+    /// Maximum number of concurrent scans; 0 means one per core. Raise it if the object store is slow, or
+    /// lower it to leave cores for other roles.
     pub max_concurrent: usize,
-    /// Most bytes of cached metadata of blocks (page tables, stream indexes, word indexes, heads of id filters). It takes less than 1 % of the raw
-    /// bytes of lines. Queries over more blocks than fit read it again each time.
+    /// Capacity in bytes of the block metadata cache (page tables, stream indexes, word indexes, count
+    /// indexes and ID filter headers). Metadata is less than 1% of the uncompressed line bytes. A query whose
+    /// blocks do not fit reads their metadata again on every run.
     pub block_cache_bytes: u64,
-    /// Most compressed bytes of blocks that are in memory for scans at a time. Further scans wait.
-    pub fetch_bytes_max: u64,
-    /// Most bytes of remembered results of metric queries. With enough of it, a dashboard that refreshes reads only what is new. 0
-    /// remembers none.
+    /// Memory budget in bytes for compressed block data that scans have fetched. Further scans wait.
+    pub max_fetch_bytes: u64,
+    /// Capacity in bytes of the results cache; 0 disables it. If it is large enough, a dashboard refresh
+    /// scans only new blocks.
     pub results_cache_bytes: u64,
 }
 
@@ -62,17 +87,17 @@ impl Default for Config {
         Self {
             max_concurrent: 0,
             block_cache_bytes: 128 << 20,
-            fetch_bytes_max: 128 << 20,
+            max_fetch_bytes: 128 << 20,
             results_cache_bytes: 32 << 20,
         }
     }
 }
 
-/// The querier; see the crate's documentation.
+/// Executes query tasks over blocks. See the [crate documentation](crate).
 pub struct Querier {
-    blocks: Blocks,
+    blocks: BlockLoader,
     pool: WorkPool,
-    open_blocks: OpenBlocks,
+    open_block_limiter: OpenBlockLimiter,
     memory: QueryMemory,
     log_queries: LogQueryCache,
     rules: skald_removal::RulesCache,
@@ -80,32 +105,38 @@ pub struct Querier {
 }
 
 impl Querier {
-    /// Creates a querier over the blocks in the store of `catalog`. Its tasks reserve memory in `memory`.
+    /// Creates a querier that reads blocks from the object store of `catalog`. Its tasks reserve from
+    /// `memory`.
     pub fn new(
         config: &Config,
         memory: QueryMemory,
         catalog: Arc<Catalog>,
-        caches: &CacheMetrics,
+        cache_metrics: &CacheMetrics,
         _registry: &Registry,
     ) -> std::result::Result<Self, prometheus::Error> {
         let pool = WorkPool::new(config.max_concurrent);
         Ok(Self {
-            blocks: Blocks::new(catalog, config.block_cache_bytes, config.fetch_bytes_max, caches),
-            open_blocks: OpenBlocks::new(&pool),
+            blocks: BlockLoader::new(
+                catalog,
+                config.block_cache_bytes,
+                config.max_fetch_bytes,
+                cache_metrics,
+            ),
+            open_block_limiter: OpenBlockLimiter::new(&pool),
             pool,
             log_queries: LogQueryCache::new(memory.clone()),
             memory,
             rules: skald_removal::RulesCache::default(),
-            results: results::cache(config.results_cache_bytes, caches),
+            results: results::new_cache(config.results_cache_bytes, cache_metrics),
         })
     }
 }
 
-/// Makes the error for a query that has read more bytes than it may.
-fn over_budget(bytes: u64) -> Error {
+/// Returns the error for a query that has exceeded its limit after reading `bytes` bytes of lines.
+fn bytes_limit_error(bytes: u64) -> Error {
     Error::invalid(format!(
-        "the query has read {bytes} bytes of lines, more than it may (limits_config.max_query_bytes_read); narrow its \
-         time range or its selector"
+        "query read {bytes} bytes of lines, exceeding limits_config.max_query_bytes_read; narrow the time range \
+         or the selector"
     ))
 }
 
@@ -124,21 +155,21 @@ impl skald_rpc::Querier for Querier {
         metric::run(self, &task, &blocks, shard).await
     }
 
-    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<HeldStream>> {
+    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         let StreamsTask { tenant, range, selectors, removals } = task;
         let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
-        let mut all = StreamCollector::default();
-        let mut share = self.memory.share_of(&tenant);
+        let mut collector = StreamCollector::default();
+        let mut reservation = self.memory.new_tenant_reservation(&tenant);
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some((block, source)) = opened.try_next().await? {
             let (selectors, rules) = (selectors.clone(), rules.clone());
-            let find = move |_: &Cancellation| {
-                block.add_streams(&selectors, range, (&rules, &source), &mut all).map(|()| all)
+            let collect = move |_: &Cancellation| {
+                block.add_streams(&selectors, range, &rules, &source, &mut collector).map(|()| collector)
             };
-            (all, _) = self.pool.run_for(&tenant, find).await?;
-            share.resize(all.memory_bytes()).await?;
+            (collector, _) = self.pool.run_for(&tenant, collect).await?;
+            reservation.resize(collector.memory_bytes()).await?;
         }
-        Ok(all.finish())
+        Ok(collector.finish())
     }
 
     async fn identities(
@@ -152,28 +183,30 @@ impl skald_rpc::Querier for Querier {
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         let VolumesTask { streams: StreamsTask { tenant, range, selectors, removals }, spec } = task;
         let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;
-        let mut all = VolumeCollector::new(spec, range);
+        let mut collector = VolumeCollector::new(spec, range);
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some((block, source)) = opened.try_next().await? {
             let (selectors, rules) = (selectors.clone(), rules.clone());
-            let count = move |cancelled: &Cancellation| {
-                block.add_volumes(&selectors, range, (&rules, &source), &mut all, cancelled).map(|()| all)
+            let collect = move |cancelled: &Cancellation| {
+                block
+                    .add_volumes(&selectors, range, &rules, &source, &mut collector, cancelled)
+                    .map(|()| collector)
             };
-            (all, _) = self.pool.run_for(&tenant, count).await?;
+            (collector, _) = self.pool.run_for(&tenant, collect).await?;
         }
-        Ok(all.finish())
+        Ok(collector.finish())
     }
 
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
-        let mut all = FieldColumns::default();
+        let mut columns = FieldColumns::default();
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some((block, _)) = opened.try_next().await? {
-            let add = move |_: &Cancellation| {
-                all.add(block.field_columns()?);
-                Ok(all)
+            let merge = move |_: &Cancellation| {
+                columns.merge(block.field_columns()?);
+                Ok(columns)
             };
-            (all, _) = self.pool.run_for(&tenant, add).await?;
+            (columns, _) = self.pool.run_for(&tenant, merge).await?;
         }
-        Ok(all)
+        Ok(columns)
     }
 }

@@ -1,7 +1,8 @@
-//! Runs log tasks: finds the first entries of some blocks in order of time.
+//! Log tasks: finds the first `limit` entries of a set of blocks in timestamp order.
 //!
-//! A task may have many blocks. They are opened and planned together, which for a rare text leaves few of them. These are read
-//! in order, several at a time, until nothing more can enter the answer.
+//! Blocks are probed, opened and planned in batches, which prunes most of them if the search term is rare.
+//! The rest are searched in order, several concurrently. The task terminates early once no remaining block
+//! can contribute to the result.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -13,44 +14,45 @@ use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use rustc_hash::FxHashMap;
 use skald_logql::{FieldFilter, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{
-    EntryHash, Labels, LogEntry, LogMerger, MetadataNeeds, QueryBounds, QueryStats, Result, StreamId,
+    EntryHash, Labels, LogEntry, LogMerger, MetadataProjection, QueryBounds, QueryStats, Result, StreamId,
     TimeRange,
 };
 use skald_removal::{EntrySource, RemovalRules};
-use skald_rpc::memory::{QueryShare, STEP_BYTES};
+use skald_rpc::memory::{QueryReservation, SCAN_HEADROOM_BYTES};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{LogResult, LogTask};
 use skald_runtime::pool::Cancellation;
 use skald_storage::block::{IdFilter, Row, ScanBuffers, ScanRequest, TopRow, TopRows, TopStep, plan_scan};
 
 use crate::Querier;
-use crate::blocks::{Block, Pages, end_bytes};
-use crate::compiled::CompiledLogQuery;
+use crate::blocks::{Block, Pages, footer_bytes};
 use crate::empty_blocks::EmptyBlocks;
+use crate::field_pruning;
 use crate::id_search::ProbedBlock;
-use crate::known_fields;
-use crate::removals::{BlockSieve, RemainingStreams};
+use crate::query_cache::CompiledLogQuery;
+use crate::removals::{BlockDeleteFilter, RemainingStreams};
 
-/// Most blocks whose id filters a task asks together, or which it opens together, and most bytes that it reads for it.
-const TOGETHER_MAX: usize = 256;
-const TOGETHER_BYTES_MAX: u64 = 16 << 20;
-/// Blocks are planned together until the plans take so much memory.
-const PLANNED_BYTES_MAX: usize = 4 << 20;
-/// Most blocks that a task reads at a time.
-const RUNNING_MAX: usize = 16;
-/// Most line pages that may match in the blocks that are read at first. The number doubles with each block that was read.
-const PAGES_AT_FIRST: usize = 64;
-/// A search that fetches no more bytes than this does not count as an open block.
-const LITTLE_BYTES: u64 = 1 << 20;
+/// Limits on a batch of ID filter probes or block opens: the number of blocks, and the bytes read.
+const MAX_BATCH_BLOCKS: usize = 256;
+const MAX_BATCH_BYTES: u64 = 16 << 20;
+/// Planning pauses once the scan plans use this much memory.
+const MAX_PLANNED_BYTES: usize = 4 << 20;
+/// Maximum number of blocks that a task searches concurrently.
+const MAX_CONCURRENT_SEARCHES: usize = 16;
+/// Initial limit on the total candidate line pages of the searches started so far. It doubles with each
+/// finished search.
+const INITIAL_PAGE_WINDOW: usize = 64;
+/// A fetch of at most this size needs no open-block permit.
+const SMALL_FETCH_BYTES: u64 = 1 << 20;
 
-/// The parts of a task that all its blocks share.
-struct LogSearch {
+/// State shared by all block searches of a task.
+struct SearchContext {
     compiled: Arc<CompiledLogQuery>,
     rules: RemovalRules,
     bounds: QueryBounds,
 }
 
-/// The stages of a query, for entries that match its predicate.
+/// The query stages to run on entries that match the predicate.
 enum Stages {
     Plain(Box<PlainLabels>),
     Pipeline(Box<PipelineTask>),
@@ -58,122 +60,128 @@ enum Stages {
 
 /// Runs a log task.
 pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-    let count = blocks.len();
+    let total_blocks = blocks.len();
     let compiled = querier.log_queries.compile(&querier.pool, &task.tenant, &task.query).await?;
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
-    let mut empty = EmptyBlocks::of(&querier.results, &task, &rules).await;
-    let search = Arc::new(LogSearch { compiled, rules: rules.clone(), bounds: querier.memory.bounds() });
+    let mut empty = EmptyBlocks::load(&querier.results, &task, &rules).await;
+    let context = Arc::new(SearchContext { compiled, rules: rules.clone(), bounds: querier.memory.bounds() });
     let mut merger = LogMerger::new(task.direction, task.limit);
     let mut stats = QueryStats::default();
-    let mut share = querier.memory.share_of(&task.tenant);
-    // They reserve memory for id filters, for the ends of the opened blocks, and for their plans. The caches may let go of these meanwhile.
-    let [mut of_probed, mut of_opened] = [(); 2].map(|()| querier.memory.share_of(&task.tenant));
+    let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
+    // These reserve memory for ID filters, footers and scan plans, which the task may hold after the caches
+    // evict them.
+    let [mut probe_reservation, mut open_reservation] =
+        [(); 2].map(|()| querier.memory.new_tenant_reservation(&task.tenant));
     let (mut unprobed, mut unopened, mut unplanned) = (blocks, Vec::new(), VecDeque::new());
-    unprobed.retain(|block| !empty.has(block));
-    stats.blocks_pruned += (count - unprobed.len()) as u64;
+    unprobed.retain(|block| !empty.contains(block));
+    stats.blocks_pruned += (total_blocks - unprobed.len()) as u64;
     loop {
-        let part = LogTask { range: merger.open_range(task.range), ..task.clone() };
+        let narrowed = LogTask { range: merger.remaining_range(task.range), ..task.clone() };
         if unplanned.is_empty() {
-            // The entries so far may have closed the times of further blocks.
-            let is_open = |b: &BlockRef| part.range.overlaps(b.min_ts, b.max_ts);
-            let left = unprobed.len() + unopened.len();
-            unprobed.retain(is_open);
-            unopened.retain(|(block, _): &ProbedBlock| is_open(block));
-            stats.blocks_pruned += (left - unprobed.len() - unopened.len()) as u64;
+            // The entries found so far may have narrowed the time range, which prunes more blocks.
+            let in_range = |b: &BlockRef| narrowed.range.overlaps(b.min_ts, b.max_ts);
+            let before = unprobed.len() + unopened.len();
+            unprobed.retain(in_range);
+            unopened.retain(|(block, _): &ProbedBlock| in_range(block));
+            stats.blocks_pruned += (before - unprobed.len() - unopened.len()) as u64;
             if unopened.is_empty() {
-                let ids = &search.compiled.ids;
-                let (next, bytes) =
-                    take_together(&mut unprobed, |b| querier.blocks.id_filter_bytes(b, ids.count()));
-                of_probed.resize(if next.len() > 1 { bytes } else { 0 }).await?;
-                let of_query = (ids, &search.compiled.predicate);
-                let without;
-                (unopened, without) = querier.probe_ids(&task.tenant, of_query, next).await?;
-                stats.blocks_pruned += without.len() as u64;
-                without.iter().for_each(|block| empty.add(block));
+                let ids = &context.compiled.ids;
+                let (batch, bytes) =
+                    take_batch(&mut unprobed, |b| querier.blocks.id_filter_bytes(b, ids.id_count()));
+                probe_reservation.resize(if batch.len() > 1 { bytes } else { 0 }).await?;
+                let predicate = &context.compiled.predicate;
+                let pruned;
+                (unopened, pruned) = querier.probe_ids(&task.tenant, ids, predicate, batch).await?;
+                stats.blocks_pruned += pruned.len() as u64;
+                pruned.iter().for_each(|block| empty.insert(block));
             }
-            let (next, bytes) = take_together(&mut unopened, |(block, _)| end_bytes(block));
-            of_opened.resize(if next.len() > 1 { bytes + PLANNED_BYTES_MAX } else { 0 }).await?;
-            let opened = querier.blocks.open_all(&task.tenant, next.iter().map(|(block, _)| block));
+            let (batch, bytes) = take_batch(&mut unopened, |(block, _)| footer_bytes(block));
+            open_reservation.resize(if batch.len() > 1 { bytes + MAX_PLANNED_BYTES } else { 0 }).await?;
+            let opened = querier.blocks.open_all(&task.tenant, batch.iter().map(|(block, _)| block));
             let opened: Vec<_> = opened.try_collect().await?;
             let unplanned_block =
                 |((reference, ids), (block, source))| UnplannedBlock { reference, ids, block, source };
-            unplanned = next.into_iter().zip(opened).map(unplanned_block).collect();
+            unplanned = batch.into_iter().zip(opened).map(unplanned_block).collect();
         }
-        if part.range.is_empty() || (unplanned.is_empty() && unopened.is_empty() && unprobed.is_empty()) {
+        if narrowed.range.is_empty() || (unplanned.is_empty() && unopened.is_empty() && unprobed.is_empty()) {
             break;
         }
         if unplanned.is_empty() {
             continue;
         }
-        let search = search.clone();
-        let plan = move |cancelled: &Cancellation| plan(&search, unplanned, &part, cancelled);
-        let (planned, waited) = querier.pool.run_for(&task.tenant, plan).await?;
-        unplanned = planned.left;
+        let context = context.clone();
+        let plan = move |cancelled: &Cancellation| plan_searches(&context, unplanned, &narrowed, cancelled);
+        let (planned, queue_seconds) = querier.pool.run_for(&task.tenant, plan).await?;
+        unplanned = planned.unplanned;
         stats.blocks_pruned += planned.pruned;
-        stats.queue_seconds += waited;
-        planned.empty.iter().for_each(|block| empty.add(block));
-        run_searches(querier, planned.searches, &task, (&mut merger, &mut stats, &mut share), &mut empty)
+        stats.queue_seconds += queue_seconds;
+        planned.empty.iter().for_each(|block| empty.insert(block));
+        run_searches(querier, planned.searches, &task, &mut merger, &mut stats, &mut reservation, &mut empty)
             .await?;
     }
-    empty.remember().await;
+    empty.store().await;
     stats.blocks_pruned += (unprobed.len() + unopened.len() + unplanned.len()) as u64;
     let (entries, duplicates) = merger.finish();
     stats.duplicates += duplicates;
     Ok(LogResult { entries, stats })
 }
 
-/// Reads blocks in order and adds their entries, until nothing more can enter the answer.
+/// Searches blocks in order and merges their entries, skipping blocks that can no longer contribute.
 async fn run_searches(
     querier: &Querier,
     searches: Vec<Box<BlockSearch>>,
     task: &LogTask,
-    (merger, stats, share): (&mut LogMerger, &mut QueryStats, &mut QueryShare),
+    merger: &mut LogMerger,
+    stats: &mut QueryStats,
+    reservation: &mut QueryReservation,
     empty: &mut EmptyBlocks<'_>,
 ) -> Result<()> {
     let (mut searches, mut running) = (searches.into_iter().peekable(), FuturesOrdered::new());
-    // The first block may have the whole answer. Where it does not, more are read at a time.
-    let (mut pages, mut pages_max) = (0, PAGES_AT_FIRST);
+    // The first block may satisfy the limit, so start with low concurrency and ramp up.
+    let (mut pages, mut max_pages) = (0, INITIAL_PAGE_WINDOW);
     loop {
-        while running.len() < RUNNING_MAX
+        while running.len() < MAX_CONCURRENT_SEARCHES
             && let Some(search) =
-                searches.next_if(|s| running.is_empty() || pages + s.top.pages() <= pages_max)
+                searches.next_if(|s| running.is_empty() || pages + s.top.pages() <= max_pages)
         {
-            // The entries so far may have closed the times of the block.
-            if search.overlaps(merger.open_range(task.range)) {
+            // The entries found so far may have narrowed the time range to exclude this block.
+            if search.overlaps(merger.remaining_range(task.range)) {
                 pages += search.top.pages();
                 running.push_back(run_search(querier, search, task, stats.block_bytes));
             } else {
                 stats.blocks_pruned += 1;
             }
         }
-        let Some(found) = running.try_next().await? else { return Ok(()) };
-        let FoundEntries { entries, stats: block_stats, share: own, empty: empty_block } = found;
-        pages_max = pages_max.saturating_mul(2);
+        let Some(output) = running.try_next().await? else { return Ok(()) };
+        let SearchOutput { entries, stats: block_stats, reservation: block_reservation, empty: empty_block } =
+            output;
+        max_pages = max_pages.saturating_mul(2);
         stats.merge(&block_stats);
-        empty_block.iter().for_each(|block| empty.add(block));
+        empty_block.iter().for_each(|block| empty.insert(block));
         if stats.block_bytes > task.max_bytes {
-            return Err(crate::over_budget(stats.block_bytes));
+            return Err(crate::bytes_limit_error(stats.block_bytes));
         }
         merger.add(entries);
-        drop(own);
-        share.resize(merger.memory_bytes()).await?;
+        drop(block_reservation);
+        reservation.resize(merger.memory_bytes()).await?;
     }
 }
 
-/// Takes the next blocks whose parts are read together, and returns the bytes of these parts, too.
-fn take_together<T>(blocks: &mut Vec<T>, bytes_of: impl Fn(&T) -> u64) -> (Vec<T>, usize) {
+/// Removes the next batch from the front of `blocks` and returns it with its size in bytes. The first block
+/// is always included, even if it exceeds the limit.
+fn take_batch<T>(blocks: &mut Vec<T>, block_bytes: impl Fn(&T) -> u64) -> (Vec<T>, usize) {
     let sums = blocks.iter().scan(0, |sum: &mut u64, block| {
-        *sum = sum.saturating_add(bytes_of(block));
+        *sum = sum.saturating_add(block_bytes(block));
         Some(*sum)
     });
-    let fitting = sums.take(TOGETHER_MAX).take_while(|sum| *sum <= TOGETHER_BYTES_MAX).count();
-    let later = blocks.split_off(fitting.max(1).min(blocks.len()));
-    let next = std::mem::replace(blocks, later);
-    let bytes = next.iter().map(bytes_of).sum::<u64>() as usize;
-    (next, bytes)
+    let fitting = sums.take(MAX_BATCH_BLOCKS).take_while(|sum| *sum <= MAX_BATCH_BYTES).count();
+    let rest = blocks.split_off(fitting.max(1).min(blocks.len()));
+    let batch = std::mem::replace(blocks, rest);
+    let bytes = batch.iter().map(block_bytes).sum::<u64>() as usize;
+    (batch, bytes)
 }
 
-/// An open block before its search is planned.
+/// An open block whose search is not planned yet.
 struct UnplannedBlock {
     reference: BlockRef,
     ids: Option<IdFilter>,
@@ -181,164 +189,167 @@ struct UnplannedBlock {
     source: EntrySource,
 }
 
-/// The searches of some blocks before they read anything.
+/// The result of planning a batch of blocks.
 struct PlannedSearches {
     searches: Vec<Box<BlockSearch>>,
-    /// The blocks that have no line of an answer, whatever the range.
+    /// Blocks that contain no match in any time range.
     empty: Vec<BlockRef>,
-    /// Number of blocks that can't have a line of the answer.
+    /// Number of blocks that cannot contribute to the result.
     pruned: u64,
-    /// The last of the blocks, if the plans of the others take much memory.
-    left: VecDeque<UnplannedBlock>,
+    /// The blocks left over after reaching [`MAX_PLANNED_BYTES`].
+    unplanned: VecDeque<UnplannedBlock>,
 }
 
-/// Plans the searches of some blocks.
-fn plan(
-    search: &LogSearch,
-    mut left: VecDeque<UnplannedBlock>,
+/// Plans block searches until the plans reach [`MAX_PLANNED_BYTES`].
+fn plan_searches(
+    context: &SearchContext,
+    mut unplanned: VecDeque<UnplannedBlock>,
     task: &LogTask,
     cancelled: &Cancellation,
 ) -> Result<PlannedSearches> {
     let (mut searches, mut empty, mut pruned, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
-    while bytes < PLANNED_BYTES_MAX
-        && let Some(UnplannedBlock { reference, ids, block, source }) = left.pop_front()
+    while bytes < MAX_PLANNED_BYTES
+        && let Some(UnplannedBlock { reference, ids, block, source }) = unplanned.pop_front()
     {
         cancelled.check()?;
-        let whole = Some(reference).filter(|b| task.range.covers(b.min_ts, b.max_ts));
-        match BlockSearch::new(search, (block, ids.as_ref()), &source, task)? {
+        let fully_covered = Some(reference).filter(|b| task.range.covers(b.min_ts, b.max_ts));
+        match BlockSearch::new(context, block, ids.as_ref(), &source, task)? {
             Some(mut search) => {
                 bytes += search.top.plan_bytes();
-                search.whole = whole;
+                search.fully_covered = fully_covered;
                 searches.push(search);
             }
             None => {
                 pruned += 1;
-                empty.extend(whole);
+                empty.extend(fully_covered);
             }
         }
     }
-    Ok(PlannedSearches { searches, empty, pruned, left })
+    Ok(PlannedSearches { searches, empty, pruned, unplanned })
 }
 
-/// The entries that a search has found.
-struct FoundEntries {
+/// The result of searching one block.
+struct SearchOutput {
     entries: Vec<LogEntry>,
     stats: QueryStats,
-    share: QueryShare,
-    /// The block, if it has no entry for the query, whatever the range.
+    reservation: QueryReservation,
+    /// The block, if it contains no match in any time range.
     empty: Option<BlockRef>,
 }
 
-/// Searches a block to its end. `spent` are the bytes of lines that the task has read before.
+/// Runs one block search to completion. `bytes_read` is the number of line bytes that the task has already
+/// read.
 async fn run_search(
     querier: &Querier,
     mut search: Box<BlockSearch>,
     task: &LogTask,
-    spent: u64,
-) -> Result<FoundEntries> {
-    let budget = task.max_bytes.saturating_sub(spent);
+    bytes_read: u64,
+) -> Result<SearchOutput> {
+    let budget = task.max_bytes.saturating_sub(bytes_read);
     let mut stats = QueryStats::default();
-    let mut share = querier.memory.share_of(&task.tenant);
+    let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
     if let Some(filter) = search.field_filter.take() {
-        share.resize(search.top.memory_bytes() + STEP_BYTES).await?;
-        let (plan, has_all) = (search.top.plan_mut().take(), filter.has_all());
-        let left = known_fields::leave_out(querier, &task.tenant, &search.block, plan, filter).await?;
-        stats.compressed_bytes += left.read_bytes;
-        stats.queue_seconds += left.queue_seconds;
-        *search.top.plan_mut() = left.plan;
-        search.all_passed = left.all_passed && has_all;
-        if search.all_passed && search.sieve.is_none() {
+        reservation.resize(search.top.memory_bytes() + SCAN_HEADROOM_BYTES).await?;
+        let (plan, is_exact) = (search.top.plan_mut().take(), filter.is_exact());
+        let pruned = field_pruning::prune_rows(querier, &task.tenant, &search.block, plan, filter).await?;
+        stats.compressed_bytes += pruned.compressed_bytes;
+        stats.queue_seconds += pruned.queue_seconds;
+        *search.top.plan_mut() = pruned.plan;
+        search.all_rows_match = pruned.all_rows_match && is_exact;
+        if search.all_rows_match && search.delete_filter.is_none() {
             search.top.accept_all();
         }
     }
-    let mut ranges = search.top.first_ranges(&search.block.meta);
-    let mut slot = None;
+    let mut ranges = search.top.initial_ranges(&search.block.meta);
+    let mut permit = None;
     loop {
-        // A search that reads little does not wait for a slot, so that a rare text takes one round of requests in however many
-        // blocks it may be.
-        if slot.is_none() && ranges.iter().map(|r| r.end - r.start).sum::<u64>() > LITTLE_BYTES {
-            let (open, queued) = querier.open_blocks.enter(&task.tenant).await?;
-            slot = Some(open);
+        // Small fetches do not wait for a permit, so a search for a rare term takes one round trip regardless
+        // of the number of candidate blocks.
+        if permit.is_none() && ranges.iter().map(|r| r.end - r.start).sum::<u64>() > SMALL_FETCH_BYTES {
+            let (acquired, queued) = querier.open_block_limiter.acquire(&task.tenant).await?;
+            permit = Some(acquired);
             stats.queue_seconds += queued;
         }
-        share.resize(search.top.memory_bytes() + STEP_BYTES).await?;
+        reservation.resize(search.top.memory_bytes() + SCAN_HEADROOM_BYTES).await?;
         let pages = querier.blocks.fetch(&search.block, &ranges).await?;
-        stats.compressed_bytes += pages.read;
-        let step = move |cancelled: &Cancellation| search.step(&pages, share, cancelled);
-        let (progress, waited) = querier.pool.run_for(&task.tenant, step).await?;
-        stats.queue_seconds += waited;
-        (search, ranges, share) = match progress {
-            Progress::Done(mut found) => {
-                stats.merge(&found.stats);
-                found.share.resize(found.entries.iter().map(LogEntry::memory_bytes).sum()).await?;
-                return Ok(FoundEntries { stats, ..*found });
+        stats.compressed_bytes += pages.bytes_read;
+        let step = move |cancelled: &Cancellation| search.step(&pages, reservation, cancelled);
+        let (progress, queue_seconds) = querier.pool.run_for(&task.tenant, step).await?;
+        stats.queue_seconds += queue_seconds;
+        (search, ranges, reservation) = match progress {
+            Progress::Done(mut output) => {
+                stats.merge(&output.stats);
+                output.reservation.resize(output.entries.iter().map(LogEntry::memory_bytes).sum()).await?;
+                return Ok(SearchOutput { stats, ..*output });
             }
-            Progress::Fetch(search, ranges, share) => (search, ranges, share),
+            Progress::Fetch(search, ranges, reservation) => (search, ranges, reservation),
         };
-        if search.bytes() > budget {
-            return Err(crate::over_budget(search.bytes() + spent));
+        if search.scanned_bytes() > budget {
+            return Err(crate::bytes_limit_error(search.scanned_bytes() + bytes_read));
         }
     }
 }
 
-/// The state of a search after a step, with the memory that it has reserved.
+/// The outcome of one search step, with the search's memory reservation.
 enum Progress {
-    /// The search needs these bytes of the block.
-    Fetch(Box<BlockSearch>, Vec<Range<u64>>, QueryShare),
-    /// The search is done. The entries have gone through the query's stages.
-    Done(Box<FoundEntries>),
+    /// The search needs these byte ranges of the block.
+    Fetch(Box<BlockSearch>, Vec<Range<u64>>, QueryReservation),
+    /// The search is complete, and the query's stages have processed its entries.
+    Done(Box<SearchOutput>),
 }
 
-/// The search of one block, between two steps.
+/// A resumable search of one block.
 struct BlockSearch {
     block: Arc<Block>,
     top: TopRows,
     buffers: ScanBuffers,
     stages: Stages,
     labels: FxHashMap<u32, (StreamId, Labels)>,
-    /// Checks the rows of streams of which some rows may be removed.
-    sieve: Option<BlockSieve>,
-    /// Number of streams of the block that the selector matches.
-    matched: u64,
+    /// Filters out deleted and expired rows, if any stream may have some.
+    delete_filter: Option<BlockDeleteFilter>,
+    /// Number of streams in the block that match the selector.
+    matched_streams: u64,
     bounds: QueryBounds,
-    /// The block, if all of its times are searched.
-    whole: Option<BlockRef>,
-    /// Filters to try first on the fields that the block knows.
+    /// The block, if the search covers its entire time range.
+    fully_covered: Option<BlockRef>,
+    /// The filter to push down to the block's field columns.
     field_filter: Option<FieldFilter>,
-    /// The filters of the query pass all rows that are left.
-    all_passed: bool,
+    /// Whether pushdown proved that every remaining row matches the query's filters.
+    all_rows_match: bool,
 }
 
 impl BlockSearch {
-    /// Plans the search of a block. Returns `None` if no line of it can be in the answer.
+    /// Plans the search of a block. Returns `None` if the block is pruned.
     fn new(
-        LogSearch { compiled, rules, bounds }: &LogSearch,
-        (block, ids): (Arc<Block>, Option<&IdFilter>),
+        SearchContext { compiled, rules, bounds }: &SearchContext,
+        block: Arc<Block>,
+        ids: Option<&IdFilter>,
         source: &EntrySource,
         task: &LogTask,
     ) -> Result<Option<Box<Self>>> {
-        let damaged = |e| block.damaged(&e);
-        if !block.meta.probe(compiled.predicate.keys(), ids).may_hold_any() {
+        let read_error = |e| block.read_error(&e);
+        if !block.meta.probe(compiled.predicate.keys(), ids).may_match_any() {
             return Ok(None);
         }
-        let streams = block.meta.streams().select(&compiled.query.selector, task.range).map_err(damaged)?;
-        let RemainingStreams { streams, range, sieve } =
-            RemainingStreams::of(rules, &block, source, streams, task.range)?;
+        let streams =
+            block.meta.streams().select(&compiled.query.selector, task.range).map_err(read_error)?;
+        let RemainingStreams { streams, range, delete_filter } =
+            RemainingStreams::new(rules, &block, source, streams, task.range)?;
         let request = ScanRequest {
             streams: &streams,
             range,
             predicate: &compiled.predicate,
             conditions: &compiled.query.conditions,
-            // Metadata is always needed, because it belongs to an entry's identity and to its labels.
-            metadata: &MetadataNeeds::All,
+            // Metadata is always needed, because it is part of an entry's identity and labels.
+            metadata: &MetadataProjection::All,
             ids,
         };
-        let scan = plan_scan(&block.meta, &request).map_err(damaged)?;
+        let scan = plan_scan(&block.meta, &request).map_err(read_error)?;
         if scan.is_empty() || task.limit == 0 {
             return Ok(None);
         }
-        compiled.query.invalid.clone().map_or(Ok(()), Err)?;
-        let accepts_all = compiled.query.pipeline.is_none() && sieve.is_none();
+        compiled.query.deferred_error.clone().map_or(Ok(()), Err)?;
+        let accepts_all = compiled.query.pipeline.is_none() && delete_filter.is_none();
         let field_filter = compiled.query.field_filter.clone().filter(|_| block.meta.has_fields());
         let top = TopRows::new(scan, task.direction, task.limit, accepts_all);
         let stages = match &compiled.query.pipeline {
@@ -350,75 +361,77 @@ impl BlockSearch {
             stages,
             buffers: ScanBuffers::new(),
             labels: FxHashMap::default(),
-            matched: streams.len() as u64,
-            sieve,
+            matched_streams: streams.len() as u64,
+            delete_filter,
             block,
             bounds: *bounds,
-            whole: None,
+            fully_covered: None,
             field_filter,
-            all_passed: false,
+            all_rows_match: false,
         })))
     }
 
-    /// Continues the search with the fetched pages.
+    /// Resumes the search with the fetched pages.
     fn step(
         mut self: Box<Self>,
         pages: &Pages,
-        share: QueryShare,
+        reservation: QueryReservation,
         cancelled: &Cancellation,
     ) -> Result<Progress> {
-        let Self { block, top, buffers, stages, labels, sieve, bounds, all_passed, .. } = &mut *self;
-        buffers.end_with(cancelled);
+        let Self { block, top, buffers, stages, labels, delete_filter, bounds, all_rows_match, .. } =
+            &mut *self;
+        buffers.set_cancellation(cancelled);
         if let Stages::Pipeline(task) = stages {
-            task.hold_to(*bounds, cancelled);
+            task.set_bounds(*bounds, cancelled);
         }
-        let mut failed = None;
+        let mut error = None;
         let accept = |row: &Row<'_>| {
-            let sieve = sieve.as_mut().filter(|s| s.tries(row.stream));
-            if sieve.is_none() && (*all_passed || matches!(stages, Stages::Plain(_))) {
+            let delete_filter = delete_filter.as_mut().filter(|s| s.applies_to(row.stream));
+            if delete_filter.is_none() && (*all_rows_match || matches!(stages, Stages::Plain(_))) {
                 return true;
             }
-            if failed.is_some() {
+            if error.is_some() {
                 return false;
             }
-            let accepted = stream(labels, block, row.stream).and_then(|(_, labels)| {
-                let stays = sieve.is_none_or(|s| s.keeps(labels, row));
+            let accepted = cached_stream(labels, block, row.stream).and_then(|(_, labels)| {
+                let retained = delete_filter.is_none_or(|s| s.keeps(labels, row));
                 match &mut *stages {
-                    Stages::Pipeline(task) if stays && !*all_passed => {
+                    Stages::Pipeline(task) if retained && !*all_rows_match => {
                         task.accepts(row.timestamp, row.line, labels, row.metadata)
                     }
-                    _ => cancelled.check().map(|()| stays),
+                    _ => cancelled.check().map(|()| retained),
                 }
             });
             accepted.unwrap_or_else(|e| {
-                failed = Some(e);
+                error = Some(e);
                 false
             })
         };
-        let step = top.step(&block.meta, &pages.fetched, buffers, accept).map_err(|e| block.damaged(&e));
-        if let Some(e) = failed {
+        let step = top.step(&block.meta, &pages.fetched, buffers, accept).map_err(|e| block.read_error(&e));
+        if let Some(e) = error {
             return Err(e);
         }
         match step? {
-            TopStep::Fetch(ranges) => Ok(Progress::Fetch(self, ranges, share)),
-            TopStep::Done => self.finish(share),
+            TopStep::Fetch(ranges) => Ok(Progress::Fetch(self, ranges, reservation)),
+            TopStep::Done => self.finish(reservation),
         }
     }
 
-    /// Returns true if the block has entries in `range`.
+    /// Returns `true` if the block's time range overlaps `range`.
     fn overlaps(&self, range: TimeRange) -> bool {
         let totals = self.block.meta.streams().totals();
         range.overlaps(totals.min_ts, totals.max_ts)
     }
 
-    /// Returns the bytes of the lines that were read so far.
-    fn bytes(&self) -> u64 {
+    /// Returns the number of line bytes scanned so far.
+    fn scanned_bytes(&self) -> u64 {
         self.top.stats().bytes
     }
 
-    /// Runs the query's stages on the entries. They may make much more of them.
-    fn finish(self: Box<Self>, mut share: QueryShare) -> Result<Progress> {
-        let Self { block, top, mut stages, mut labels, matched, whole, .. } = *self;
+    /// Runs the query's stages on the selected rows. Stages can greatly enlarge entries, so the reservation
+    /// grows as needed.
+    fn finish(self: Box<Self>, mut reservation: QueryReservation) -> Result<Progress> {
+        let Self { block, top, mut stages, mut labels, matched_streams, fully_covered, .. } = *self;
         let scanned = *top.stats();
         let stats = QueryStats {
             blocks: u64::from(scanned.pages > 0),
@@ -426,48 +439,48 @@ impl BlockSearch {
             block_bytes: scanned.bytes,
             block_lines: scanned.lines,
             post_filter_lines: scanned.matched,
-            streams: matched,
+            streams: matched_streams,
             ..QueryStats::default()
         };
-        let held = top.memory_bytes() + STEP_BYTES;
+        let base_bytes = top.memory_bytes() + SCAN_HEADROOM_BYTES;
         let rows = top.into_rows();
-        let empty = whole.filter(|_| rows.is_empty());
+        let empty = fully_covered.filter(|_| rows.is_empty());
         let (mut entries, mut bytes) = (Vec::with_capacity(rows.len()), 0);
         for row in rows {
-            let (id, stream_labels) = stream(&mut labels, &block, row.stream)?;
+            let (id, stream_labels) = cached_stream(&mut labels, &block, row.stream)?;
             let TopRow { timestamp, line, metadata, .. } = row;
-            let identity = EntryHash::of(timestamp, &line, metadata.as_ref());
+            let identity = EntryHash::new(timestamp, &line, metadata.as_ref());
             let line = Bytes::from(line);
-            let done = match &mut stages {
+            let processed = match &mut stages {
                 Stages::Plain(plain) => {
                     Some(ProcessedEntry { line, labels: plain.labels(stream_labels, metadata.as_ref()) })
                 }
                 Stages::Pipeline(task) => task.process(timestamp, &line, stream_labels, metadata.as_ref())?,
             };
-            if let Some(ProcessedEntry { line, labels }) = done {
+            if let Some(ProcessedEntry { line, labels }) = processed {
                 let entry = LogEntry { timestamp, line, labels, stream: *id, identity };
                 bytes += entry.memory_bytes();
                 entries.push(entry);
-                if held + bytes > share.bytes() {
-                    share.grow_to(held + bytes + STEP_BYTES)?;
+                if base_bytes + bytes > reservation.bytes() {
+                    reservation.grow_to(base_bytes + bytes + SCAN_HEADROOM_BYTES)?;
                 }
             }
         }
-        Ok(Progress::Done(Box::new(FoundEntries { entries, stats, share, empty })))
+        Ok(Progress::Done(Box::new(SearchOutput { entries, stats, reservation, empty })))
     }
 }
 
-/// Returns the id and the labels of a stream of the block. Decodes them once per search.
-fn stream<'a>(
-    known: &'a mut FxHashMap<u32, (StreamId, Labels)>,
+/// Returns the ID and labels of a stream in the block, decoding them once per search.
+fn cached_stream<'a>(
+    cache: &'a mut FxHashMap<u32, (StreamId, Labels)>,
     block: &Block,
     ordinal: u32,
 ) -> Result<&'a (StreamId, Labels)> {
-    match known.entry(ordinal) {
+    match cache.entry(ordinal) {
         Entry::Occupied(e) => Ok(e.into_mut()),
         Entry::Vacant(e) => {
-            let s = block.meta.streams().get(ordinal).map_err(|e| block.damaged(&e))?;
-            Ok(e.insert((s.id, s.labels)))
+            let info = block.meta.streams().get(ordinal).map_err(|e| block.read_error(&e))?;
+            Ok(e.insert((info.id, info.labels)))
         }
     }
 }

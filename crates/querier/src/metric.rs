@@ -1,12 +1,12 @@
-//! Runs metric tasks: computes partial states of a query's range aggregations over blocks.
+//! Metric tasks: computes partial aggregates for a query's range aggregations over blocks.
 //!
-//! Each block has a state of its own, which is remembered ([`crate::results`]) and merged into that of the query. Blocks are scanned
-//! many at a time. Streams that several blocks have over the same times are scanned together, so that each entry counts once
-//! ([`crate::overlap`]).
+//! Each block yields its own partial aggregate, which is cached ([`crate::results`]) and merged into the
+//! task's result. Blocks are scanned concurrently. Streams that overlap in time across blocks are scanned
+//! together to deduplicate their entries ([`crate::overlap`]).
 
-mod count;
-mod make;
-mod parts;
+mod count_index;
+mod inputs;
+mod partials;
 mod scan;
 mod select;
 
@@ -14,23 +14,23 @@ use std::sync::Arc;
 
 use futures::stream::StreamExt;
 use skald_logql::Expr;
-use skald_logql::metric::{MetricQuery, PartialState, RangeLeaf, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, RangeLeaf, Steps};
 use skald_model::regex::RegexBudget;
 use skald_model::{Error, Kind, QueryBounds, QueryStats, Result, TenantId};
 use skald_removal::RemovalRules;
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tasks::{MetricResult, MetricTask};
 use skald_storage::block::PreparedPredicate;
 
 use crate::Querier;
-use crate::compiled::ACCEPTED;
 use crate::id_search::IdSearch;
-use crate::results::{BlockState, KnownResult, ResultKey, hash_of};
-use parts::{BlockPart, StateWay, give_up_whole};
+use crate::query_cache::PARSE_OPTIONS;
+use crate::results::{BlockAggregate, CacheKey, CachedResult, hash128};
+use inputs::{BlockInput, CacheUse, disable_speculative_fills};
 pub(crate) use scan::PART_BYTES;
 
-/// Runs a metric task, unless its answer is known. Callers that come together with the same task share one run.
+/// Runs a metric task, unless its result is cached. Concurrent identical tasks are coalesced into one run.
 pub(crate) async fn run(
     querier: &Querier,
     task: &MetricTask,
@@ -38,18 +38,18 @@ pub(crate) async fn run(
     shard: Shard,
 ) -> Result<MetricResult> {
     let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
-    let question = (query, (start, end, step), max_bytes, removals, (shard.number, shard.count), blocks);
+    let key_inputs = (query, (start, end, step), max_bytes, removals, (shard.index, shard.count), blocks);
     let mut stats = QueryStats::default();
     let compute = async {
         let result = compute(querier, task, blocks, shard).await?;
         stats = result.stats;
-        Ok(KnownResult::Task(result.partials))
+        Ok(CachedResult::Task(result.partials))
     };
-    let result = querier.results.get_or_load(ResultKey::new(tenant, question), Box::pin(compute)).await;
+    let result = querier.results.get_or_load(CacheKey::new(tenant, key_inputs), Box::pin(compute)).await;
     match result.map_err(|e: Arc<Error>| (*e).clone())? {
-        KnownResult::Task(partials) => Ok(MetricResult { partials, stats }),
-        KnownResult::Block(_) | KnownResult::Asked(_) | KnownResult::EmptyBlocks(_) => {
-            Err(Error::internal("two questions have one key"))
+        CachedResult::Task(partials) => Ok(MetricResult { partials, stats }),
+        CachedResult::Block(_) | CachedResult::ScannedFraction(_) | CachedResult::EmptyBlocks(_) => {
+            Err(Error::internal("results cache key collision"))
         }
     }
 }
@@ -65,16 +65,17 @@ async fn compute(
     let ((query, compiled_bytes), _) = compiled;
     let steps = Steps::range(task.start, task.end, task.step);
     let rules = querier.rules.compile(&querier.pool, &task.tenant, task.removals.as_ref()).await?;
-    let mut states = Vec::new();
-    let mut of_query = querier.memory.share_of(&task.tenant);
-    of_query.resize(compiled_bytes).await?;
-    let share = querier.memory.share_of(&task.tenant);
-    let mut used = TaskUse { stats: QueryStats::default(), counted_bytes: 0, share, finished: 0 };
-    for (number, leaf) in query.leaves().iter().enumerate() {
+    let mut encoded = Vec::new();
+    let mut query_reservation = querier.memory.new_tenant_reservation(&task.tenant);
+    query_reservation.resize(compiled_bytes).await?;
+    let reservation = querier.memory.new_tenant_reservation(&task.tenant);
+    let mut usage =
+        TaskUsage { stats: QueryStats::default(), charged_bytes: 0, reservation, encoded_bytes: 0 };
+    for (leaf_index, leaf) in query.leaves().iter().enumerate() {
         let predicate = PreparedPredicate::new(&leaf.predicate);
         let aggregation = Aggregation {
             tenant: task.tenant.clone(),
-            question: hash_of((&task.query, number, shard.number, shard.count)),
+            fingerprint: hash128((&task.query, leaf_index, shard.index, shard.count)),
             max_bytes: task.max_bytes,
             shard,
             leaf: leaf.clone(),
@@ -83,48 +84,48 @@ async fn compute(
             predicate: Arc::new(predicate),
             rules: rules.clone(),
         };
-        let Some(partial) = Box::pin(aggregation.run(querier, blocks, &mut used)).await? else {
-            states.push(Vec::new());
+        let Some(partial) = Box::pin(aggregation.run(querier, blocks, &mut usage)).await? else {
+            encoded.push(Vec::new());
             continue;
         };
-        used.share.resize(used.finished + 2 * partial.memory_bytes()).await?;
-        states.push(partial.encode());
-        used.finished = states.iter().map(Vec::len).sum();
+        usage.reservation.resize(usage.encoded_bytes + 2 * partial.memory_bytes()).await?;
+        encoded.push(partial.encode());
+        usage.encoded_bytes = encoded.iter().map(Vec::len).sum();
         drop(partial);
-        used.share.resize(used.finished).await?;
+        usage.reservation.resize(usage.encoded_bytes).await?;
     }
-    used.share.resize(2 * used.finished).await?;
-    Ok(MetricResult { partials: MetricResult::pack(&states), stats: used.stats })
+    usage.reservation.resize(2 * usage.encoded_bytes).await?;
+    Ok(MetricResult { partials: MetricResult::pack(&encoded), stats: usage.stats })
 }
 
-/// Compiles a metric query. Returns the bytes that its regular expressions take, too.
+/// Compiles a metric query. Also returns the size of its regular expressions in bytes.
 fn compile(text: &str, bounds: QueryBounds) -> Result<(MetricQuery, usize)> {
-    let mut expressions = RegexBudget::new(bounds.expression_bytes);
-    match skald_logql::parse_within(text, ACCEPTED, &mut expressions)? {
-        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, expressions.used())),
-        Expr::Log(_) => Err(Error::invalid("a log query came as a metric task")),
+    let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
+    match skald_logql::parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)? {
+        Expr::Metric(metric) => Ok((MetricQuery::compile(&metric)?, regex_budget.used())),
+        Expr::Log(_) => Err(Error::invalid("invalid metric task: expected a metric query, got a log query")),
     }
 }
 
-/// The cost of a task so far, and its memory.
-struct TaskUse {
+/// A task's resource usage so far.
+struct TaskUsage {
     stats: QueryStats,
-    /// Bytes of lines that would have been read if no state had been known. The task's limit is about these.
-    counted_bytes: u64,
-    /// Reserves memory for the state that is being merged and for the finished ones.
-    share: QueryShare,
-    /// Bytes of the finished states.
-    finished: usize,
+    /// Line bytes that would have been read without the cache. The task's byte limit applies to this number.
+    charged_bytes: u64,
+    /// Covers the partial aggregate being merged and those already encoded.
+    reservation: QueryReservation,
+    /// Total size of the encoded partial aggregates.
+    encoded_bytes: usize,
 }
 
 /// One range aggregation of a task.
 #[derive(Clone)]
 struct Aggregation {
     tenant: TenantId,
-    /// A hash of the query, of the aggregation's number in it, and of the share.
-    question: u128,
+    /// A hash of the query, the aggregation's index in it, and the shard.
+    fingerprint: u128,
     max_bytes: u64,
-    /// Only streams of this share count.
+    /// Only streams in this shard are aggregated.
     shard: Shard,
     leaf: Arc<RangeLeaf>,
     steps: Steps,
@@ -134,71 +135,76 @@ struct Aggregation {
 }
 
 impl Aggregation {
-    /// Returns the same aggregation at other steps.
-    fn at(&self, steps: Steps) -> Self {
+    fn with_steps(&self, steps: Steps) -> Self {
         Self { steps, ..self.clone() }
     }
 
-    /// Returns the merged state over all blocks; `None` if no stream matches.
+    /// Returns the partial aggregate over all blocks, or `None` if no stream matches.
     async fn run(
         &self,
         querier: &Querier,
         blocks: &[BlockRef],
-        used: &mut TaskUse,
-    ) -> Result<Option<PartialState>> {
-        let parts = self.parts(querier, blocks).await;
-        used.stats.blocks_pruned += (blocks.len() - parts.len()) as u64;
-        match self.merged(querier, &parts, used).await {
-            // An entry that the query does not ask for may be the reason.
-            Err(e) if e.kind == Kind::InvalidArgument && give_up_whole(querier, &parts).await => {
-                let parts = self.parts(querier, blocks).await;
-                self.merged(querier, &parts, used).await
+        usage: &mut TaskUsage,
+    ) -> Result<Option<PartialAggregate>> {
+        let inputs = self.resolve_inputs(querier, blocks).await;
+        usage.stats.blocks_pruned += (blocks.len() - inputs.len()) as u64;
+        match self.merge_blocks(querier, &inputs, usage).await {
+            // A cache fill may have failed on an entry outside the query's time range. Retry without such
+            // fills.
+            Err(e)
+                if e.kind == Kind::InvalidArgument && disable_speculative_fills(querier, &inputs).await =>
+            {
+                let inputs = self.resolve_inputs(querier, blocks).await;
+                self.merge_blocks(querier, &inputs, usage).await
             }
-            outcome => outcome,
+            result => result,
         }
     }
 
-    /// Merges the states of the blocks, in their order. Makes those that are not known.
-    async fn merged(
+    /// Merges the blocks' partial aggregates in order, computing those that are not cached.
+    async fn merge_blocks(
         &self,
         querier: &Querier,
-        parts: &[BlockPart<'_>],
-        used: &mut TaskUse,
-    ) -> Result<Option<PartialState>> {
-        let mut made = self.make(querier, parts, &mut used.stats).await?;
-        let mut merged: Option<PartialState> = None;
-        for part in parts {
-            let (state, _share) = match &part.way {
-                StateWay::Known(known, _) => {
-                    used.counted_bytes += known.read_bytes;
-                    (known.decode()?, None)
+        inputs: &[BlockInput<'_>],
+        usage: &mut TaskUsage,
+    ) -> Result<Option<PartialAggregate>> {
+        let mut computed = self.compute_partials(querier, inputs, &mut usage.stats).await?;
+        let mut merged: Option<PartialAggregate> = None;
+        for input in inputs {
+            let (partial, _reservation) = match &input.cache_use {
+                CacheUse::Hit(cached, _) => {
+                    usage.charged_bytes += cached.scanned_bytes;
+                    (cached.decode()?, None)
                 }
-                StateWay::Whole(..) | StateWay::Asked => {
-                    let (state, stats, share) = made.next().await.transpose()?.unwrap_or_default();
-                    used.stats.merge(&stats);
-                    used.counted_bytes += stats.block_bytes;
-                    if let StateWay::Whole(key, place) = &part.way {
-                        let state = BlockState::encode(state.as_ref(), stats.block_bytes);
-                        if state.has_failed && !place.is_covered {
+                CacheUse::Fill(..) | CacheUse::Bypass => {
+                    let (partial, stats, reservation) =
+                        computed.next().await.transpose()?.unwrap_or_default();
+                    usage.stats.merge(&stats);
+                    usage.charged_bytes += stats.block_bytes;
+                    if let CacheUse::Fill(key, alignment) = &input.cache_use {
+                        let cached = BlockAggregate::encode(partial.as_ref(), stats.block_bytes);
+                        if cached.has_error && !alignment.covers_block {
                             return Err(Error::invalid(
-                                "an entry has an error, perhaps one that was not asked for",
+                                "pipeline error in an entry that may be outside the query's time range",
                             ));
                         }
-                        querier.results.insert(key.clone(), KnownResult::Block(state)).await;
+                        querier.results.insert(key.clone(), CachedResult::Block(cached)).await;
                     }
-                    (state, share)
+                    (partial, reservation)
                 }
             };
-            if used.counted_bytes > self.max_bytes {
-                return Err(crate::over_budget(used.counted_bytes));
+            if usage.charged_bytes > self.max_bytes {
+                return Err(crate::bytes_limit_error(usage.charged_bytes));
             }
-            let Some(state) = state else { continue };
-            let merged = merged.get_or_insert_with(|| self.leaf.empty());
-            match &part.way {
-                StateWay::Known(_, place) | StateWay::Whole(_, place) => merged.merge_placed(state, place),
-                StateWay::Asked => merged.merge(state),
+            let Some(partial) = partial else { continue };
+            let merged = merged.get_or_insert_with(|| self.leaf.empty_aggregate());
+            match &input.cache_use {
+                CacheUse::Hit(_, alignment) | CacheUse::Fill(_, alignment) => {
+                    merged.merge_aligned(partial, alignment)
+                }
+                CacheUse::Bypass => merged.merge(partial),
             }
-            used.share.resize(used.finished + merged.memory_bytes()).await?;
+            usage.reservation.resize(usage.encoded_bytes + merged.memory_bytes()).await?;
         }
         Ok(merged)
     }

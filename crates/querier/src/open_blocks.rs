@@ -1,32 +1,34 @@
-//! Bounds the blocks whose scans have begun and not ended.
+//! Concurrency limit for block scans in progress.
 
 use skald_model::{Result, TenantId};
 use skald_runtime::pool::WorkPool;
-use skald_runtime::{FairQueue, Slot};
+use skald_runtime::{FairQueue, Permit};
 
-/// Blocks that may be open for each scan that may run: while pages of some are fetched, others are scanned.
-const OPEN_PER_RUNNING: usize = 2;
+/// More than one, so that some blocks can fetch pages while others are scanned.
+const OPEN_BLOCKS_PER_WORKER: usize = 2;
 
-/// Bounds the blocks that are open at a time, each with its buffers and the state of its scan.
-pub(crate) struct OpenBlocks {
+/// Limits the number of open blocks, each of which holds buffers and scan state. A fair queue divides the
+/// permits among tenants.
+pub(crate) struct OpenBlockLimiter {
     queue: FairQueue<TenantId>,
-    open_max: usize,
+    max_open: usize,
 }
 
-impl OpenBlocks {
-    /// Allows twice as many blocks as `pool` scans at a time.
+impl OpenBlockLimiter {
+    /// Creates a limiter that allows twice the concurrency of `pool`.
     pub(crate) fn new(pool: &WorkPool) -> Self {
         Self {
-            queue: FairQueue::new(usize::MAX, None).with_guests(),
-            open_max: pool.places().saturating_mul(OPEN_PER_RUNNING),
+            queue: FairQueue::new(usize::MAX, None).with_overcommit(),
+            max_open: pool.concurrency().saturating_mul(OPEN_BLOCKS_PER_WORKER),
         }
     }
 
-    /// Waits until one more block may be open for the tenant. It counts as open until the slot is dropped. Queries over many
-    /// blocks ask block by block, so that memory does not grow with their number; a task that holds a slot must not ask for
-    /// another. Returns the seconds that it waited, too.
-    pub(crate) async fn enter(&self, tenant: &TenantId) -> Result<(Slot<TenantId>, f64)> {
-        let (slot, waited) = self.queue.enter(tenant, self.open_max).await?;
-        Ok((slot, waited.as_secs_f64()))
+    /// Waits for a permit to open one block. Also returns the wait time in seconds.
+    ///
+    /// Queries acquire one permit per block, so their memory does not grow with the number of blocks. To
+    /// avoid deadlock, a task that holds a permit must not wait for another.
+    pub(crate) async fn acquire(&self, tenant: &TenantId) -> Result<(Permit<TenantId>, f64)> {
+        let (permit, waited) = self.queue.acquire(tenant, self.max_open).await?;
+        Ok((permit, waited.as_secs_f64()))
     }
 }

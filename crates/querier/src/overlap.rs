@@ -1,85 +1,85 @@
-//! Makes an entry count once that several blocks have. That can only be where blocks have the same stream over the same times.
+//! Deduplication of entries across blocks. Duplicates can occur only where blocks contain the same stream
+//! over overlapping time spans.
 
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{EntryHash, Labels, Timestamp};
 
-/// Bytes of an identity in a hash table with room to grow.
+/// Memory per identity in a hash table, including spare capacity.
 const IDENTITY_BYTES: usize = 32;
 
-/// Times from the first to the last, both included.
+/// An inclusive time range.
 pub(crate) type Span = (Timestamp, Timestamp);
 
-/// The times at which more than one block has entries of a stream: spans in ascending order that do not touch each other.
+/// The time spans in which more than one block contains a stream. They are disjoint and sorted.
 #[derive(Clone, Debug)]
 pub(crate) struct Overlap(Arc<[Span]>);
 
 impl Overlap {
-    /// Finds the overlap of `spans`, the times of a stream in each block that has it.
-    pub(crate) fn of(mut spans: Vec<Span>) -> Self {
+    /// Computes the overlap from the stream's time span in each block that contains it.
+    pub(crate) fn from_spans(mut spans: Vec<Span>) -> Self {
         spans.sort_unstable();
         let mut overlap: Vec<Span> = Vec::new();
-        let mut latest: Option<Timestamp> = None;
+        let mut max_end: Option<Timestamp> = None;
         for (min, max) in spans {
-            if let Some(end) = latest.filter(|end| min <= *end) {
+            if let Some(end) = max_end.filter(|end| min <= *end) {
                 let end = end.min(max);
                 match overlap.last_mut() {
                     Some(last) if min <= last.1 => last.1 = last.1.max(end),
                     _ => overlap.push((min, end)),
                 }
             }
-            latest = latest.max(Some(max));
+            max_end = max_end.max(Some(max));
         }
         Self(overlap.into())
     }
 
-    /// Returns true if a block with entries from `min` to `max` has to be compared with others.
-    pub(crate) fn touches(&self, (min, max): Span) -> bool {
-        let at = self.0.partition_point(|span| span.1 < min);
-        self.0.get(at).is_some_and(|span| span.0 <= max)
+    /// Returns `true` if the span intersects the overlap, so that its block needs deduplication.
+    pub(crate) fn intersects(&self, (min, max): Span) -> bool {
+        let index = self.0.partition_point(|span| span.1 < min);
+        self.0.get(index).is_some_and(|span| span.0 <= max)
     }
 
-    fn has(&self, timestamp: Timestamp) -> bool {
-        self.touches((timestamp, timestamp))
+    fn contains(&self, timestamp: Timestamp) -> bool {
+        self.intersects((timestamp, timestamp))
     }
 }
 
-/// Calls `pair` with the numbers of each two spans that have a time in common, the lower one first.
-pub(crate) fn for_each_overlap(spans: &[Span], mut pair: impl FnMut(usize, usize)) {
+/// Calls `f` with the indexes of every pair of overlapping spans, lower index first.
+pub(crate) fn for_each_overlap(spans: &[Span], mut f: impl FnMut(usize, usize)) {
     let mut by_start: Vec<usize> = (0..spans.len()).collect();
     by_start.sort_unstable_by_key(|n| spans[*n].0);
-    let mut open: Vec<usize> = Vec::new();
+    let mut active: Vec<usize> = Vec::new();
     for n in by_start {
-        open.retain(|o| spans[*o].1 >= spans[n].0);
-        open.iter().for_each(|o| pair(n.min(*o), n.max(*o)));
-        open.push(n);
+        active.retain(|o| spans[*o].1 >= spans[n].0);
+        active.iter().for_each(|o| f(n.min(*o), n.max(*o)));
+        active.push(n);
     }
 }
 
-/// The identities of entries that were scanned and that another block may have, too, by the labels of their stream.
+/// The deduplication set: identities of scanned entries that may also occur in another block, by stream
+/// labels.
 #[derive(Debug, Default)]
 pub(crate) struct SeenEntries {
     sets: FxHashMap<Labels, FxHashSet<EntryHash>>,
     count: usize,
 }
 
-/// The overlaps of streams with other blocks, by the number of the stream in its block.
+/// Overlaps with other blocks, keyed by the stream's ordinal in its block.
 pub(crate) type OverlapByStream = FxHashMap<u32, Overlap>;
 
 impl SeenEntries {
-    /// Returns the number of identities.
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// Returns the bytes that the identities take.
+    /// Returns the estimated memory usage in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.count * IDENTITY_BYTES
     }
 
-    /// Adds an entry of a stream, if another block may have it, too. Returns false if it was there already. Computes the identity
-    /// only if it is needed.
+    /// Returns `false` if the entry is a duplicate. Only entries within `overlap` are hashed and recorded.
     pub(crate) fn insert(
         &mut self,
         overlap: Option<&Overlap>,
@@ -87,18 +87,18 @@ impl SeenEntries {
         timestamp: Timestamp,
         identity: impl FnOnce() -> EntryHash,
     ) -> bool {
-        if !overlap.is_some_and(|o| o.has(timestamp)) {
+        if !overlap.is_some_and(|o| o.contains(timestamp)) {
             return true;
         }
-        let new = match self.sets.get_mut(labels) {
-            Some(known) => known.insert(identity()),
+        let inserted = match self.sets.get_mut(labels) {
+            Some(set) => set.insert(identity()),
             None => {
                 self.sets.insert(labels.clone(), FxHashSet::from_iter([identity()]));
                 true
             }
         };
-        self.count += usize::from(new);
-        new
+        self.count += usize::from(inserted);
+        inserted
     }
 }
 
@@ -109,18 +109,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_that_only_touch_share_that_one_time() {
-        let overlap = Overlap::of(vec![(0, 10), (10, 20), (21, 30)]);
+    fn adjacent_spans_overlap_at_shared_endpoint() {
+        let overlap = Overlap::from_spans(vec![(0, 10), (10, 20), (21, 30)]);
         assert_eq!(&*overlap.0, &[(10, 10)]);
-        assert!(overlap.touches((0, 10)) && overlap.touches((10, 20)) && !overlap.touches((21, 30)));
+        assert!(overlap.intersects((0, 10)) && overlap.intersects((10, 20)) && !overlap.intersects((21, 30)));
     }
 
     #[test]
-    fn an_entry_counts_once_where_blocks_overlap_and_is_not_remembered_elsewhere() {
-        let overlap = Overlap::of(vec![(0, 10), (8, 20)]);
+    fn deduplicates_only_within_overlap() {
+        let overlap = Overlap::from_spans(vec![(0, 10), (8, 20)]);
         let labels = Labels::from_pairs([("a", "b")]);
         let mut seen = SeenEntries::default();
-        let identity = |timestamp| move || EntryHash::of(timestamp, b"line", Labels::empty().as_ref());
+        let identity = |timestamp| move || EntryHash::new(timestamp, b"line", Labels::empty().as_ref());
         for timestamp in [5, 9] {
             assert!(seen.insert(Some(&overlap), &labels, timestamp, identity(timestamp)));
         }
@@ -133,7 +133,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn overlaps_are_found_in_pairs(spans in prop::collection::vec((0i64..40, 0i64..10), 0..8)) {
+        fn finds_all_overlapping_pairs(spans in prop::collection::vec((0i64..40, 0i64..10), 0..8)) {
             let spans: Vec<Span> = spans.into_iter().map(|(min, length)| (min, min + length)).collect();
             let mut found = Vec::new();
             for_each_overlap(&spans, |a, b| found.push((a, b)));
@@ -144,12 +144,12 @@ mod tests {
         }
 
         #[test]
-        fn an_overlap_is_the_times_that_two_blocks_have(spans in prop::collection::vec((0i64..40, 0i64..10), 0..8)) {
+        fn overlap_contains_timestamps_covered_twice(spans in prop::collection::vec((0i64..40, 0i64..10), 0..8)) {
             let spans: Vec<Span> = spans.into_iter().map(|(min, length)| (min, min + length)).collect();
-            let overlap = Overlap::of(spans.clone());
+            let overlap = Overlap::from_spans(spans.clone());
             for t in 0..60 {
-                let holders = spans.iter().filter(|s| s.0 <= t && t <= s.1).count();
-                prop_assert_eq!(overlap.has(t), holders > 1, "at {}", t);
+                let covering = spans.iter().filter(|s| s.0 <= t && t <= s.1).count();
+                prop_assert_eq!(overlap.contains(t), covering > 1, "at {}", t);
             }
             for pair in overlap.0.windows(2) {
                 prop_assert!(pair[0].1 < pair[1].0);

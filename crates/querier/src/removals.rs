@@ -1,48 +1,48 @@
-//! The removal rules on blocks: which streams and rows a task must not see.
+//! Applies removal rules to blocks: hides deleted and expired streams and rows from tasks.
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use skald_model::{Chunk, Labels, Result, TimeRange, Timestamp, Verdict};
-use skald_removal::{Entry, EntrySource, RemovalRules, RowRules, RowSieve, estimate};
+use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules, estimate_remaining};
 use skald_rpc::querier::BlockRef;
 use skald_storage::block::{Row, StreamInfo};
 
 use crate::blocks::Block;
-use crate::results::hash_of;
+use crate::results::hash128;
 
-/// The source that a block is.
-pub(crate) fn source(block: &BlockRef) -> EntrySource {
-    EntrySource::Block { deletes: block.deletes, received_min: block.received_min }
+/// Describes a block as an entry source for removal rules.
+pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
+    EntrySource::Block { deletes: block.delete_generation, min_received: block.min_received }
 }
 
-/// Returns a hash of a block and of the removal rules about it.
-pub(crate) fn hash_of_block(rules: &RemovalRules, block: &BlockRef) -> u128 {
-    let mut about = xxhash_rust::xxh3::Xxh3::new();
-    rules.hash_about(&source(block), block.min_ts, block.max_ts, &mut about);
-    hash_of((block, about.digest128()))
+/// Hashes a block together with the removal rules that apply to it.
+pub(crate) fn block_fingerprint(rules: &RemovalRules, block: &BlockRef) -> u128 {
+    let mut rules_hasher = xxhash_rust::xxh3::Xxh3::new();
+    rules.hash_relevant(&entry_source(block), block.min_ts, block.max_ts, &mut rules_hasher);
+    hash128((block, rules_hasher.digest128()))
 }
 
-/// The streams of a block of which something stays.
+/// The streams of a block that are not entirely deleted or expired.
 pub(crate) struct RemainingStreams {
-    /// Their numbers, ascending.
+    /// Stream ordinals in ascending order.
     pub(crate) streams: Vec<u32>,
-    /// The times to look at.
+    /// The time range to scan.
     pub(crate) range: TimeRange,
-    /// Tries rows, if the verdict on any of the streams says so.
-    pub(crate) sieve: Option<BlockSieve>,
+    /// Present if any stream needs row-level filtering.
+    pub(crate) delete_filter: Option<BlockDeleteFilter>,
 }
 
-/// Tries the rows of a scan of one block.
+/// The delete filter for a scan of one block.
 #[derive(Debug)]
-pub(crate) struct BlockSieve {
-    sieve: RowSieve,
-    /// The streams whose rows have to be tried.
+pub(crate) struct BlockDeleteFilter {
+    filter: DeleteFilter,
+    /// The rules of the streams that need row-level filtering, by ordinal.
     streams: Arc<FxHashMap<u32, RowRules>>,
 }
 
-/// A stream of which something stays.
-struct Part {
+/// The removal verdict for a stream that has remaining entries.
+struct StreamVerdict {
     ordinal: u32,
     min: Timestamp,
     max: Timestamp,
@@ -50,9 +50,9 @@ struct Part {
 }
 
 impl RemainingStreams {
-    /// Finds out what stays of `streams` of a block in `range`. Where a cut through time is enough for all of them, the range
-    /// is cut, and no row has to be tried for it.
-    pub(crate) fn of(
+    /// Applies `rules` to `streams` within `range`. If one narrower time range enforces the time-based rules
+    /// of all streams, it replaces row-level filtering for those rules.
+    pub(crate) fn new(
         rules: &RemovalRules,
         block: &Block,
         source: &EntrySource,
@@ -60,89 +60,93 @@ impl RemainingStreams {
         range: TimeRange,
     ) -> Result<Self> {
         let totals = block.meta.streams().totals();
-        if !rules.may_concern(source, totals.min_ts, totals.max_ts) {
-            return Ok(Self { streams, range, sieve: None });
+        if !rules.may_affect(source, totals.min_ts, totals.max_ts) {
+            return Ok(Self { streams, range, delete_filter: None });
         }
-        let mut parts = Vec::with_capacity(streams.len());
+        let mut verdicts = Vec::with_capacity(streams.len());
         for ordinal in streams {
-            let s = block.meta.streams().get(ordinal).map_err(|e| block.damaged(&e))?;
-            let verdict = rules.stream(source, s.labels.as_ref(), s.min_ts, s.max_ts);
+            let info = block.meta.streams().get(ordinal).map_err(|e| block.read_error(&e))?;
+            let verdict = rules.stream_verdict(source, info.labels.as_ref(), info.min_ts, info.max_ts);
             let bounds = match &verdict {
-                Verdict::Keep => Some((s.min_ts, s.max_ts)),
+                Verdict::Keep => Some((info.min_ts, info.max_ts)),
                 Verdict::Drop => None,
-                Verdict::Check(rules) => rules.bounds(s.max_ts),
+                Verdict::Check(rules) => rules.bounds(info.max_ts),
             };
             if bounds.is_some_and(|(min, max)| range.overlaps(min, max)) {
-                parts.push(Part { ordinal, min: s.min_ts, max: s.max_ts, verdict });
+                verdicts.push(StreamVerdict { ordinal, min: info.min_ts, max: info.max_ts, verdict });
             }
         }
-        let common = common_range(&parts);
-        let streams = parts.iter().map(|p| p.ordinal).collect();
-        let tried = |p: Part| match p.verdict {
-            Verdict::Check(rules) if common.is_none() || rules.range().is_none() => Some((p.ordinal, rules)),
+        let common = common_range(&verdicts);
+        let streams = verdicts.iter().map(|v| v.ordinal).collect();
+        let row_rules = |v: StreamVerdict| match v.verdict {
+            Verdict::Check(rules) if common.is_none() || rules.range().is_none() => Some((v.ordinal, rules)),
             _ => None,
         };
-        let tried: FxHashMap<u32, RowRules> = parts.into_iter().filter_map(tried).collect();
-        let sieve = (!tried.is_empty())
-            .then(|| BlockSieve { sieve: RowSieve::new(rules.clone()), streams: Arc::new(tried) });
-        Ok(Self { streams, range: common.map_or(range, |c| range.intersect(&c)), sieve })
+        let row_rules: FxHashMap<u32, RowRules> = verdicts.into_iter().filter_map(row_rules).collect();
+        let delete_filter = (!row_rules.is_empty()).then(|| BlockDeleteFilter {
+            filter: DeleteFilter::new(rules.clone()),
+            streams: Arc::new(row_rules),
+        });
+        Ok(Self { streams, range: common.map_or(range, |c| range.intersect(&c)), delete_filter })
     }
 }
 
-/// The range to which all the streams can be cut alike, if there is one.
-fn common_range(parts: &[Part]) -> Option<TimeRange> {
-    let cut = |p: &Part| match &p.verdict {
+/// Returns a single time range that leaves each stream exactly its retained range, if one exists.
+fn common_range(verdicts: &[StreamVerdict]) -> Option<TimeRange> {
+    let retained_range = |v: &StreamVerdict| match &v.verdict {
         Verdict::Check(rules) => rules.range(),
         Verdict::Keep | Verdict::Drop => None,
     };
     let mut common = TimeRange::ALL;
-    for p in parts {
-        if let Some(stays) = cut(p) {
-            if stays.start > p.min {
-                common.start = common.start.max(stays.start);
+    for v in verdicts {
+        if let Some(retained) = retained_range(v) {
+            if retained.start > v.min {
+                common.start = common.start.max(retained.start);
             }
-            if stays.end <= p.max {
-                common.end = common.end.min(stays.end);
+            if retained.end <= v.max {
+                common.end = common.end.min(retained.end);
             }
         }
     }
-    // Of the others nothing may be cut off; those whose rows are tried know the times, too.
-    let fits = |p: &Part| {
-        let all = TimeRange::inclusive(p.min, p.max);
-        all.intersect(&common) == cut(p).unwrap_or(all)
+    // The range must not exclude retained entries of any stream. If it does, delete filters enforce the time
+    // bounds instead.
+    let fits = |v: &StreamVerdict| {
+        let all = TimeRange::inclusive(v.min, v.max);
+        all.intersect(&common) == retained_range(v).unwrap_or(all)
     };
-    parts.iter().all(fits).then_some(common)
+    verdicts.iter().all(fits).then_some(common)
 }
 
-impl BlockSieve {
-    /// A sieve of its own for a scan of `streams`, if rows of any of them have to be tried.
+impl BlockDeleteFilter {
+    /// Returns a separate filter for a scan of `streams`, or `None` if none of them needs filtering.
     pub(crate) fn for_streams(&self, streams: &[u32]) -> Option<Self> {
-        let sieve =
-            || Self { sieve: RowSieve::new(self.sieve.rules().clone()), streams: self.streams.clone() };
-        streams.iter().any(|s| self.tries(*s)).then(sieve)
+        let fork =
+            || Self { filter: DeleteFilter::new(self.filter.rules().clone()), streams: self.streams.clone() };
+        streams.iter().any(|s| self.applies_to(*s)).then(fork)
     }
 
-    /// Returns true if rows of the stream have to be tried.
-    pub(crate) fn tries(&self, stream: u32) -> bool {
+    /// Returns `true` if the stream needs row-level filtering.
+    pub(crate) fn applies_to(&self, stream: u32) -> bool {
         self.streams.contains_key(&stream)
     }
 
-    /// Returns true if a row of the stream with `labels` stays.
+    /// Returns `true` if `row`, from the stream with `labels`, is neither deleted nor expired.
     pub(crate) fn keeps(&mut self, labels: &Labels, row: &Row<'_>) -> bool {
         let Some(rules) = self.streams.get(&row.stream) else { return true };
         let Row { timestamp, line, metadata, .. } = *row;
-        self.sieve.keeps(rules, labels, Entry { timestamp, received: None, line, metadata })
+        self.filter.keeps(rules, labels, Entry { timestamp, received: None, line, metadata })
     }
 }
 
-/// Estimates what stays of a stream of a block, of which `bytes` are counted. Returns `None` if nothing stays.
-pub(crate) fn remaining(
+/// Estimates the part of a stream of size `bytes` that is neither deleted nor expired. Returns `None` if
+/// nothing remains.
+pub(crate) fn remaining_chunk(
     rules: &RemovalRules,
     source: &EntrySource,
-    s: &StreamInfo,
+    info: &StreamInfo,
     bytes: u64,
 ) -> Option<Chunk> {
-    let entries = u64::from(s.rows.end - s.rows.start);
-    let chunk = Chunk { min_ts: s.min_ts, max_ts: s.max_ts, entries, bytes };
-    estimate(&rules.stream(source, s.labels.as_ref(), s.min_ts, s.max_ts), chunk)
+    let entries = u64::from(info.rows.end - info.rows.start);
+    let chunk = Chunk { min_ts: info.min_ts, max_ts: info.max_ts, entries, bytes };
+    estimate_remaining(&rules.stream_verdict(source, info.labels.as_ref(), info.min_ts, info.max_ts), chunk)
 }

@@ -1,5 +1,10 @@
-//! Remembers states of metric queries over blocks, and the blocks without an entry for a log query. Blocks never change, so a state is true forever; everything that it depends on
-//! is in its key.
+//! Results cache: partial aggregates of metric queries, and negative results of log queries.
+//!
+//! # Invalidation
+//! Entries are never invalidated. Blocks are immutable, and the key of a partial aggregate covers all other
+//! inputs: tenant, query, shard, steps, earlier overlapping blocks, and the delete and retention rules that
+//! apply. A compaction or a delete request therefore changes the key. Entries are evicted by size, or after
+//! 15 idle minutes.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -7,91 +12,91 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
-use skald_logql::metric::PartialState;
+use skald_logql::metric::PartialAggregate;
 use skald_model::{Error, Result, TenantId};
 use skald_storage::cache::{ByteCache, CacheMetrics, Weigh};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The results cache of the querier.
-pub(crate) type ResultsCache = ByteCache<ResultKey, KnownResult>;
+pub(crate) type ResultsCache = ByteCache<CacheKey, CachedResult>;
 
-/// Results that nobody has asked for in this time are forgotten: mostly those of a range that has moved on. They would be in the
-/// way of new ones.
-const IDLE_MAX: Duration = Duration::from_secs(15 * 60);
+/// Idle entries are evicted so that they do not crowd out new ones. Most belong to a time range that
+/// dashboards have moved past.
+const MAX_IDLE: Duration = Duration::from_secs(15 * 60);
 
-/// Creates the cache. With `bytes_max` 0 nothing is remembered.
-pub(crate) fn cache(bytes_max: u64, metrics: &CacheMetrics) -> ResultsCache {
-    ResultsCache::with_idle_max("results", bytes_max, IDLE_MAX, metrics)
+/// Creates the results cache. A `max_bytes` of 0 disables caching.
+pub(crate) fn new_cache(max_bytes: u64, metrics: &CacheMetrics) -> ResultsCache {
+    ResultsCache::with_max_idle("results", max_bytes, MAX_IDLE, metrics)
 }
 
-/// The question that a result answers.
+/// Identifies a cached result by all of its inputs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ResultKey {
-    /// Apart from the hash, so that whatever one tenant asks is never answered with what another one has.
+pub(crate) struct CacheKey {
+    /// Stored separately from the hash, so that a collision can never leak data between tenants.
     tenant: TenantId,
-    question: u128,
+    hash: u128,
 }
 
 /// An entry of the results cache.
 #[derive(Clone, Debug)]
-pub(crate) enum KnownResult {
-    /// The answer of a whole task, as [`skald_rpc::tasks::MetricResult::partials`] has it.
+pub(crate) enum CachedResult {
+    /// The result of an entire task, encoded as in [`skald_rpc::tasks::MetricResult::partials`].
     Task(Bytes),
-    /// The state of one range aggregation over a whole block.
-    Block(BlockState),
-    /// There is no state of the block yet. Queries have asked for parts of it, which amount to this share of its time.
-    Asked(f64),
-    /// The blocks that have no entry for a log query; see [`crate::empty_blocks`].
+    /// The partial aggregate of one range aggregation over an entire block.
+    Block(BlockAggregate),
+    /// The block's aggregate is not cached yet. Partial scans so far add up to this fraction of its time
+    /// span.
+    ScannedFraction(f64),
+    /// The blocks that contain no match for a log query; see [`crate::empty_blocks`].
     EmptyBlocks(Arc<FxHashSet<u128>>),
 }
 
-/// The encoded state of one range aggregation over a whole block.
+/// The encoded partial aggregate of one range aggregation over an entire block.
 #[derive(Clone, Debug)]
-pub(crate) struct BlockState {
+pub(crate) struct BlockAggregate {
     /// Empty if no stream matches.
     pub(crate) encoded: Bytes,
-    /// Bytes of lines that were read for it.
-    pub(crate) read_bytes: u64,
-    /// An entry had an error for which a query fails that wants the entry.
-    pub(crate) has_failed: bool,
+    /// Line bytes that were scanned to compute it.
+    pub(crate) scanned_bytes: u64,
+    /// Whether an entry had a pipeline error, which fails any query that includes the entry.
+    pub(crate) has_error: bool,
 }
 
-impl BlockState {
-    /// Encodes the state of a block; `None` if no stream matches.
-    pub(crate) fn encode(state: Option<&PartialState>, read_bytes: u64) -> Self {
-        let encoded = state.map_or_else(Vec::new, PartialState::encode).into_boxed_slice();
-        let has_failed = state.is_some_and(PartialState::has_failed);
-        Self { encoded: encoded.into(), read_bytes, has_failed }
+impl BlockAggregate {
+    /// Encodes a block's partial aggregate. `None` means that no stream matches.
+    pub(crate) fn encode(partial: Option<&PartialAggregate>, scanned_bytes: u64) -> Self {
+        let encoded = partial.map_or_else(Vec::new, PartialAggregate::encode).into_boxed_slice();
+        let has_error = partial.is_some_and(PartialAggregate::has_error);
+        Self { encoded: encoded.into(), scanned_bytes, has_error }
     }
 
-    /// Returns the state; `None` if no stream matches.
-    pub(crate) fn decode(&self) -> Result<Option<PartialState>> {
+    /// Decodes the partial aggregate. Returns `None` if no stream matches.
+    pub(crate) fn decode(&self) -> Result<Option<PartialAggregate>> {
         if self.encoded.is_empty() {
             return Ok(None);
         }
-        let state = PartialState::decode(&self.encoded);
-        state.map(Some).map_err(|e| Error::internal(format!("a remembered result can't be read: {e}")))
+        let partial = PartialAggregate::decode(&self.encoded);
+        partial.map(Some).map_err(|e| Error::internal(format!("failed to decode cached result: {e}")))
     }
 }
 
-impl ResultKey {
-    pub(crate) fn new(tenant: &TenantId, question: impl Hash) -> Self {
-        Self { tenant: tenant.clone(), question: hash_of(question) }
+impl CacheKey {
+    pub(crate) fn new(tenant: &TenantId, inputs: impl Hash) -> Self {
+        Self { tenant: tenant.clone(), hash: hash128(inputs) }
     }
 }
 
-/// Returns a hash that stands for the value.
-pub(crate) fn hash_of(value: impl Hash) -> u128 {
-    let mut state = Xxh3::new();
-    value.hash(&mut state);
-    state.digest128()
+/// Returns the 128-bit XXH3 hash of `value`.
+pub(crate) fn hash128(value: impl Hash) -> u128 {
+    let mut hasher = Xxh3::new();
+    value.hash(&mut hasher);
+    hasher.digest128()
 }
 
-impl Weigh for KnownResult {
+impl Weigh for CachedResult {
     fn weight(&self) -> usize {
         match self {
-            Self::Task(bytes) | Self::Block(BlockState { encoded: bytes, .. }) => bytes.len(),
-            Self::Asked(_) => 0,
+            Self::Task(bytes) | Self::Block(BlockAggregate { encoded: bytes, .. }) => bytes.len(),
+            Self::ScannedFraction(_) => 0,
             Self::EmptyBlocks(blocks) => blocks.capacity() * (size_of::<u128>() + 1),
         }
     }

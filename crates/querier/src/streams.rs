@@ -1,52 +1,53 @@
-//! Joins the streams of many blocks.
+//! Merges stream statistics across blocks.
 
 use rustc_hash::FxHashMap;
 use skald_model::StreamId;
-use skald_rpc::tasks::HeldStream;
+use skald_rpc::tasks::StreamStats;
 use skald_storage::block::{self, StreamIndex, StreamInfo};
 
-/// The streams of some blocks, each once. Most blocks have the same streams, so labels are made only for a stream that is new.
+/// Collects the distinct streams of a set of blocks. Most blocks contain the same streams, so labels are
+/// allocated only for new streams.
 #[derive(Default)]
 pub(crate) struct StreamCollector {
-    streams: Vec<HeldStream>,
-    /// The place of the first stream with an id.
-    places: FxHashMap<StreamId, usize>,
+    streams: Vec<StreamStats>,
+    /// The index in `streams` of the first stream with each ID.
+    index_by_id: FxHashMap<StreamId, usize>,
     memory_bytes: usize,
 }
 
 impl StreamCollector {
-    /// Reads the stream with number `ordinal` of a block.
+    /// Reads stream `ordinal` from a block's stream index, reusing its labels if they were already collected.
     pub(crate) fn read(&self, index: &StreamIndex, ordinal: u32) -> block::Result<StreamInfo> {
-        if let Some(place) = self.places.get(&index.id(ordinal)?)
-            && let Some(known) = index.get_known(ordinal, &self.streams[*place].labels)?
+        if let Some(position) = self.index_by_id.get(&index.id(ordinal)?)
+            && let Some(info) = index.get_with_labels(ordinal, &self.streams[*position].labels)?
         {
-            return Ok(known);
+            return Ok(info);
         }
         index.get(ordinal)
     }
 
-    /// Adds a stream, or more of one.
-    pub(crate) fn add(&mut self, stream: HeldStream) {
-        let place = *self.places.entry(stream.id).or_insert(self.streams.len());
-        match self.streams.get_mut(place) {
-            Some(known) if known.labels == stream.labels => known.merge(&stream),
-            // Other labels with the same id are very rare. They are joined at the end.
+    /// Adds a stream, or merges its statistics into the existing entry.
+    pub(crate) fn add(&mut self, stream: StreamStats) {
+        let position = *self.index_by_id.entry(stream.id).or_insert(self.streams.len());
+        match self.streams.get_mut(position) {
+            Some(existing) if existing.labels == stream.labels => existing.merge(&stream),
+            // A new stream, or an ID collision. Collisions are very rare, and `finish` merges their entries.
             _ => {
                 self.memory_bytes +=
-                    stream.labels.packed().len() + size_of::<HeldStream>() + size_of::<(StreamId, usize)>();
+                    stream.labels.packed().len() + size_of::<StreamStats>() + size_of::<(StreamId, usize)>();
                 self.streams.push(stream);
             }
         }
     }
 
-    /// Returns about how many bytes of memory the streams take.
+    /// Returns the estimated memory usage in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
     /// Returns the streams, sorted by labels.
-    pub(crate) fn finish(self) -> Vec<HeldStream> {
-        HeldStream::join(self.streams)
+    pub(crate) fn finish(self) -> Vec<StreamStats> {
+        StreamStats::merge_all(self.streams)
     }
 }
 
@@ -57,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_with_one_id_and_other_labels_stay_apart() {
-        let stream = |labels: &[(&str, &str)], entries| HeldStream {
+    fn keeps_streams_with_colliding_ids_separate() {
+        let stream = |labels: &[(&str, &str)], entries| StreamStats {
             id: StreamId(7),
             labels: Labels::from_pairs(labels.iter().copied()),
             min_ts: 0,
@@ -67,11 +68,11 @@ mod tests {
             bytes: 1,
             digest: Digest::default(),
         };
-        let mut all = StreamCollector::default();
+        let mut collector = StreamCollector::default();
         for (value, entries) in [("b", 1), ("a", 2), ("a", 3), ("b", 4)] {
-            all.add(stream(&[("app", value)], entries));
+            collector.add(stream(&[("app", value)], entries));
         }
-        let found: Vec<_> = all.finish().iter().map(|s| (s.labels.to_string(), s.entries)).collect();
+        let found: Vec<_> = collector.finish().iter().map(|s| (s.labels.to_string(), s.entries)).collect();
         assert_eq!(found, [(r#"{app="a"}"#.to_owned(), 5), (r#"{app="b"}"#.to_owned(), 5)]);
     }
 }

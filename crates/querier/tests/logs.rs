@@ -1,6 +1,6 @@
-//! Goal: a log task reads no more blocks than its answer needs, and what is remembered of earlier tasks changes no answer. Method:
-//! blocks that are not there, so that reading one fails; and random tasks against a model that looks at every row.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
+//! Tests that log tasks read only the blocks they need, and that caching never changes a result. Unreadable
+//! blocks detect unnecessary reads. Random tasks are compared with a row-by-row reference model.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod model;
 
@@ -15,12 +15,14 @@ use skald_rpc::tasks::LogTask;
 use skald_storage::block::{BlockOptions, BlockWriter};
 use skald_storage::table::BlockOrigin;
 
-use model::{APPS, Block, END, LINES, Row, Rules, STEP, blocks, labels, querier, querier_of, rules, tenant};
+use model::{
+    APPS, Block, END, LINES, Row, Rules, STEP, blocks, labels, querier, querier_from_written, rules, tenant,
+};
 
-/// A log query over some seconds of the model.
+/// A log query whose range is in seconds.
 #[derive(Clone, Copy, Debug)]
-struct Question {
-    /// Only lines with this number count.
+struct TestQuery {
+    /// Matches only the line with this index in `LINES`.
     line: Option<usize>,
     range: (i64, i64),
     direction: Direction,
@@ -28,14 +30,14 @@ struct Question {
     has_rules: bool,
 }
 
-impl Question {
+impl TestQuery {
     fn task(&self, rules: &Rules) -> LogTask {
         let filter = match self.line {
             None => "",
             Some(0) => r#"|= "plain""#,
             Some(1) => r#"|~ "s[e]cret""#,
             Some(2) => r#"| json | user="eve""#,
-            // No index tells where it is.
+            // No index can prune a negative filter.
             Some(_) => r#"!= "plain""#,
         };
         LogTask {
@@ -49,40 +51,40 @@ impl Question {
         }
     }
 
-    fn wants(&self, rules: &Rules, block: &Block, row: &Row) -> bool {
+    fn matches(&self, rules: &Rules, block: &Block, row: &Row) -> bool {
         self.line.is_none_or(|line| line == row.line)
             && (self.range.0..self.range.1).contains(&row.time)
-            && (!self.has_rules || rules.keep(block, row))
+            && (!self.has_rules || rules.retains(block, row))
     }
 }
 
-fn question() -> impl Strategy<Value = Question> {
+fn arb_query() -> impl Strategy<Value = TestQuery> {
     let line = prop_oneof![Just(None), (0..3usize).prop_map(Some)];
     let direction = prop_oneof![Just(Direction::Forward), Just(Direction::Backward)];
-    // Mostly the range has whole blocks.
+    // Most ranges cover entire blocks.
     let range = prop_oneof![2 => Just((0, 100)), 1 => (0..10i64, 10..20i64)];
     (line, range, direction, prop_oneof![Just(3usize), Just(1000)], any::<bool>()).prop_map(
-        |(line, range, direction, limit, has_rules)| Question { line, range, direction, limit, has_rules },
+        |(line, range, direction, limit, has_rules)| TestQuery { line, range, direction, limit, has_rules },
     )
 }
 
-async fn check(blocks: Vec<Block>, rules: Rules, questions: Vec<Question>) {
+async fn check(blocks: Vec<Block>, rules: Rules, queries: Vec<TestQuery>) {
     let (querier, refs, _) = querier(&Config::default(), &blocks).await;
-    for question in questions {
-        let wanted = |block: &Block| {
-            block.rows.iter().filter(|r| question.wants(&rules, block, r)).copied().collect::<Vec<_>>()
+    for query in queries {
+        let matching = |block: &Block| {
+            block.rows.iter().filter(|r| query.matches(&rules, block, r)).copied().collect::<Vec<_>>()
         };
-        let expected: BTreeSet<Row> = blocks.iter().flat_map(wanted).collect();
-        let found = querier.query_logs(question.task(&rules), refs.clone()).await.unwrap();
+        let expected: BTreeSet<Row> = blocks.iter().flat_map(matching).collect();
+        let result = querier.query_logs(query.task(&rules), refs.clone()).await.unwrap();
         let mut times: Vec<i64> = expected.iter().map(|row| row.time).collect();
         times.sort_unstable();
-        if question.direction == Direction::Backward {
+        if query.direction == Direction::Backward {
             times.reverse();
         }
-        times.truncate(question.limit);
-        let found_times: Vec<i64> = found.entries.iter().map(|e| e.timestamp / STEP).collect();
-        assert_eq!(found_times, times, "{question:?}");
-        for entry in found.entries {
+        times.truncate(query.limit);
+        let actual_times: Vec<i64> = result.entries.iter().map(|e| e.timestamp / STEP).collect();
+        assert_eq!(actual_times, times, "{query:?}");
+        for entry in result.entries {
             let app = APPS.iter().position(|app| Some(*app) == entry.labels.stream.get("app")).unwrap();
             let line = LINES.iter().position(|line| line.as_bytes() == &entry.line[..]).unwrap();
             assert!(expected.contains(&Row { app, time: entry.timestamp / STEP, line }));
@@ -94,52 +96,52 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn answers_do_not_depend_on_earlier_ones(
-        blocks in blocks(4), rules in rules(), questions in prop::collection::vec(question(), 1..8),
+    fn results_are_independent_of_earlier_queries(
+        blocks in blocks(4), rules in rules(), queries in prop::collection::vec(arb_query(), 1..8),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(check(blocks, rules, questions));
+        runtime.block_on(check(blocks, rules, queries));
     }
 }
 
 #[tokio::test]
-async fn blocks_without_an_entry_are_not_read_again() {
-    let block = |times: std::ops::Range<i64>, received_min| Block {
+async fn negative_cache_skips_blocks_without_matches() {
+    let block = |times: std::ops::Range<i64>, min_received| Block {
         rows: times.map(|time| Row { app: 0, time, line: 0 }).collect(),
-        received_min,
+        min_received,
         deletes: 0,
     };
     let (querier, refs, _) = querier(&Config::default(), &[block(1..10, 1), block(10..20, 2)]).await;
-    let rules = Rules { deletes: Vec::new(), cutoff_of_b: 0, cutoff: 0 };
-    let all = Question {
+    let rules = Rules { deletes: Vec::new(), app_b_cutoff: 0, cutoff: 0 };
+    let all = TestQuery {
         line: Some(3),
         range: (0, 100),
         direction: Direction::Backward,
         limit: 10,
         has_rules: false,
     };
-    let read = async |count: usize, question: Question| {
-        let found = querier.query_logs(question.task(&rules), refs[..count].to_vec()).await.unwrap();
-        assert!(found.entries.is_empty());
-        found.stats.blocks
+    let blocks_read = async |count: usize, query: TestQuery| {
+        let result = querier.query_logs(query.task(&rules), refs[..count].to_vec()).await.unwrap();
+        assert!(result.entries.is_empty());
+        result.stats.blocks
     };
-    assert_eq!(read(1, Question { range: (5, 100), ..all }).await, 1);
-    assert_eq!(read(1, all).await, 1, "only a part of it was searched");
-    assert_eq!(read(1, all).await, 0);
-    assert_eq!(read(2, Question { range: (5, 100), ..all }).await, 1, "a block is new");
-    assert_eq!(read(2, all).await, 0);
+    assert_eq!(blocks_read(1, TestQuery { range: (5, 100), ..all }).await, 1);
+    assert_eq!(blocks_read(1, all).await, 1, "the block was only partially searched");
+    assert_eq!(blocks_read(1, all).await, 0);
+    assert_eq!(blocks_read(2, TestQuery { range: (5, 100), ..all }).await, 1, "only the new block is read");
+    assert_eq!(blocks_read(2, all).await, 0);
 }
 
 #[tokio::test]
-async fn blocks_that_are_older_than_a_full_answer_are_not_opened() {
+async fn skips_older_blocks_once_limit_is_reached() {
     let rows = (10..20).map(|time| Row { app: 0, time, line: 0 }).collect();
-    let newest = Block { rows, received_min: 1, deletes: 0 };
+    let newest = Block { rows, min_received: 1, deletes: 0 };
     let (querier, mut blocks, _) = querier(&Config::default(), &[newest]).await;
-    // Its index is so large that nothing else is opened together with it.
+    // Its footer is so large that it is opened in a batch of its own.
     let missing = BlockRef {
         path: "date=1970-01-01/missing.parquet".into(),
         size: 1 << 30,
-        tail_offset: 0,
+        footer_offset: 0,
         min_ts: 0,
         max_ts: 9 * STEP,
         ..blocks[0].clone()
@@ -154,28 +156,28 @@ async fn blocks_that_are_older_than_a_full_answer_are_not_opened() {
         max_bytes: u64::MAX,
         removals: None,
     };
-    let found = querier.query_logs(task(10), blocks.clone()).await.unwrap();
-    assert_eq!((found.entries.len(), found.stats.blocks_pruned), (10, 1));
-    assert!(querier.query_logs(task(11), blocks).await.is_err(), "it is needed");
+    let result = querier.query_logs(task(10), blocks.clone()).await.unwrap();
+    assert_eq!((result.entries.len(), result.stats.blocks_pruned), (10, 1));
+    assert!(querier.query_logs(task(11), blocks).await.is_err(), "the missing block must be opened");
 }
 
-/// The filters of these blocks are so large that only the slices of the id are read.
+/// These ID filters are large enough that only the slices for the queried ID are read.
 #[tokio::test]
-async fn blocks_without_an_id_are_not_opened() {
+async fn id_filter_prunes_blocks_before_opening() {
     let id =
         |block: u64, row: u64| format!("{:016x}", (block << 32 | row).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let write = |block: u64| {
-        let mut writer = BlockWriter::to(Vec::new(), &BlockOptions::default()).unwrap();
+        let mut writer = BlockWriter::with_output(Vec::new(), &BlockOptions::default()).unwrap();
         writer.begin_stream(&labels(0), model::id(0)).unwrap();
         for row in 0..50_000 {
             let line = format!("{} {}", id(block, 2 * row), id(block, 2 * row + 1));
-            writer.row(row as i64, line.as_bytes(), LabelsRef::EMPTY).unwrap();
+            writer.add_row(row as i64, line.as_bytes(), LabelsRef::EMPTY).unwrap();
         }
         (writer.finish().unwrap(), BlockOrigin::default())
     };
-    let (querier, mut blocks, _) = querier_of(&Config::default(), vec![write(1), write(2)]).await;
-    assert!(blocks.iter().all(|block| block.id_slices_bytes > 64 << 10), "{blocks:?}");
-    // Whoever opens it fails.
+    let (querier, mut blocks, _) = querier_from_written(&Config::default(), vec![write(1), write(2)]).await;
+    assert!(blocks.iter().all(|block| block.id_filter_slices_bytes > 64 << 10), "{blocks:?}");
+    // The wrong size makes opening this block fail.
     blocks[1].size += 1;
     let task = |id: &str| LogTask {
         tenant: tenant(),
@@ -186,7 +188,7 @@ async fn blocks_without_an_id_are_not_opened() {
         max_bytes: u64::MAX,
         removals: None,
     };
-    let found = querier.query_logs(task(&id(1, 77)), blocks.clone()).await.unwrap();
-    assert_eq!((found.entries.len(), found.stats.blocks_pruned), (1, 1));
-    assert!(querier.query_logs(task(&id(2, 77)), blocks).await.is_err(), "it is needed");
+    let result = querier.query_logs(task(&id(1, 77)), blocks.clone()).await.unwrap();
+    assert_eq!((result.entries.len(), result.stats.blocks_pruned), (1, 1));
+    assert!(querier.query_logs(task(&id(2, 77)), blocks).await.is_err(), "the corrupt block must be opened");
 }

@@ -1,6 +1,6 @@
-//! Goal: whatever is deleted or has expired, each kind of task sees the rest and nothing else. Method: random blocks, of
-//! which two may hold a stream over the same times, and random rules, against a model that looks at every row.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
+//! Tests that every task type returns exactly the entries that are neither deleted nor expired. Compares
+//! random, possibly overlapping blocks and random rules with a row-by-row reference model.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod model;
 
@@ -16,7 +16,7 @@ use skald_rpc::querier::Shard;
 use skald_rpc::tasks::{IdentitiesTask, LogTask, MetricTask, StreamsTask, VolumesTask};
 
 use model::{
-    APPS, Answer, Block, END, LINES, Row, Rules, STEP, blocks, evaluate, id, querier, rules, tenant,
+    APPS, Block, END, LINES, Row, Rules, STEP, Samples, blocks, evaluate, id, querier, rules, tenant,
 };
 
 async fn check(blocks: Vec<Block>, rules: Rules) {
@@ -24,17 +24,17 @@ async fn check(blocks: Vec<Block>, rules: Rules) {
     let removals = Some(rules.spec());
     let compiled = RemovalRules::compile(&rules.spec()).unwrap();
     for (block, entry) in blocks.iter().zip(&entries) {
-        let mut stays = block.rows.iter().map(|row| rules.keep(block, row));
-        match compiled.block(entry) {
-            Verdict::Drop => assert!(!stays.any(|s| s), "what is left out as a whole has nothing left"),
-            Verdict::Keep => assert!(stays.all(|s| s), "what is not looked at has lost nothing"),
+        let mut retained = block.rows.iter().map(|row| rules.retains(block, row));
+        match compiled.block_verdict(entry) {
+            Verdict::Drop => assert!(!retained.any(|s| s), "a dropped block must have no retained rows"),
+            Verdict::Keep => assert!(retained.all(|s| s), "an unfiltered block must have no removed rows"),
             Verdict::Check(()) => {}
         }
     }
-    // An entry that is in two blocks is one, if it is left in any of them.
-    let left =
-        |block: &Block| block.rows.iter().filter(|r| rules.keep(block, r)).copied().collect::<Vec<_>>();
-    let expected: BTreeSet<Row> = blocks.iter().flat_map(left).collect();
+    // An entry in two blocks is returned once if either block retains it.
+    let retained_rows =
+        |block: &Block| block.rows.iter().filter(|r| rules.retains(block, r)).copied().collect::<Vec<_>>();
+    let expected: BTreeSet<Row> = blocks.iter().flat_map(retained_rows).collect();
 
     let task = LogTask {
         tenant: tenant(),
@@ -46,21 +46,21 @@ async fn check(blocks: Vec<Block>, rules: Rules) {
         removals: removals.clone(),
     };
     for direction in [Direction::Forward, Direction::Backward] {
-        let found = querier.query_logs(LogTask { direction, ..task.clone() }, refs.clone()).await.unwrap();
+        let result = querier.query_logs(LogTask { direction, ..task.clone() }, refs.clone()).await.unwrap();
         let row = |e: &skald_model::LogEntry| Row {
             app: APPS.iter().position(|a| Some(*a) == e.labels.stream.get("app")).unwrap(),
             time: e.timestamp / STEP,
             line: LINES.iter().position(|l| l.as_bytes() == &e.line[..]).unwrap(),
         };
-        let rows: Vec<Row> = found.entries.iter().map(row).collect();
+        let rows: Vec<Row> = result.entries.iter().map(row).collect();
         assert_eq!(rows.iter().copied().collect::<BTreeSet<_>>(), expected);
-        assert_eq!(rows.len(), expected.len(), "each once");
+        assert_eq!(rows.len(), expected.len(), "entries must be deduplicated");
     }
-    // The newest alone: what is gone must not take its place.
+    // With a limit of 1, a removed entry must not displace the newest retained one.
     let newest = LogTask { direction: Direction::Backward, limit: 1, ..task };
-    let found = querier.query_logs(newest, refs.clone()).await.unwrap();
-    let times = |e: &skald_model::LogEntry| e.timestamp / STEP;
-    assert_eq!(found.entries.first().map(times), expected.iter().map(|r| r.time).max());
+    let result = querier.query_logs(newest, refs.clone()).await.unwrap();
+    let seconds = |e: &skald_model::LogEntry| e.timestamp / STEP;
+    assert_eq!(result.entries.first().map(seconds), expected.iter().map(|r| r.time).max());
 
     let metric = |query: &str| MetricTask {
         tenant: tenant(),
@@ -71,12 +71,12 @@ async fn check(blocks: Vec<Block>, rules: Rules) {
         max_bytes: u64::MAX,
         removals: removals.clone(),
     };
-    // Without looking at lines, and with.
+    // One query that skips lines, and one that reads them.
     for (query, line) in [
         (r#"count_over_time({app=~".+"}[1h])"#, None),
         (r#"count_over_time({app=~".+"} |= "secret" [1h])"#, Some(1)),
     ] {
-        let mut counts = Answer::new();
+        let mut counts = Samples::new();
         for row in expected.iter().filter(|r| line.is_none_or(|l| l == r.line)) {
             *counts.entry((APPS[row.app].to_owned(), END / STEP)).or_default() += 1.0;
         }
@@ -92,20 +92,20 @@ async fn check(blocks: Vec<Block>, rules: Rules) {
     };
     assert_eq!(querier.identities(task, refs.clone()).await.unwrap().len(), expected.len());
 
-    // By index alone: every stream is there that has something left.
+    // Index-only tasks must list every stream that has retained entries.
     let streams = StreamsTask { tenant: tenant(), range: TimeRange::ALL, selectors: [].into(), removals };
-    let found = querier.streams(streams.clone(), refs.clone()).await.unwrap();
-    let apps: BTreeSet<&str> = found.iter().map(|s| s.labels.get("app").unwrap()).collect();
-    let has_any: BTreeSet<&str> = expected.iter().map(|r| APPS[r.app]).collect();
-    assert!(apps.is_superset(&has_any), "{apps:?} {has_any:?}");
-    for s in &found {
-        let of_stream = expected.iter().filter(|r| s.labels.get("app") == Some(APPS[r.app]));
-        assert!(of_stream.map(|r| r.time * STEP).all(|t| s.min_ts <= t && t <= s.max_ts), "{s:?}");
+    let result = querier.streams(streams.clone(), refs.clone()).await.unwrap();
+    let apps: BTreeSet<&str> = result.iter().map(|s| s.labels.get("app").unwrap()).collect();
+    let expected_apps: BTreeSet<&str> = expected.iter().map(|r| APPS[r.app]).collect();
+    assert!(apps.is_superset(&expected_apps), "{apps:?} {expected_apps:?}");
+    for s in &result {
+        let stream_rows = expected.iter().filter(|r| s.labels.get("app") == Some(APPS[r.app]));
+        assert!(stream_rows.map(|r| r.time * STEP).all(|t| s.min_ts <= t && t <= s.max_ts), "{s:?}");
     }
     if rules.deletes.is_empty() {
-        assert_eq!(apps, has_any, "cuts through time are exact");
+        assert_eq!(apps, expected_apps, "retention cutoffs are exact");
     }
-    let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, whole_kib: false };
+    let spec = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false };
     let volumes = querier.volumes(VolumesTask { streams, spec }, refs).await.unwrap();
     assert_eq!(volumes.len(), apps.len());
 }
@@ -114,7 +114,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn tasks_see_what_is_left(blocks in blocks(2), rules in rules()) {
+    fn tasks_return_only_retained_entries(blocks in blocks(2), rules in rules()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(check(blocks, rules));
     }

@@ -1,4 +1,4 @@
-//! Verdicts on whole blocks, by the summary that the table has of each.
+//! Block-level verdicts, computed from the block summaries in the Delta log.
 
 use skald_model::removal::NEVER;
 use skald_model::{MatchOp, Matcher, Selector, TimeRange, Timestamp, Verdict};
@@ -9,19 +9,20 @@ use crate::delete::CompiledDelete;
 use crate::rules::RemovalRules;
 
 impl RemovalRules {
-    /// Returns the verdict on a block, as far as its summary tells; [`Verdict::Check`] is about its streams.
-    pub fn block(&self, block: &BlockEntry) -> Verdict {
+    /// Returns the verdict for a block from its summary alone. [`Verdict::Check`] means that its streams must
+    /// be checked individually.
+    pub fn block_verdict(&self, block: &BlockEntry) -> Verdict {
         let summary = &block.summary;
-        let (earliest, latest) = self.cutoffs_of(summary);
-        let by_size = summary.max_ts <= self.size_cutoff && self.size_cutoff != NEVER;
-        if earliest > summary.max_ts || by_size {
+        let (earliest, latest) = self.cutoff_bounds(summary);
+        let exceeds_size_limit = summary.max_ts <= self.size_cutoff && self.size_cutoff != NEVER;
+        if earliest > summary.max_ts || exceeds_size_limit {
             return Verdict::Drop;
         }
         let mut verdict = if latest > summary.min_ts { Verdict::Check(()) } else { Verdict::Keep };
         for delete in self.deletes.iter().filter(|d| d.is_due(block)) {
-            let covers = delete.is_plain()
+            let covers = delete.is_selector_only()
                 && delete.rule.range.covers(summary.min_ts, summary.max_ts)
-                && matches_all(&delete.filter.query.selector, summary);
+                && matches_all_streams(&delete.compiled.query.selector, summary);
             if covers {
                 return Verdict::Drop;
             }
@@ -30,77 +31,82 @@ impl RemovalRules {
         verdict
     }
 
-    /// Returns the earliest and the latest of the times before which entries of the block's streams have expired.
-    pub(crate) fn cutoffs_of(&self, summary: &BlockSummary) -> (Timestamp, Timestamp) {
+    /// Returns the minimum and maximum retention cutoff over the streams that the block may contain.
+    pub(crate) fn cutoff_bounds(&self, summary: &BlockSummary) -> (Timestamp, Timestamp) {
         let (mut earliest, mut latest) = (Timestamp::MAX, Timestamp::MIN);
-        let mut take = |cutoff: Timestamp| {
+        let mut include = |cutoff: Timestamp| {
             earliest = earliest.min(cutoff);
             latest = latest.max(cutoff);
         };
         for (selector, cutoff) in &*self.cutoffs {
-            if summary.may_hold(selector, TimeRange::ALL) {
-                take(*cutoff);
+            if summary.may_contain(selector, TimeRange::ALL) {
+                include(*cutoff);
             }
-            if matches_all(selector, summary) {
-                // No stream is left for the rules that follow.
+            if matches_all_streams(selector, summary) {
+                // This rule matches every stream, so rules of lower precedence never apply.
                 return (earliest, latest);
             }
         }
-        take(self.cutoff);
+        include(self.default_cutoff);
         (earliest, latest)
     }
 
-    /// Adds the limit on a tenant's stored bytes to the rules: a block goes if the newer blocks alone have `bytes_max` bytes. 0 is
-    /// no limit.
+    /// Adds size-based retention: a block is dropped if the blocks newer than it total at least `max_bytes`.
+    /// 0 means no limit.
     #[must_use]
-    pub fn with_size<'a>(mut self, blocks: impl Iterator<Item = &'a BlockEntry>, bytes_max: u64) -> Self {
-        self.size_cutoff = size_cutoff(blocks, bytes_max);
+    pub fn with_size_limit<'a>(
+        mut self,
+        blocks: impl Iterator<Item = &'a BlockEntry>,
+        max_bytes: u64,
+    ) -> Self {
+        self.size_cutoff = size_cutoff(blocks, max_bytes);
         self
     }
 }
 
-/// Returns the time of the newest entry of the newest block that goes because of its size.
-fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, bytes_max: u64) -> Timestamp {
-    if bytes_max == 0 {
+/// Returns `max_ts` of the newest block that the size limit drops, or [`NEVER`] if it drops none.
+fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, max_bytes: u64) -> Timestamp {
+    if max_bytes == 0 {
         return NEVER;
     }
     let mut blocks: Vec<(Timestamp, u64)> = blocks.map(|b| (b.summary.max_ts, b.size())).collect();
     blocks.sort_unstable_by_key(|(max_ts, _)| std::cmp::Reverse(*max_ts));
-    let (mut newer, mut oldest_kept) = (0u64, Timestamp::MAX);
+    let mut newer_bytes = 0u64;
+    let mut oldest_kept = Timestamp::MAX;
     for (max_ts, size) in blocks {
-        // Blocks that end together stay or go together.
-        if newer >= bytes_max && max_ts < oldest_kept {
+        // Blocks with the same `max_ts` are kept or dropped together.
+        if newer_bytes >= max_bytes && max_ts < oldest_kept {
             return max_ts;
         }
-        newer = newer.saturating_add(size);
+        newer_bytes = newer_bytes.saturating_add(size);
         oldest_kept = max_ts;
     }
     NEVER
 }
 
 impl CompiledDelete {
-    /// Returns true if the request has to be carried out on the block: the block may have entries that the request names.
+    /// Returns whether the request may match entries of the block and has not been applied to it yet.
     pub fn is_due(&self, block: &BlockEntry) -> bool {
-        block.origin.deletes < self.rule.generation && self.is_about(block)
+        block.origin.deletes < self.rule.generation && self.may_match_block(block)
     }
 
-    /// Returns true if the block may have, or may have had, entries that the request names.
-    pub fn is_about(&self, block: &BlockEntry) -> bool {
-        !self.is_set_aside
+    /// Returns whether the request may match entries of the block, regardless of whether it has been applied.
+    pub fn may_match_block(&self, block: &BlockEntry) -> bool {
+        !self.is_quarantined
             && block.origin.received_min <= self.rule.accepted
-            && block.summary.may_hold(&self.filter.query.selector, self.rule.range)
+            && block.summary.may_contain(&self.compiled.query.selector, self.rule.range)
     }
 }
 
-/// Returns true if the selector certainly matches every stream of a block.
-fn matches_all(selector: &Selector, summary: &BlockSummary) -> bool {
-    let all = |m: &Matcher| match summary.label_values.get(&*m.name) {
+/// Returns whether the summary proves that `selector` matches every stream of the block.
+fn matches_all_streams(selector: &Selector, summary: &BlockSummary) -> bool {
+    let always_matches = |m: &Matcher| match summary.label_values.get(&*m.name) {
         Some(Some(values)) => values.iter().all(|v| m.matches(v)),
-        // The summary does not list all values; only an expression that matches any value is certain.
+        // The summary omits the values of this label, so only a match-all regex is conclusive.
         Some(None) => matches!(m.op, MatchOp::Match) && matches!(&*m.value, ".*"),
         None => m.matches_empty(),
     };
-    selector.matchers.iter().all(all)
+    selector.matchers.iter().all(always_matches)
 }
 
 #[cfg(test)]

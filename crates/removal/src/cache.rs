@@ -1,4 +1,4 @@
-//! Keeps rules compiled that other processes have sent: all tasks of a query come with the same rules.
+//! Cache of compiled removal rules. All tasks of a query carry the same rules, which are compiled only once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,34 +6,34 @@ use std::time::Duration;
 use skald_model::{RemovalSpec, Result, TenantId};
 use skald_runtime::pool::{Cancellation, WorkPool};
 
-use crate::filters::DeleteFilters;
+use crate::query_cache::CompiledQueryCache;
 use crate::rules::RemovalRules;
 
-/// The most queries whose rules are kept.
-const QUERIES_MAX: u64 = 32;
-/// Rules are forgotten when no query has come with them for so long.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of cached rule sets.
+const CAPACITY: u64 = 32;
+/// Rule sets that are unused for this long are evicted.
+const TIME_TO_IDLE: Duration = Duration::from_secs(10);
 
-/// Compiles rules and remembers the latest. Clones share them.
+/// Compiles removal rules received from other processes and caches the result. Clones share the cache.
 #[derive(Clone, Debug)]
 pub struct RulesCache {
-    known: moka::sync::Cache<Arc<RemovalSpec>, RemovalRules>,
-    filters: DeleteFilters,
+    cache: moka::sync::Cache<Arc<RemovalSpec>, RemovalRules>,
+    queries: CompiledQueryCache,
 }
 
 impl Default for RulesCache {
     fn default() -> Self {
-        let known = moka::sync::Cache::builder().max_capacity(QUERIES_MAX).time_to_idle(IDLE_MAX);
-        Self { known: known.build(), filters: DeleteFilters::default() }
+        let builder = moka::sync::Cache::builder().max_capacity(CAPACITY).time_to_idle(TIME_TO_IDLE);
+        Self { cache: builder.build(), queries: CompiledQueryCache::default() }
     }
 }
 
 impl RulesCache {
-    /// Returns the rules in compiled form; without any, everything stays. Compiles them on a thread of `pool` if they are not
-    /// known.
+    /// Returns the compiled form of `spec`, compiling it on `pool` on a cache miss. `None` yields rules that
+    /// remove nothing.
     ///
     /// # Errors
-    /// If this process does not understand them.
+    /// Fails if a query or selector in `spec` is invalid, or if `pool` fails to run the task.
     pub async fn compile(
         &self,
         pool: &WorkPool,
@@ -41,13 +41,13 @@ impl RulesCache {
         spec: Option<&Arc<RemovalSpec>>,
     ) -> Result<RemovalRules> {
         let Some(spec) = spec else { return Ok(RemovalRules::default()) };
-        if let Some(known) = self.known.get(spec) {
-            return Ok(known);
+        if let Some(cached) = self.cache.get(spec) {
+            return Ok(cached);
         }
-        let (own, filters) = (spec.clone(), self.filters.clone());
-        let compile = move |_: &Cancellation| RemovalRules::compile_with(&own, &filters);
+        let (owned_spec, queries) = (spec.clone(), self.queries.clone());
+        let compile = move |_: &Cancellation| RemovalRules::compile_with(&owned_spec, &queries);
         let (compiled, _) = pool.run_for(tenant, compile).await?;
-        self.known.insert(spec.clone(), compiled.clone());
+        self.cache.insert(spec.clone(), compiled.clone());
         Ok(compiled)
     }
 }

@@ -1,8 +1,12 @@
 //! Protects retention from a clock that jumps far ahead.
 //!
-//! The guard tracks a trusted time, stored in `_skald/clock.json` so that it survives restarts. While the clock is too far ahead
-//! of it, retention uses the trusted time, which advances only as the process runs. Downtime looks like a jump, so a jump is
-//! accepted once it has persisted for as long as it is large: a weekend is absorbed soon, a wrong year is not.
+//! The guard tracks a trusted time, stored in `_skald/clock.json` so that it survives restarts. While the
+//! wall clock is too far ahead of it, retention uses the trusted time, which advances only with process
+//! uptime.
+//!
+//! Downtime is indistinguishable from a jump, so a jump is accepted once it has persisted for as long as its
+//! size exceeds `max_clock_jump`. A weekend of downtime is accepted within days; a clock set to the wrong
+//! year is not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +17,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use skald_storage::checksum;
-use skald_storage::store::read_if_there;
+use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
 
 use crate::requests::nanos;
 
 const PATH: &str = "_skald/clock.json";
 
-/// Limits the time by which retention is evaluated.
+/// Clamps the time at which retention is evaluated.
 #[derive(Debug)]
 pub struct ClockGuard {
     store: Arc<dyn ObjectStore>,
@@ -32,7 +36,7 @@ pub struct ClockGuard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct State {
     trusted: Timestamp,
-    /// Nanoseconds of running time for which the clock has been too far ahead.
+    /// Nanoseconds of uptime for which the wall clock has been too far ahead.
     ahead_for: i64,
 }
 
@@ -40,13 +44,13 @@ impl ClockGuard {
     /// Loads the trusted time. If none is stored, as after a restore, it is the time of the last flush.
     ///
     /// # Errors
-    /// Fails if the store fails.
+    /// Fails if the object store request fails.
     pub async fn load(catalog: &Catalog, max_jump: Duration, now: Timestamp) -> object_store::Result<Self> {
         let store = catalog.store().clone();
-        let state = match read(&store).await? {
+        let state = match read_state(&store).await? {
             Some(state) => state,
             None if max_jump.is_zero() => State { trusted: now, ahead_for: 0 },
-            None => State { trusted: last_flush(catalog).await.unwrap_or(now), ahead_for: 0 },
+            None => State { trusted: last_flush_time(catalog).await.unwrap_or(now), ahead_for: 0 },
         };
         Ok(Self { store, max_jump: nanos(max_jump), state: Mutex::new(state) })
     }
@@ -59,38 +63,41 @@ impl ClockGuard {
         if is_plausible { now } else { trusted }
     }
 
-    /// Advances the trusted time after at least `elapsed` of running time. Returns the nanoseconds by which `now` is ahead of it.
+    /// Advances the trusted time after at least `elapsed` of uptime. Returns how far `now` is ahead of the
+    /// clamped time, in nanoseconds.
     pub async fn advance(&self, now: Timestamp, elapsed: Duration) -> i64 {
-        // Following a clock far back would make its correction look like a jump.
+        // If the trusted time followed a large backward jump, the clock's correction would look like a
+        // forward jump.
         let is_far_behind =
             self.max_jump > 0 && self.state.lock().trusted.saturating_sub(now) > self.max_jump;
         let next = if self.clamp(now) == now && !is_far_behind {
             State { trusted: now, ahead_for: 0 }
         } else {
-            let (own, elapsed) = (*self.state.lock(), nanos(elapsed));
-            let own = State {
-                trusted: own.trusted.saturating_add(elapsed),
-                ahead_for: own.ahead_for.saturating_add(elapsed),
+            let local = *self.state.lock();
+            let elapsed = nanos(elapsed);
+            let local = State {
+                trusted: local.trusted.saturating_add(elapsed),
+                ahead_for: local.ahead_for.saturating_add(elapsed),
             };
-            // Another process may have accepted the time.
-            read(&self.store).await.ok().flatten().map_or(own, |stored| stored.max(own))
+            // Another process may have accepted the jump already.
+            read_state(&self.store).await.ok().flatten().map_or(local, |stored| stored.max(local))
         };
         *self.state.lock() = next;
         now.saturating_sub(self.clamp(now))
     }
 
-    /// Stores the trusted time.
+    /// Persists the trusted time.
     ///
     /// # Errors
-    /// Fails if the store fails.
+    /// Fails if the object store request fails.
     pub async fn save(&self) -> object_store::Result<()> {
-        let file = checksum::to_json(&*self.state.lock(), 0).expect("the state is plain data");
+        let file = checksum::to_json(&*self.state.lock(), 0).expect("clock state is serializable");
         self.store.put(&Path::from(PATH), file.into()).await.map(drop)
     }
 }
 
-/// Returns the time at which the newest entry of the readable tables was received.
-async fn last_flush(catalog: &Catalog) -> Option<Timestamp> {
+/// Returns the latest receive time of any entry in the readable tables.
+async fn last_flush_time(catalog: &Catalog) -> Option<Timestamp> {
     let mut newest = 0;
     for tenant in catalog.tenants().await.ok()? {
         let Ok(snapshot) = catalog.snapshot(&tenant).await else { continue };
@@ -99,8 +106,8 @@ async fn last_flush(catalog: &Catalog) -> Option<Timestamp> {
     (newest > 0).then(|| newest.saturating_mul(skald_model::time::SECOND))
 }
 
-async fn read(store: &dyn ObjectStore) -> object_store::Result<Option<State>> {
-    Ok(read_if_there(store, &Path::from(PATH)).await?.and_then(|file| checksum::from_json(&file, 0).ok()))
+async fn read_state(store: &dyn ObjectStore) -> object_store::Result<Option<State>> {
+    Ok(read_if_exists(store, &Path::from(PATH)).await?.and_then(|file| checksum::from_json(&file, 0).ok()))
 }
 
 #[cfg(test)]
@@ -120,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_year_is_ignored_until_it_is_corrected() {
+    async fn ignores_jump_of_one_year() {
         let guard = restarted_at(365 * DAY).await;
         assert_eq!(guard.clamp(365 * DAY), 0);
         assert_eq!(guard.advance(366 * DAY, ONE_DAY).await, 365 * DAY);
@@ -129,14 +136,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn correcting_a_clock_that_was_behind_is_no_jump() {
+    async fn accepts_correction_of_slow_clock() {
         let guard = restarted_at(-3000 * DAY).await;
         assert_eq!(guard.advance(-3000 * DAY, Duration::ZERO).await, 0);
         assert_eq!(guard.advance(1, Duration::ZERO).await, 0);
     }
 
     #[tokio::test]
-    async fn downtime_is_accepted_after_as_much_uptime() {
+    async fn accepts_downtime_after_equal_uptime() {
         let guard = restarted_at(3 * DAY).await;
         assert_eq!(guard.advance(4 * DAY, ONE_DAY).await, 3 * DAY);
         assert_eq!(guard.advance(5 * DAY, ONE_DAY).await, 0);

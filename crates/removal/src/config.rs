@@ -1,4 +1,4 @@
-//! Settings of retention and delete requests. In the configuration file they are in Loki's section `compactor`.
+//! Configuration of retention and delete requests. As in Loki, these settings are in the `compactor` section.
 
 use std::time::Duration;
 
@@ -8,17 +8,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Enables retention by age and size. If it is off, `retention_period` and the like have no effect.
+    /// Enables retention by age and size. If disabled, `retention_period`, `retention_stream` and
+    /// `retention_bytes` have no effect.
     pub retention_enabled: bool,
-    /// The largest forward jump of the clock that retention follows at once. Downtime counts as a jump. 0 trusts any clock.
+    /// The largest forward clock jump that retention accepts immediately. Downtime counts as a jump. 0
+    /// disables the check.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_clock_jump: Duration,
-    /// The time in which a delete request can be cancelled. Queries apply a request at once; the entries that it names are
-    /// removed after this time.
+    /// How long a delete request can be cancelled. Queries hide the matching entries immediately; they are
+    /// physically removed after this period.
     #[serde(with = "skald_runtime::units::duration")]
     pub delete_request_cancel_period: Duration,
-    /// The longest `max_interval` of a delete request; 0 is no limit. Loki cuts requests with filters into pieces of this
-    /// length. Skald only refuses requests with a longer one.
+    /// The upper limit for the `max_interval` parameter of a delete request; 0 means no limit. Loki splits
+    /// requests with filters into intervals of this length. Skald does not split requests, and only rejects
+    /// larger values.
     #[serde(with = "skald_runtime::units::duration")]
     pub delete_max_interval: Duration,
 }

@@ -5,62 +5,65 @@ use std::sync::Arc;
 use skald_model::removal::DeleteRule;
 use skald_model::{LabelsRef, Result};
 
-use crate::filters::{DeleteFilter, DeleteFilters};
+use crate::query_cache::{CompiledQuery, CompiledQueryCache};
 use crate::source::EntrySource;
 
 /// A delete request with its query compiled.
 #[derive(Clone, Debug)]
 pub struct CompiledDelete {
     pub(crate) rule: DeleteRule,
-    pub(crate) filter: Arc<DeleteFilter>,
-    /// The request cannot be used, and names no entry.
-    pub(crate) is_set_aside: bool,
+    pub(crate) compiled: Arc<CompiledQuery>,
+    /// The request failed to compile or exceeded a limit, and matches no entry.
+    pub(crate) is_quarantined: bool,
 }
 
 impl CompiledDelete {
     /// Compiles a request.
     ///
     /// # Errors
-    /// `Kind::InvalidArgument` for what is not a log query, in Loki's words.
+    /// Returns `Kind::InvalidArgument`, with Loki's message, if the query is not a valid log query.
     pub fn compile(rule: DeleteRule) -> Result<Self> {
-        DeleteFilters::default().compile(rule)
+        CompiledQueryCache::default().compile(rule)
     }
 
-    /// Returns a request that is kept but names no entry.
-    pub(crate) fn set_aside(rule: DeleteRule) -> Self {
-        Self { rule, filter: Arc::new(DeleteFilter::of_nothing()), is_set_aside: true }
+    /// Creates a placeholder that keeps the request's position in its list but matches no entry.
+    pub(crate) fn quarantined(rule: DeleteRule) -> Self {
+        Self { rule, compiled: Arc::new(CompiledQuery::match_nothing()), is_quarantined: true }
     }
 
-    /// The request as services send it to each other.
+    /// Returns the uncompiled request, as it is sent between processes.
     pub fn rule(&self) -> &DeleteRule {
         &self.rule
     }
 
-    /// Returns true if the request is about streams with `labels`.
-    pub fn is_about_stream(&self, labels: LabelsRef<'_>) -> bool {
-        self.filter.query.selector.matches(labels)
+    /// Returns whether the request's selector matches `labels`.
+    pub fn matches_stream(&self, labels: LabelsRef<'_>) -> bool {
+        self.compiled.query.selector.matches(labels)
     }
 
-    /// Returns true if the request names all entries of its streams and times, whatever their lines.
-    pub(crate) fn is_plain(&self) -> bool {
-        self.filter.query.predicate.is_trivial() && self.filter.query.pipeline.is_none()
+    /// Returns whether the query has no line filter or pipeline, and so matches every entry of its streams
+    /// and time range.
+    pub(crate) fn is_selector_only(&self) -> bool {
+        self.compiled.query.predicate.is_trivial() && self.compiled.query.pipeline.is_none()
     }
 
-    /// Returns true if the request may be about entries of the source.
-    pub(crate) fn concerns(&self, source: &EntrySource) -> bool {
-        if self.is_set_aside {
+    /// Returns whether `source` may contain entries that were received before the request and not yet
+    /// filtered by it.
+    pub(crate) fn applies_to(&self, source: &EntrySource) -> bool {
+        if self.is_quarantined {
             return false;
         }
         match *source {
-            EntrySource::Block { deletes, received_min } => {
-                self.rule.generation > deletes && received_min <= self.rule.accepted
+            EntrySource::Block { deletes, min_received } => {
+                self.rule.generation > deletes && min_received <= self.rule.accepted
             }
-            EntrySource::Memory { received_min, .. } => received_min <= self.rule.accepted,
+            EntrySource::Memory { min_received, .. } => min_received <= self.rule.accepted,
         }
     }
 
-    /// Returns true if some entries of the source may have come after the request.
-    pub(crate) fn is_timed(&self, source: &EntrySource) -> bool {
-        matches!(*source, EntrySource::Memory { received_max, .. } if received_max > self.rule.accepted)
+    /// Returns whether `source` may contain entries received after the request, so that each row's receive
+    /// time must be checked.
+    pub(crate) fn needs_receive_time(&self, source: &EntrySource) -> bool {
+        matches!(*source, EntrySource::Memory { max_received, .. } if max_received > self.rule.accepted)
     }
 }

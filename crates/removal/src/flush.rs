@@ -1,9 +1,9 @@
-//! The delete requests that a flush has to respect.
+//! The delete requests that a flush must respect.
 //!
-//! A flush carries out the requests that can no longer be cancelled: it does not write the entries that they name. For the
-//! others it must not mix entries from before and from after a request in one block, because a query applies a request to all
-//! of a block whose first entry came before the request. So a flush writes the entries that came after such a request into a
-//! block of their own, if they have streams and times that the request names.
+//! A flush applies the requests that can no longer be cancelled, by omitting the matching entries. For any
+//! other request, it must not mix entries from before and after the request in one block, because queries
+//! apply a request to the whole block if its first entry was received before the request. So entries that
+//! were received after such a request, and that match its selector and time range, go into a separate block.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,32 +18,32 @@ use crate::rules::RemovalRules;
 /// The delete requests of a tenant, for one flush.
 #[derive(Clone, Debug)]
 pub struct FlushRules {
-    /// The generation of the list.
+    /// The generation of the delete list.
     pub generation: u64,
-    /// The requests that the flush carries out. Their generation is the one up to which these are all requests.
+    /// The requests that the flush applies. They include all requests up to `applied.generation()`.
     pub applied: RemovalRules,
     /// The requests that can still be cancelled.
     pub pending: Vec<Arc<CompiledDelete>>,
 }
 
 impl FlushRules {
-    /// Sorts the requests of a list by whether they can still be cancelled at `now`.
+    /// Partitions the requests of a list by whether they can still be cancelled at `now`.
     pub fn new(compiled: &CompiledList, limits: &Limits, now: Timestamp, cancel_period: Duration) -> Self {
-        let (ready, generation) = match limits.deletion_mode {
+        let (applied_count, generation) = match limits.deletion_mode {
             DeletionMode::FilterAndDelete => {
-                let (ready, generation) = compiled.list.ready(now, cancel_period);
-                (ready.len(), generation)
+                let (final_requests, generation) = compiled.list.final_prefix(now, cancel_period);
+                (final_requests.len(), generation)
             }
-            // Nothing is carried out, but the requests count again once the tenant's mode changes.
+            // No request is applied now, but all take effect if the tenant's mode changes.
             DeletionMode::Disabled | DeletionMode::FilterOnly => (0, 0),
         };
-        let (applied, pending) = compiled.deletes.split_at(ready);
+        let (applied, pending) = compiled.deletes.split_at(applied_count);
         let applied = RemovalRules { generation, deletes: applied.into(), ..RemovalRules::default() };
         Self { generation: compiled.list.generation, applied, pending: pending.to_vec() }
     }
 
-    /// Returns the requests that can still be cancelled and were accepted while a segment grew, from second `first` to second
-    /// `last`.
+    /// Returns the pending requests that were accepted in `first..last` (Unix seconds), the receive times of
+    /// a segment.
     pub fn pending_between(&self, first: i64, last: i64) -> Vec<&CompiledDelete> {
         let between = |d: &&CompiledDelete| first <= d.rule.accepted && d.rule.accepted < last;
         self.pending.iter().map(|d| &**d).filter(between).collect()

@@ -1,16 +1,37 @@
-//! Retention and delete requests: which entries stay, and which go.
+//! Retention and delete requests.
 //!
-//! This crate owns the question "does this entry stay?". Retention rules and delete requests, compiled, are
-//! [`RemovalRules`], which give a [`Verdict`](skald_model::Verdict) on a block by its summary and on a stream by its labels
-//! and times; a [`RowSieve`] tries single rows where that is needed. Queries, flushes and rewrites all ask the same types, so
-//! that they cannot disagree. The crate also owns the requests of a tenant and how they change ([`requests`]), where they lie
-//! in the store ([`DeleteLists`]), and the service that takes, lists and cancels them ([`Service`]).
+//! [`RemovalRules`] are a tenant's compiled retention rules and delete requests. They return a
+//! [`Verdict`](skald_model::Verdict) for a block from its summary, and for a stream from its labels and time
+//! range. Where that is inconclusive, a [`DeleteFilter`] evaluates individual rows. Queries, flushes and
+//! rewrites all use these types, so they agree on which entries are removed.
 //!
-//! It never reads or writes a row, and it decides nothing by itself: whoever holds entries asks.
+//! The crate also defines the list of a tenant's delete requests ([`requests`]), its persistence in the
+//! object store ([`DeleteLists`]), and the [`Service`] that accepts, lists and cancels requests.
+//!
+//! It does not read or write rows. Callers apply the verdicts to the entries that they hold.
+//!
+//! # Example
+//!
+//! ```
+//! use skald_model::{Result, TenantId, Timestamp, Verdict};
+//! use skald_removal::Resolver;
+//! use skald_storage::table::Snapshot;
+//!
+//! /// Counts the blocks that a query can prune because all their entries are deleted or expired.
+//! async fn count_pruned(
+//!     resolver: &Resolver,
+//!     tenant: &TenantId,
+//!     snapshot: &Snapshot,
+//!     now: Timestamp,
+//! ) -> Result<usize> {
+//!     let rules = resolver.query_rules(tenant, snapshot, now).await?;
+//!     Ok(snapshot.blocks.iter().filter(|b| rules.block_verdict(b) == Verdict::Drop).count())
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 mod blocks;
@@ -18,11 +39,12 @@ mod cache;
 mod clock_guard;
 mod config;
 mod delete;
-mod filters;
+mod delete_filter;
 mod flush;
 mod lists;
 mod metrics;
 pub mod plan;
+mod query_cache;
 mod ranges;
 pub mod requests;
 mod resolve;
@@ -30,20 +52,19 @@ mod rewrite;
 mod rows;
 mod rules;
 mod service;
-mod sieve;
 mod source;
 
 pub use cache::RulesCache;
 pub use clock_guard::ClockGuard;
 pub use config::Config;
 pub use delete::CompiledDelete;
+pub use delete_filter::{DeleteFilter, Entry};
 pub use flush::FlushRules;
 pub use lists::{CompiledList, DELETE_LIST_CODEC, DeleteLists};
 pub use requests::{DeleteList, DeleteRequest};
 pub use resolve::Resolver;
 pub use rewrite::{RewriteReason, RewriteRules};
-pub use rows::{RowRules, estimate};
+pub use rows::{RowRules, estimate_remaining};
 pub use rules::RemovalRules;
 pub use service::Service;
-pub use sieve::{Entry, RowSieve};
 pub use source::EntrySource;

@@ -1,11 +1,13 @@
-//! The delete requests of tenants in the store: `<tenant>/_skald/deletes/<generation>.json`, each with the whole list.
+//! Persistence of delete requests: `<tenant>/_skald/deletes/<generation>.json`, each file a complete list.
 //!
-//! A process creates the list under a number that nobody has taken. Then it commits that number to the tenant's table, unless
-//! the table has got another list meanwhile: then it starts over. Each query takes a snapshot of the table anyway, and so it
-//! learns whether the list has changed; a process reads each list once.
+//! Updates use optimistic concurrency control. The writer creates the new list under an unused generation,
+//! then commits that generation to the tenant's Delta log. If another list was committed in the meantime, it
+//! retries. Every query takes a snapshot anyway and finds the current generation there, so a process reads
+//! each list only once.
 //!
-//! A process that dies between the two steps leaves a list that nobody relies on, and that never counts. (If others told the
-//! table of it later, its request would concern what came until then: nobody has kept that apart from what came before.)
+//! A crash between the two steps leaves an unacknowledged list that never takes effect. No other process may
+//! commit it later: flushes and merges have since mixed entries from before and after its request, which
+//! would delete both.
 
 use std::sync::Arc;
 
@@ -13,16 +15,16 @@ use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_storage::table::{self, Catalog, DeleteListCodec, Snapshot};
 
 use crate::delete::CompiledDelete;
-use crate::filters::DeleteFilters;
+use crate::query_cache::CompiledQueryCache;
 use crate::requests::{DeleteList, DeleteRequest};
 use crate::rules::RemovalRules;
 
-/// The most lists that a process keeps in memory.
-const LISTS_MAX: u64 = 1024;
-/// The tries of a change while other processes change the list, too.
-const TRIES: usize = 16;
+/// The maximum number of cached lists.
+const CACHE_CAPACITY: u64 = 1024;
+/// The maximum number of attempts for an update that conflicts with other writers.
+const MAX_ATTEMPTS: usize = 16;
 
-/// Interprets lists for checks and repairs of tables.
+/// Decodes and re-encodes delete lists for table checks and repairs.
 pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
     compile: |bytes, applied| {
         let list = DeleteList::parse(bytes).ok()?;
@@ -37,72 +39,88 @@ pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
     },
 };
 
-/// Reads and changes the lists of delete requests of all tenants.
+/// Loads, caches and updates the delete lists of all tenants.
 #[derive(Debug)]
 pub struct DeleteLists {
     catalog: Arc<Catalog>,
-    known: moka::sync::Cache<(TenantId, u64), Arc<CompiledList>>,
-    filters: DeleteFilters,
+    cache: moka::sync::Cache<(TenantId, u64), Arc<CompiledList>>,
+    queries: CompiledQueryCache,
 }
 
-/// A list of delete requests with its requests compiled.
+/// A delete list with its requests compiled.
 #[derive(Debug, Default)]
 pub struct CompiledList {
-    /// The list.
+    /// The list as stored.
     pub list: DeleteList,
-    /// The requests of the list, in the same order.
+    /// The compiled requests, in list order.
     pub deletes: Arc<[Arc<CompiledDelete>]>,
 }
 
 impl CompiledList {
-    fn new(tenant: &TenantId, list: DeleteList, filters: &DeleteFilters) -> Self {
-        let deletes = filters.of_list(tenant, list.requests.iter().map(DeleteRequest::rule));
+    fn new(tenant: &TenantId, list: DeleteList, queries: &CompiledQueryCache) -> Self {
+        let deletes = queries.compile_list(tenant, list.requests.iter().map(DeleteRequest::rule));
         Self { deletes, list }
     }
 }
 
 impl DeleteLists {
-    /// The lists beside the tables of `catalog`.
+    /// Creates a handle to the delete lists of the tables in `catalog`.
     pub fn new(catalog: Arc<Catalog>) -> Self {
-        Self { catalog, known: moka::sync::Cache::new(LISTS_MAX), filters: DeleteFilters::default() }
+        Self {
+            catalog,
+            cache: moka::sync::Cache::new(CACHE_CAPACITY),
+            queries: CompiledQueryCache::default(),
+        }
     }
 
-    /// Returns the counter of stored requests that cannot be used, so that the process can register it.
-    pub fn set_aside(&self) -> &prometheus::IntCounterVec {
-        self.filters.set_aside()
+    /// Returns the counter of quarantined requests, for the caller to register.
+    pub fn quarantined_counter(&self) -> &prometheus::IntCounterVec {
+        self.queries.quarantined()
     }
 
-    /// The tables.
+    /// Returns the catalog of tables.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }
 
-    /// Returns the list that counts at `snapshot`; `None` if there never was a request. Reads the store if the list has changed.
-    pub async fn at(&self, tenant: &TenantId, snapshot: &Snapshot) -> Result<Option<Arc<CompiledList>>> {
-        match snapshot.deletes() {
+    /// Returns the list that `snapshot` references, or `None` if the tenant has never had a request.
+    ///
+    /// # Errors
+    /// Fails if the list is not cached and cannot be read or parsed.
+    pub async fn for_snapshot(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Snapshot,
+    ) -> Result<Option<Arc<CompiledList>>> {
+        match snapshot.delete_generation() {
             0 => Ok(None),
             generation => self.load(tenant, generation).await.map(Some),
         }
     }
 
-    /// Changes the list of a tenant and returns the value of `change`. `change` gets the newest list and the snapshot that the
-    /// list belongs to, and returns the next list, or `None` to leave the list as it is. It is called again if another process
-    /// was faster; its own change may be in the list then.
+    /// Updates a tenant's list and returns the value that `change` produces.
+    ///
+    /// `change` receives the latest list and its snapshot. It returns the next list, or `None` for no change.
+    /// It is called again after a conflict, and must be idempotent: the list may then already contain its
+    /// change.
+    ///
+    /// # Errors
+    /// Fails if `change` or the object store fails, or if every attempt conflicts.
     pub async fn update<T>(
         &self,
         tenant: &TenantId,
         mut change: impl FnMut(&CompiledList, &Snapshot) -> Result<(Option<DeleteList>, T)>,
     ) -> Result<T> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.catalog.snapshot(tenant).await?;
-            let loaded = self.at(tenant, &snapshot).await?.unwrap_or_default();
+            let loaded = self.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
             let (next, value) = change(&loaded, &snapshot)?;
             let Some(next) = next else { return Ok(value) };
             let Some(next) = self.create(tenant, next).await? else { continue };
             let (base, generation) = (loaded.list.generation, next.generation);
             match self.catalog.commit_deletes(tenant, base, generation).await {
                 Ok(_) => {
-                    self.keep(tenant, self.compile(tenant, next).await?);
+                    self.insert_cached(tenant, self.compile(tenant, next).await?);
                     return Ok(value);
                 }
                 Err(table::Error::Conflict { .. }) => {}
@@ -110,62 +128,60 @@ impl DeleteLists {
             }
         }
         Err(Error::unavailable(format!(
-            "the delete requests of tenant {tenant} are changed by others all the time; nothing was changed, try again"
+            "failed to update the delete requests of tenant {tenant}: too many concurrent updates; nothing was changed, try again"
         )))
     }
 
-    /// Drops the requests that were processed long ago. Their queries may quote the deleted text.
+    /// Purges requests that were processed long ago, because their queries may quote the deleted text.
     pub async fn expire(&self, tenant: &TenantId, now: Timestamp) -> Result<()> {
         self.update(tenant, |loaded, _| Ok((loaded.list.without_expired(now), ()))).await
     }
 
-    /// Marks requests as carried out.
+    /// Marks the requests with `ids` as processed.
     pub async fn mark_processed(&self, tenant: &TenantId, ids: &[String], now: Timestamp) -> Result<()> {
         self.update(tenant, |loaded, _| Ok((loaded.list.with_processed(ids, now), ()))).await
     }
 
     async fn load(&self, tenant: &TenantId, generation: u64) -> Result<Arc<CompiledList>> {
         let key = (tenant.clone(), generation);
-        if let Some(known) = self.known.get(&key) {
-            return Ok(known);
+        if let Some(cached) = self.cache.get(&key) {
+            return Ok(cached);
         }
         let bytes = self.catalog.read_delete_list(tenant, generation).await?;
         let list = DeleteList::parse(&bytes).map_err(|e| {
-            Error::internal(format!(
-                "the delete requests of tenant {tenant} cannot be used: {e}; see `skald table check`"
-            ))
+            Error::internal(format!("invalid delete list of tenant {tenant}: {e}; see `skald table check`"))
         })?;
         let loaded = self.compile(tenant, list).await?;
-        self.keep(tenant, loaded.clone());
+        self.insert_cached(tenant, loaded.clone());
         Ok(loaded)
     }
 
-    /// Compiles the requests of a list on a thread for heavy work: there may be a thousand.
+    /// Compiles a list on a blocking thread, because it may have a thousand requests.
     async fn compile(&self, tenant: &TenantId, list: DeleteList) -> Result<Arc<CompiledList>> {
-        let (tenant, filters) = (tenant.clone(), self.filters.clone());
-        let compile = move || Arc::new(CompiledList::new(&tenant, list, &filters));
+        let (tenant, queries) = (tenant.clone(), self.queries.clone());
+        let compile = move || Arc::new(CompiledList::new(&tenant, list, &queries));
         let compiled = skald_runtime::blocking(compile).await;
-        compiled.map_err(|e| Error::internal(format!("delete requests could not be compiled: {e}")))
+        compiled.map_err(|e| Error::internal(format!("failed to compile delete requests: {e}")))
     }
 
-    fn keep(&self, tenant: &TenantId, loaded: Arc<CompiledList>) {
-        self.known.insert((tenant.clone(), loaded.list.generation), loaded);
+    fn insert_cached(&self, tenant: &TenantId, loaded: Arc<CompiledList>) {
+        self.cache.insert((tenant.clone(), loaded.list.generation), loaded);
     }
 
-    /// Creates the list in the store, under its own number or the first one after all that are taken. Returns `None` if
-    /// another process takes numbers at the same time.
+    /// Stores `list` under its own generation or, if that is taken, under the next one after all existing
+    /// lists. Returns `None` if another process takes that one too.
     async fn create(&self, tenant: &TenantId, list: DeleteList) -> Result<Option<DeleteList>> {
-        if self.put(tenant, &list).await? {
+        if self.put_if_absent(tenant, &list).await? {
             return Ok(Some(list));
         }
         let highest =
             self.catalog.delete_list_generations(tenant).await?.into_keys().fold(list.generation, u64::max);
-        let list = list.numbered(highest + 1);
-        Ok(self.put(tenant, &list).await?.then_some(list))
+        let list = list.renumbered(highest + 1);
+        Ok(self.put_if_absent(tenant, &list).await?.then_some(list))
     }
 
-    /// Writes the list under its number. Returns false if another list has the number.
-    async fn put(&self, tenant: &TenantId, list: &DeleteList) -> Result<bool> {
+    /// Writes the list under its generation. Returns `false` if a different list has that generation.
+    async fn put_if_absent(&self, tenant: &TenantId, list: &DeleteList) -> Result<bool> {
         Ok(self.catalog.create_delete_list(tenant, list.generation, &list.encode()).await?)
     }
 }

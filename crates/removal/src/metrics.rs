@@ -1,9 +1,8 @@
-//! The instruments of this crate.
+//! Metrics of the delete request service.
 
 use prometheus::{IntCounterVec, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-/// The instruments of the delete requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     pub(crate) received: IntCounterVec,
@@ -12,16 +11,16 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let factory = MetricFactory(registry);
         Ok(Self {
-            received: r.counters(
+            received: factory.counter_vec(
                 "loki_compactor_delete_requests_received_total",
-                "Delete requests that were accepted, by tenant.",
+                "Accepted delete requests, by tenant.",
                 &["user"],
             )?,
-            cancelled: r.counters(
+            cancelled: factory.counter_vec(
                 "skald_delete_requests_cancelled_total",
-                "Delete requests that were cancelled, by tenant.",
+                "Cancelled delete requests, by tenant.",
                 &["user"],
             )?,
         })

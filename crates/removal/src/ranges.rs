@@ -1,30 +1,31 @@
-//! Ranges of time without other ranges.
+//! Subtraction of time ranges.
 
 use skald_model::{TimeRange, Timestamp};
 use smallvec::SmallVec;
 
-/// A few ranges of time.
+/// A short list of time ranges.
 pub(crate) type Ranges = SmallVec<[TimeRange; 2]>;
 
-/// Returns the times from `min` to `max`, both inclusive, without those in `gone`, as ranges in order that do not overlap.
-pub(crate) fn without(min: Timestamp, max: Timestamp, mut gone: Ranges) -> Ranges {
-    gone.sort_unstable_by_key(|r| (r.start, r.end));
-    // Ends of ranges are exclusive, so the last nanosecond of all time is in no range.
+/// Returns `min..=max` minus the `removed` ranges, as sorted, disjoint ranges.
+pub(crate) fn subtract(min: Timestamp, max: Timestamp, mut removed: Ranges) -> Ranges {
+    removed.sort_unstable_by_key(|r| (r.start, r.end));
+    // Range ends are exclusive, so `Timestamp::MAX` is never in a range.
     let end = max.saturating_add(1);
-    let (mut at, mut left) = (min, Ranges::new());
-    for range in gone {
-        if range.start > at {
-            let to = range.start.min(end);
-            if at < to {
-                left.push(TimeRange::new(at, to));
+    let mut position = min;
+    let mut remaining = Ranges::new();
+    for range in removed {
+        if range.start > position {
+            let gap_end = range.start.min(end);
+            if position < gap_end {
+                remaining.push(TimeRange::new(position, gap_end));
             }
         }
-        at = at.max(range.end);
+        position = position.max(range.end);
     }
-    if at < end {
-        left.push(TimeRange::new(at, end));
+    if position < end {
+        remaining.push(TimeRange::new(position, end));
     }
-    left
+    remaining
 }
 
 #[cfg(test)]
@@ -34,13 +35,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_what_no_range_has(
-            min in 0i64..20, length in 0i64..20, gone in prop::collection::vec((0i64..40, 0i64..20), 0..5)
+        fn subtract_matches_naive_model(
+            min in 0i64..20, length in 0i64..20, removed in prop::collection::vec((0i64..40, 0i64..20), 0..5)
         ) {
-            let gone: Ranges = gone.into_iter().map(|(s, l)| TimeRange::new(s, s + l)).collect();
-            let found = without(min, min + length, gone.clone());
+            let removed: Ranges = removed.into_iter().map(|(s, l)| TimeRange::new(s, s + l)).collect();
+            let found = subtract(min, min + length, removed.clone());
             for t in 0..60 {
-                let expected = t >= min && t <= min + length && !gone.iter().any(|r| r.contains(t));
+                let expected = t >= min && t <= min + length && !removed.iter().any(|r| r.contains(t));
                 prop_assert_eq!(found.iter().any(|r| r.contains(t)), expected, "{}", t);
             }
             prop_assert!(found.windows(2).all(|w| w[0].end <= w[1].start));

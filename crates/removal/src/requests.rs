@@ -1,4 +1,4 @@
-//! The list of a tenant's delete requests. Pure functions make the next list from the last one.
+//! A tenant's list of delete requests. Lists are immutable: each change produces the next generation.
 
 use std::time::Duration;
 
@@ -7,33 +7,32 @@ use skald_model::removal::DeleteRule;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
 
-/// Requests stay in the list for this long after they were carried out, because the log of an ingester may hold entries that
-/// are as old.
-pub const REMEMBERED_FOR: Duration = Duration::from_secs(35 * 24 * 3600);
-/// The most requests of a tenant that are not carried out yet. Each query has to apply all of them.
-pub const OPEN_MAX: usize = 1000;
-/// The longest query of a request, in bytes.
-pub const QUERY_BYTES_MAX: usize = 16 << 10;
+/// How long processed requests stay in the list. A replayed WAL may contain deleted entries that are this
+/// old.
+pub const PROCESSED_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
+/// The maximum number of unprocessed requests per tenant. Every query must apply all of them.
+pub const MAX_PENDING: usize = 1000;
+/// The maximum length of a request's query, in bytes.
+pub const MAX_QUERY_BYTES: usize = 16 << 10;
 
-/// The version of the list's format.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// A delete request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRequest {
-    /// The name of the request.
+    /// The unique ID of the request.
     pub id: String,
     /// The query as the client sent it.
     pub query: String,
-    /// The first nanosecond of the range.
+    /// The start of the time range, inclusive, in nanoseconds.
     pub start: Timestamp,
-    /// The last nanosecond of the range.
+    /// The end of the time range, inclusive, in nanoseconds.
     pub end: Timestamp,
     /// The time at which the request was accepted, in nanoseconds.
     pub created: Timestamp,
-    /// The generation of the list in which the request appeared.
+    /// The generation of the first list that contained the request.
     pub generation: u64,
-    /// The time at which the request was marked as carried out, in nanoseconds.
+    /// The time at which the request was marked as processed, in nanoseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processed: Option<Timestamp>,
 }
@@ -41,25 +40,25 @@ pub struct DeleteRequest {
 /// All requests of a tenant at one generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteList {
-    /// The version of the format.
+    /// The format version.
     format: u32,
-    /// The number of this list; 0 before there was any request.
+    /// The generation of this list; 0 before the first request.
     pub generation: u64,
     /// The requests in order of their generation.
     pub requests: Vec<DeleteRequest>,
-    /// The second in which the newest request was accepted that has left the list; 0 if none has.
+    /// The Unix second at which the newest purged request was accepted; 0 if none has been purged.
     #[serde(default)]
     pub forgotten: i64,
 }
 
 impl Default for DeleteList {
     fn default() -> Self {
-        Self { format: FORMAT, generation: 0, requests: Vec::new(), forgotten: 0 }
+        Self { format: FORMAT_VERSION, generation: 0, requests: Vec::new(), forgotten: 0 }
     }
 }
 
 impl DeleteRequest {
-    /// Returns the request as queries apply it.
+    /// Returns the request in the form that queries apply.
     pub fn rule(&self) -> DeleteRule {
         DeleteRule {
             generation: self.generation,
@@ -69,81 +68,85 @@ impl DeleteRequest {
         }
     }
 
-    /// The second in which the request was accepted.
+    /// Returns the Unix second at which the request was accepted.
     pub fn accepted(&self) -> i64 {
         self.created.div_euclid(SECOND)
     }
 
-    /// Returns true if the request can no longer be cancelled at `now`, so that it may be carried out.
+    /// Returns whether the cancel period has ended at `now`, so that matching entries may be physically
+    /// removed.
     pub fn is_final(&self, now: Timestamp, cancel_period: Duration) -> bool {
         self.processed.is_some() || now >= self.final_at(cancel_period)
     }
 
-    /// The time from which the request can no longer be cancelled.
+    /// Returns the time at which the cancel period ends.
     pub fn final_at(&self, cancel_period: Duration) -> Timestamp {
         self.created.saturating_add(nanos(cancel_period))
     }
 }
 
 impl DeleteList {
-    /// Parses a list.
+    /// Parses a list from JSON.
     ///
     /// # Errors
-    /// The reason, if the list is damaged or has a newer format.
+    /// Fails if the list is corrupt or has an unsupported format version.
     pub fn parse(bytes: &[u8]) -> std::result::Result<Self, String> {
         let list: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
         match list.format {
-            FORMAT => Ok(list),
-            other => Err(format!("it has format {other}, and this version reads format {FORMAT}")),
+            FORMAT_VERSION => Ok(list),
+            other => Err(format!("unsupported format {other}, this version reads format {FORMAT_VERSION}")),
         }
     }
 
     /// Serializes the list with a checksum.
     pub fn encode(&self) -> bytes::Bytes {
-        skald_storage::checksum::to_json(self, self.generation as i64).expect("a list is plain data")
+        skald_storage::checksum::to_json(self, self.generation as i64).expect("delete list is serializable")
     }
 
-    /// Returns the next list if a request has been processed for longer than [`REMEMBERED_FOR`].
+    /// Returns the next list without the requests that were processed more than [`PROCESSED_RETENTION`] ago;
+    /// `None` if there are none.
     pub fn without_expired(&self, now: Timestamp) -> Option<Self> {
         Some(self.next(now)).filter(|next| next.requests.len() < self.requests.len())
     }
 
-    /// Returns the request called `id`.
+    /// Returns the request with `id`.
     pub fn find(&self, id: &str) -> Option<&DeleteRequest> {
         self.requests.iter().find(|r| r.id == id)
     }
 
-    /// Returns the next list with one more request; `None` if the request is in the list already.
+    /// Returns the next list with `request` added; `None` if a request with its ID is already in the list.
     ///
     /// # Errors
-    /// If too many requests are not carried out yet.
-    pub fn with(&self, request: DeleteRequest, now: Timestamp) -> Result<Option<Self>> {
+    /// Fails if [`MAX_PENDING`] requests are already pending.
+    pub fn with_request(&self, request: DeleteRequest, now: Timestamp) -> Result<Option<Self>> {
         if self.find(&request.id).is_some() {
             return Ok(None);
         }
-        let open = self.requests.iter().filter(|r| r.processed.is_none()).count();
-        if open >= OPEN_MAX {
-            let text = format!(
-                "too many delete requests are waiting to be carried out ({open}, limit {OPEN_MAX}); cancel some, or use \
-                 fewer requests with wider selectors"
+        let pending = self.requests.iter().filter(|r| r.processed.is_none()).count();
+        if pending >= MAX_PENDING {
+            let message = format!(
+                "too many pending delete requests ({pending}, limit {MAX_PENDING}); cancel some, or use fewer requests \
+                 with wider selectors"
             );
-            return Err(Error::limit(text, Duration::from_secs(60)));
+            return Err(Error::limit(message, Duration::from_secs(60)));
         }
         let mut next = self.next(now);
         next.requests.push(DeleteRequest { generation: next.generation, ..request });
         Ok(Some(next))
     }
 
-    /// Returns the next list without the request called `id`. `is_begun` returns true if a part of a request has been carried out.
+    /// Cancels the request with `id` and returns the next list. `has_started` reports whether a request is
+    /// partly processed.
     ///
     /// # Errors
-    /// If the request is not in the list, or has been carried out. The texts are Loki's.
-    pub fn without(
+    /// Fails with Loki's messages if the request is unknown, is processed, or has started and `force` is not
+    /// set.
+    pub fn without_request(
         &self,
         id: &str,
         force: bool,
         now: Timestamp,
-        is_begun: impl FnOnce(&DeleteRequest) -> bool,
+        has_started: impl FnOnce(&DeleteRequest) -> bool,
     ) -> Result<Self> {
         let request = self
             .find(id)
@@ -153,7 +156,7 @@ impl DeleteList {
                 "deletion of request which is in process or already processed is not allowed",
             ));
         }
-        if !force && is_begun(request) {
+        if !force && has_started(request) {
             return Err(Error::invalid(
                 "Unable to cancel partially completed delete request. To force, use the ?force query parameter",
             ));
@@ -163,47 +166,48 @@ impl DeleteList {
         Ok(next)
     }
 
-    /// Returns the next list, with the requests called `ids` marked as carried out; `None` if that changes nothing.
+    /// Returns the next list with the requests `ids` marked as processed; `None` if that changes nothing.
     pub fn with_processed(&self, ids: &[String], now: Timestamp) -> Option<Self> {
-        let open = |r: &DeleteRequest| r.processed.is_none() && ids.contains(&r.id);
-        if !self.requests.iter().any(open) {
+        let should_mark = |r: &DeleteRequest| r.processed.is_none() && ids.contains(&r.id);
+        if !self.requests.iter().any(should_mark) {
             return None;
         }
         let mut next = self.next(now);
-        for request in next.requests.iter_mut().filter(|r| open(r)) {
+        for request in next.requests.iter_mut().filter(|r| should_mark(r)) {
             request.processed = Some(now);
         }
         Some(next)
     }
 
-    /// Returns the requests that may be carried out at `now`, and the generation up to which these are all requests.
-    pub fn ready(&self, now: Timestamp, cancel_period: Duration) -> (&[DeleteRequest], u64) {
-        // Only those before the first request that may still be cancelled: a block knows one number, up to which all requests
-        // have been carried out.
+    /// Returns the longest prefix of requests that are final at `now`, and the highest generation up to which
+    /// all requests are in that prefix.
+    pub fn final_prefix(&self, now: Timestamp, cancel_period: Duration) -> (&[DeleteRequest], u64) {
+        // Stop at the first cancellable request: a block records a single generation, up to which all
+        // requests have been applied.
         match self.requests.iter().position(|r| !r.is_final(now, cancel_period)) {
             Some(first) => (&self.requests[..first], self.requests[first].generation - 1),
             None => (&self.requests, self.generation),
         }
     }
 
-    /// Returns the same list under a later number, because its own was taken.
-    pub fn numbered(mut self, generation: u64) -> Self {
-        let new = self.requests.iter_mut().filter(|r| r.generation == self.generation);
-        new.for_each(|r| r.generation = generation);
+    /// Moves the list, and the requests that it added, to a later generation because its own was taken.
+    pub fn renumbered(mut self, generation: u64) -> Self {
+        let added = self.requests.iter_mut().filter(|r| r.generation == self.generation);
+        added.for_each(|r| r.generation = generation);
         Self { generation, ..self }
     }
 
-    /// Returns a list with the next number, without requests that were carried out long ago.
+    /// Returns the next generation, without the requests that are past [`PROCESSED_RETENTION`].
     fn next(&self, now: Timestamp) -> Self {
         let mut next = self.clone();
         next.generation += 1;
-        let oldest = now.saturating_sub(nanos(REMEMBERED_FOR));
+        let oldest = now.saturating_sub(nanos(PROCESSED_RETENTION));
         next.requests.retain(|r| {
-            let stays = r.processed.is_none_or(|at| at >= oldest);
-            if !stays {
+            let keep = r.processed.is_none_or(|at| at >= oldest);
+            if !keep {
                 next.forgotten = next.forgotten.max(r.accepted());
             }
-            stays
+            keep
         });
         next
     }

@@ -1,4 +1,4 @@
-//! The removal rules of a tenant at one version of its table.
+//! Resolves the removal rules of a tenant for a snapshot of its table.
 
 use std::sync::Arc;
 
@@ -10,26 +10,25 @@ use crate::clock_guard::ClockGuard;
 use crate::lists::{CompiledList, DeleteLists};
 use crate::rules::RemovalRules;
 
-/// Puts the retention rules and the delete requests of tenants together.
+/// Combines a tenant's retention limits and delete requests into [`RemovalRules`].
 #[derive(Clone)]
 pub struct Resolver {
     clock_guard: Option<Arc<ClockGuard>>,
     lists: Arc<DeleteLists>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) retention_enabled: bool,
-    compiled: moka::sync::Cache<TenantId, CompiledLimits>,
+    retention_cache: moka::sync::Cache<TenantId, CachedRetention>,
 }
 
-/// The retention rules of a tenant, compiled.
 #[derive(Clone)]
-struct CompiledLimits {
-    /// The limits that the rules are from.
+struct CachedRetention {
+    /// The limits that `rules` were compiled from. The entry is stale once this `Arc` is replaced.
     limits: Arc<Limits>,
     rules: Arc<Retention>,
 }
 
-/// The most tenants whose compiled rules are kept.
-const COMPILED_MAX: u64 = 1024;
+/// The maximum number of tenants whose compiled retention rules are cached.
+const CACHE_CAPACITY: u64 = 1024;
 
 impl std::fmt::Debug for Resolver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -38,7 +37,7 @@ impl std::fmt::Debug for Resolver {
 }
 
 impl Resolver {
-    /// A resolver for the delete requests beside the tables of `catalog` and the retention rules in `limits`.
+    /// Creates a resolver for the delete requests in `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {
         let lists = Arc::new(DeleteLists::new(catalog));
         Self {
@@ -46,7 +45,7 @@ impl Resolver {
             lists,
             limits,
             retention_enabled,
-            compiled: moka::sync::Cache::new(COMPILED_MAX),
+            retention_cache: moka::sync::Cache::new(CACHE_CAPACITY),
         }
     }
 
@@ -56,58 +55,74 @@ impl Resolver {
         Self { clock_guard: Some(guard), ..self }
     }
 
-    /// Returns the time by which retention is evaluated when the clock shows `now`.
+    /// Returns the time at which retention is evaluated when the wall clock reads `now`.
     pub fn retention_time(&self, now: Timestamp) -> Timestamp {
         self.clock_guard.as_ref().map_or(now, |guard| guard.clamp(now))
     }
 
-    /// The lists of delete requests.
+    /// Returns the delete lists.
     pub fn lists(&self) -> &Arc<DeleteLists> {
         &self.lists
     }
 
     /// Returns the rules for queries of `snapshot` at `now`.
-    pub async fn at(&self, tenant: &TenantId, snapshot: &Snapshot, now: Timestamp) -> Result<RemovalRules> {
-        let limits = self.limits.of(tenant);
+    ///
+    /// # Errors
+    /// Fails if the delete list cannot be loaded, or if the retention rules are invalid.
+    pub async fn query_rules(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Snapshot,
+        now: Timestamp,
+    ) -> Result<RemovalRules> {
+        let limits = self.limits.for_tenant(tenant);
         let loaded = match limits.deletion_mode {
             DeletionMode::Disabled => None,
             DeletionMode::FilterOnly | DeletionMode::FilterAndDelete => {
-                self.lists.at(tenant, snapshot).await?
+                self.lists.for_snapshot(tenant, snapshot).await?
             }
         };
         let retention = self.retention(tenant, &limits)?;
-        let sized = self.retention_enabled && limits.retention_bytes > 0;
-        if loaded.is_none() && retention.is_empty() && !sized {
+        let has_size_limit = self.retention_enabled && limits.retention_bytes > 0;
+        if loaded.is_none() && retention.is_empty() && !has_size_limit {
             return Ok(RemovalRules::default());
         }
         let CompiledList { list, deletes } = &*loaded.unwrap_or_default();
         let rules = RemovalRules::new(list.generation, deletes.clone(), &retention, self.retention_time(now));
-        match sized {
-            true => Ok(rules.with_size(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes)),
-            false => Ok(rules),
+        if has_size_limit {
+            Ok(rules.with_size_limit(snapshot.blocks.iter().map(|b| &**b), limits.retention_bytes))
+        } else {
+            Ok(rules)
         }
     }
 
-    /// Returns the rules of retention by age at `now`, without a look at the table.
-    pub fn expired(&self, tenant: &TenantId, now: Timestamp) -> Result<RemovalRules> {
-        let retention = self.retention(tenant, &self.limits.of(tenant))?;
+    /// Returns only the age-based retention rules at `now`. Needs no snapshot.
+    ///
+    /// # Errors
+    /// Fails if the retention rules are invalid.
+    pub fn expiry_rules(&self, tenant: &TenantId, now: Timestamp) -> Result<RemovalRules> {
+        let retention = self.retention(tenant, &self.limits.for_tenant(tenant))?;
         Ok(RemovalRules::new(0, Arc::default(), &retention, self.retention_time(now)))
     }
 
-    /// Returns the retention rules of a tenant; none if retention is off.
+    /// Returns the compiled retention rules of a tenant. They are empty if retention is disabled.
+    ///
+    /// # Errors
+    /// Fails if the retention rules are invalid.
     pub fn retention(&self, tenant: &TenantId, limits: &Arc<Limits>) -> Result<Arc<Retention>> {
         if !self.retention_enabled || (limits.retention_period == 0 && limits.retention_stream.is_empty()) {
             return Ok(Arc::default());
         }
-        if let Some(known) = self.compiled.get(tenant)
-            && Arc::ptr_eq(&known.limits, limits)
+        if let Some(cached) = self.retention_cache.get(tenant)
+            && Arc::ptr_eq(&cached.limits, limits)
         {
-            return Ok(known.rules);
+            return Ok(cached.rules);
         }
-        let rules = Retention::of(limits)
-            .map_err(|e| Error::internal(format!("the limits of tenant {tenant} cannot be used: {e}")))?;
+        let rules = Retention::from_limits(limits)
+            .map_err(|e| Error::internal(format!("invalid retention limits of tenant {tenant}: {e}")))?;
         let rules = Arc::new(rules);
-        self.compiled.insert(tenant.clone(), CompiledLimits { limits: limits.clone(), rules: rules.clone() });
+        self.retention_cache
+            .insert(tenant.clone(), CachedRetention { limits: limits.clone(), rules: rules.clone() });
         Ok(rules)
     }
 }

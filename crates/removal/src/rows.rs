@@ -1,37 +1,38 @@
-//! The verdict on a stream of which some rows may go.
+//! Row-level rules for a stream that is only partly removed.
 
 use skald_model::{Chunk, TimeRange, Timestamp, Verdict};
 use smallvec::SmallVec;
 
 use crate::ranges::Ranges;
 
-/// The rules that decide about each row of one stream.
+/// Determines which rows of one stream are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowRules {
-    /// Rows outside of these times go.
-    pub(crate) times: Ranges,
-    /// The numbers of the delete requests that have to be tried on each row.
-    pub(crate) deletes: SmallVec<[u32; 2]>,
+    /// Rows outside these ranges are removed.
+    pub(crate) kept_ranges: Ranges,
+    /// The indexes of the delete requests that must be evaluated on each row.
+    pub(crate) delete_indexes: SmallVec<[u32; 2]>,
 }
 
 impl RowRules {
-    /// Returns the range of time that stays, if all rows in it do. Then no row has to be tried.
+    /// Returns the kept time range, if a single range fully determines which rows are kept. No per-row
+    /// evaluation is needed then.
     pub fn range(&self) -> Option<TimeRange> {
-        match &self.times[..] {
-            [range] if self.deletes.is_empty() => Some(*range),
+        match &self.kept_ranges[..] {
+            [range] if self.delete_indexes.is_empty() => Some(*range),
             _ => None,
         }
     }
 
-    /// Returns the times between which rows may stay, both inclusive, of a stream whose last row is at `max`.
+    /// Returns the inclusive bounds of the rows that may be kept, for a stream whose last row is at `max`.
     pub fn bounds(&self, max: Timestamp) -> Option<(Timestamp, Timestamp)> {
-        Some((self.times.first()?.start, self.times.last()?.end.saturating_sub(1).min(max)))
+        Some((self.kept_ranges.first()?.start, self.kept_ranges.last()?.end.saturating_sub(1).min(max)))
     }
 }
 
-/// Estimates what stays of a part of a stream without a look at its rows: they are taken to be spread evenly over its time.
-/// Returns `None` if nothing stays.
-pub fn estimate(verdict: &Verdict<RowRules>, chunk: Chunk) -> Option<Chunk> {
+/// Estimates what remains of `chunk` under `verdict` without reading rows, assuming that they are uniformly
+/// distributed in time. Returns `None` if nothing remains.
+pub fn estimate_remaining(verdict: &Verdict<RowRules>, chunk: Chunk) -> Option<Chunk> {
     let rules = match verdict {
         Verdict::Keep => return Some(chunk),
         Verdict::Drop => return None,
@@ -39,8 +40,8 @@ pub fn estimate(verdict: &Verdict<RowRules>, chunk: Chunk) -> Option<Chunk> {
     };
     let (min_ts, max_ts) = rules.bounds(chunk.max_ts)?;
     let length = |r: &TimeRange| i128::from(r.end) - i128::from(r.start);
-    let stays: i128 = rules.times.iter().map(length).sum();
-    let all = i128::from(chunk.max_ts) - i128::from(chunk.min_ts) + 1;
-    let share = |whole: u64| u64::try_from(i128::from(whole) * stays / all).unwrap_or(0);
-    Some(Chunk { min_ts, max_ts, entries: share(chunk.entries), bytes: share(chunk.bytes) })
+    let kept_nanos: i128 = rules.kept_ranges.iter().map(length).sum();
+    let total_nanos = i128::from(chunk.max_ts) - i128::from(chunk.min_ts) + 1;
+    let scale = |total: u64| u64::try_from(i128::from(total) * kept_nanos / total_nanos).unwrap_or(0);
+    Some(Chunk { min_ts, max_ts, entries: scale(chunk.entries), bytes: scale(chunk.bytes) })
 }

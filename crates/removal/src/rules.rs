@@ -1,4 +1,4 @@
-//! The rules that decide which entries of a tenant stay, compiled.
+//! The compiled removal rules of a tenant, and their stream-level verdicts.
 
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
@@ -10,34 +10,34 @@ use skald_model::{Error, LabelsRef, Result, Selector, TimeRange, Timestamp, Verd
 use smallvec::SmallVec;
 
 use crate::delete::CompiledDelete;
-use crate::filters::DeleteFilters;
-use crate::ranges::{Ranges, without};
+use crate::query_cache::CompiledQueryCache;
+use crate::ranges::{Ranges, subtract};
 use crate::rows::RowRules;
 use crate::source::EntrySource;
 
-/// The retention rules and the delete requests of a tenant as they hold at one moment. By default everything stays. Clones
-/// share them.
+/// A tenant's retention rules and delete requests at one point in time. The default removes nothing. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct RemovalRules {
     pub(crate) generation: u64,
     pub(crate) deletes: Arc<[Arc<CompiledDelete>]>,
-    /// Streams, and the time before which their entries have expired. The first that matches a stream counts.
+    /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.
     pub(crate) cutoffs: Arc<[(Selector, Timestamp)]>,
-    /// The same for streams that none of `cutoffs` matches.
-    pub(crate) cutoff: Timestamp,
-    /// Blocks whose newest entry is not newer are too much for `retention_bytes`.
+    /// The cutoff for streams that match no selector in `cutoffs`.
+    pub(crate) default_cutoff: Timestamp,
+    /// Blocks with `max_ts` at or before this time are dropped to satisfy `retention_bytes`.
     pub(crate) size_cutoff: Timestamp,
 }
 
 impl Default for RemovalRules {
     fn default() -> Self {
         let (deletes, cutoffs) = Default::default();
-        Self { generation: 0, deletes, cutoffs, cutoff: NEVER, size_cutoff: NEVER }
+        Self { generation: 0, deletes, cutoffs, default_cutoff: NEVER, size_cutoff: NEVER }
     }
 }
 
 impl RemovalRules {
-    /// The rules of retention at `now`, and the delete requests of one generation.
+    /// Combines the delete requests of one generation with `retention` evaluated at `now`.
     pub fn new(
         generation: u64,
         deletes: Arc<[Arc<CompiledDelete>]>,
@@ -49,38 +49,39 @@ impl RemovalRules {
             generation,
             deletes,
             cutoffs: retention.rules().iter().map(rule).collect(),
-            cutoff: cutoff(now, retention.period()),
+            default_cutoff: cutoff(now, retention.period()),
             size_cutoff: NEVER,
         }
     }
 
-    /// Compiles the rules that another process has sent.
+    /// Compiles rules received from another process.
     ///
     /// # Errors
-    /// If this process does not understand them.
+    /// Fails if a query or selector in `spec` is invalid.
     pub fn compile(spec: &RemovalSpec) -> Result<Self> {
-        Self::compile_with(spec, &DeleteFilters::default())
+        Self::compile_with(spec, &CompiledQueryCache::default())
     }
 
-    /// Compiles the rules that another process has sent, as far as `filters` does not know them; see [`RemovalRules::compile`].
-    pub(crate) fn compile_with(spec: &RemovalSpec, filters: &DeleteFilters) -> Result<Self> {
+    /// Like [`RemovalRules::compile`], but reuses the compiled queries in `queries`.
+    pub(crate) fn compile_with(spec: &RemovalSpec, queries: &CompiledQueryCache) -> Result<Self> {
         let RemovalSpec { generation, deletes, cutoffs, cutoff } = spec;
-        let deletes = deletes.iter().map(|rule| filters.compile(rule.clone()).map(Arc::new));
+        let deletes = deletes.iter().map(|rule| queries.compile(rule.clone()).map(Arc::new));
         let rule = |r: &CutoffRule| match parse_selector(&r.selector) {
             Ok(selector) => Ok((selector, r.cutoff)),
-            Err(e) => Err(Error::invalid(format!("retention selector {}: {e}", r.selector))),
+            Err(e) => Err(Error::invalid(format!("invalid retention selector {}: {e}", r.selector))),
         };
         Ok(Self {
             generation: *generation,
             deletes: deletes.collect::<Result<_>>()?,
             cutoffs: cutoffs.iter().map(rule).collect::<Result<_>>()?,
-            cutoff: *cutoff,
+            default_cutoff: *cutoff,
             size_cutoff: NEVER,
         })
     }
 
-    /// Returns the rules as text, for another process; `None` if all entries stay.
-    pub fn spec(&self) -> Option<Arc<RemovalSpec>> {
+    /// Returns the uncompiled form for sending to another process, without the size limit. Returns `None` if
+    /// there are no delete requests and no cutoffs.
+    pub fn to_spec(&self) -> Option<Arc<RemovalSpec>> {
         if self.deletes.is_empty() && self.latest_cutoff() == NEVER {
             return None;
         }
@@ -90,49 +91,57 @@ impl RemovalRules {
         };
         Some(Arc::new(RemovalSpec {
             generation: self.generation,
-            deletes: self.deletes.iter().filter(|d| !d.is_set_aside).map(|d| d.rule.clone()).collect(),
+            deletes: self.deletes.iter().filter(|d| !d.is_quarantined).map(|d| d.rule.clone()).collect(),
             cutoffs: self.cutoffs.iter().map(rule).collect(),
-            cutoff: self.cutoff,
+            cutoff: self.default_cutoff,
         }))
     }
 
-    /// The generation of the tenant's list of delete requests.
+    /// Returns the generation of the tenant's delete list.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Returns true if everything stays.
+    /// Returns whether the rules remove nothing.
     pub fn is_empty(&self) -> bool {
         self.deletes.is_empty() && self.latest_cutoff() == NEVER && self.size_cutoff == NEVER
     }
 
-    /// Returns the rules that are about times in `range`.
+    /// Returns only the rules that can affect entries in `range`.
     #[must_use]
     pub fn within(&self, range: TimeRange) -> Self {
-        let is_about = |d: &&Arc<CompiledDelete>| overlap(&d.rule.range, &range);
-        let deletes = match self.deletes.iter().all(|d| is_about(&d)) {
-            true => self.deletes.clone(),
-            false => self.deletes.iter().filter(is_about).cloned().collect(),
+        let is_relevant = |d: &&Arc<CompiledDelete>| ranges_overlap(&d.rule.range, &range);
+        let deletes = if self.deletes.iter().all(|d| is_relevant(&d)) {
+            self.deletes.clone()
+        } else {
+            self.deletes.iter().filter(is_relevant).cloned().collect()
         };
-        let (cutoffs, cutoff) = match self.latest_cutoff() > range.start {
-            true => (self.cutoffs.clone(), self.cutoff),
-            false => (Arc::default(), NEVER),
+        let (cutoffs, cutoff) = if self.latest_cutoff() > range.start {
+            (self.cutoffs.clone(), self.default_cutoff)
+        } else {
+            (Arc::default(), NEVER)
         };
         let size_cutoff = if self.size_cutoff >= range.start { self.size_cutoff } else { NEVER };
-        Self { generation: self.generation, deletes, cutoffs, cutoff, size_cutoff }
+        Self { generation: self.generation, deletes, cutoffs, default_cutoff: cutoff, size_cutoff }
     }
 
-    /// Returns true if anything may go of what a source holds from `min` to `max`, both inclusive.
-    pub fn may_concern(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
+    /// Returns whether the rules may remove any entry of `source` in `min..=max`.
+    pub fn may_affect(&self, source: &EntrySource, min: Timestamp, max: Timestamp) -> bool {
         self.latest_cutoff() > min
-            || self.deletes.iter().any(|d| d.concerns(source) && d.rule.range.overlaps(min, max))
+            || self.deletes.iter().any(|d| d.applies_to(source) && d.rule.range.overlaps(min, max))
     }
 
-    /// Hashes what the rules mean for the entries that a source holds from `min` to `max`, both inclusive. Rules that differ only
-    /// about other entries have the same hash.
-    pub fn hash_about(&self, source: &EntrySource, min: Timestamp, max: Timestamp, state: &mut impl Hasher) {
-        let is_about = |d: &&Arc<CompiledDelete>| d.concerns(source) && d.rule.range.overlaps(min, max);
-        for delete in self.deletes.iter().filter(is_about) {
+    /// Hashes the rules that affect the entries of `source` in `min..=max`, for use in cache keys. Rules that
+    /// differ only for other entries hash equally.
+    pub fn hash_relevant(
+        &self,
+        source: &EntrySource,
+        min: Timestamp,
+        max: Timestamp,
+        state: &mut impl Hasher,
+    ) {
+        let is_relevant = |d: &&Arc<CompiledDelete>| d.applies_to(source) && d.rule.range.overlaps(min, max);
+        for delete in self.deletes.iter().filter(is_relevant) {
             delete.rule.hash(state);
         }
         if self.latest_cutoff() > min {
@@ -140,54 +149,61 @@ impl RemovalRules {
             for (selector, cutoff) in &*self.cutoffs {
                 (selector, (*cutoff).clamp(min, end)).hash(state);
             }
-            self.cutoff.clamp(min, end).hash(state);
+            self.default_cutoff.clamp(min, end).hash(state);
         }
     }
 
-    /// The latest time before which entries of any stream have expired.
+    /// Returns the maximum retention cutoff over all streams.
     pub(crate) fn latest_cutoff(&self) -> Timestamp {
-        self.cutoffs.iter().map(|(_, cutoff)| *cutoff).fold(self.cutoff, Timestamp::max)
+        self.cutoffs.iter().map(|(_, cutoff)| *cutoff).fold(self.default_cutoff, Timestamp::max)
     }
 
-    /// The time before which entries of a stream have expired.
-    pub fn cutoff_of(&self, labels: LabelsRef<'_>) -> Timestamp {
+    /// Returns the time before which the entries of the stream with `labels` have expired.
+    pub fn cutoff_for(&self, labels: LabelsRef<'_>) -> Timestamp {
         let rule = self.cutoffs.iter().find(|(selector, _)| selector.matches(labels));
-        rule.map_or(self.cutoff, |(_, cutoff)| *cutoff)
+        rule.map_or(self.default_cutoff, |(_, cutoff)| *cutoff)
     }
 
-    /// Returns the verdict on a stream with `labels` that a source holds from `min` to `max`, both inclusive.
-    pub fn stream(
+    /// Returns the verdict for the entries in `min..=max` that `source` holds for the stream with `labels`.
+    pub fn stream_verdict(
         &self,
         source: &EntrySource,
         labels: LabelsRef<'_>,
         min: Timestamp,
         max: Timestamp,
     ) -> Verdict<RowRules> {
-        let cutoff = self.cutoff_of(labels);
-        let mut gone = Ranges::new();
+        let cutoff = self.cutoff_for(labels);
+        let mut removed = Ranges::new();
         if cutoff > min {
-            gone.push(TimeRange::new(NEVER, cutoff));
+            removed.push(TimeRange::new(NEVER, cutoff));
         }
-        let mut deletes = SmallVec::new();
-        for (number, delete) in self.deletes.iter().enumerate() {
-            let concerned = delete.concerns(source)
+        let mut delete_indexes = SmallVec::new();
+        for (index, delete) in self.deletes.iter().enumerate() {
+            let is_relevant = delete.applies_to(source)
                 && delete.rule.range.overlaps(min, max)
-                && delete.filter.query.selector.matches(labels);
-            match concerned {
-                false => {}
-                true if delete.is_plain() && !delete.is_timed(source) => gone.push(delete.rule.range),
-                true => deletes.push(number as u32),
+                && delete.matches_stream(labels);
+            if !is_relevant {
+                continue;
+            }
+            if delete.is_selector_only() && !delete.needs_receive_time(source) {
+                removed.push(delete.rule.range);
+            } else {
+                delete_indexes.push(index as u32);
             }
         }
-        if gone.is_empty() && deletes.is_empty() {
+        if removed.is_empty() && delete_indexes.is_empty() {
             return Verdict::Keep;
         }
-        let times = without(min, max, gone);
-        if times.is_empty() { Verdict::Drop } else { Verdict::Check(RowRules { times, deletes }) }
+        let kept_ranges = subtract(min, max, removed);
+        if kept_ranges.is_empty() {
+            Verdict::Drop
+        } else {
+            Verdict::Check(RowRules { kept_ranges, delete_indexes })
+        }
     }
 }
 
-fn overlap(a: &TimeRange, b: &TimeRange) -> bool {
+fn ranges_overlap(a: &TimeRange, b: &TimeRange) -> bool {
     a.start < b.end && b.start < a.end
 }
 

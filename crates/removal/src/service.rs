@@ -7,15 +7,15 @@ use async_trait::async_trait;
 use prometheus::Registry;
 use skald_model::time::SECOND;
 use skald_model::{Error, Result, TenantId};
-use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDelete};
+use skald_rpc::deletes::{DeleteProgress, DeleteRequests, DeleteStatus, NewDeleteRequest};
 use skald_runtime::Clock;
-use skald_storage::table::{ARCHIVE_APP, Catalog, Snapshot};
+use skald_storage::table::{ARCHIVE_APP_ID, Catalog, Snapshot};
 
 use crate::delete::CompiledDelete;
-use crate::filters::DeleteFilters;
 use crate::lists::{CompiledList, DeleteLists};
 use crate::metrics::Metrics;
-use crate::requests::{DeleteRequest, QUERY_BYTES_MAX, nanos};
+use crate::query_cache::CompiledQueryCache;
+use crate::requests::{DeleteRequest, MAX_QUERY_BYTES, nanos};
 
 /// Accepts, lists and cancels delete requests.
 pub struct Service {
@@ -27,10 +27,10 @@ pub struct Service {
 }
 
 impl Service {
-    /// A service over `lists`. Clients can cancel requests for `cancel_period`.
+    /// Creates the service. Clients can cancel a request for `cancel_period`.
     ///
     /// # Errors
-    /// If the registry has metrics of the same names already.
+    /// Fails if its metrics are already registered.
     pub fn new(
         lists: Arc<DeleteLists>,
         clock: Arc<dyn Clock>,
@@ -40,27 +40,28 @@ impl Service {
         Ok(Self { lists, clock, cancel_period, metrics: Metrics::new(registry)?, archive: None })
     }
 
-    /// Reports which requests match blocks of `archive`. Without it, all requests of a table that was ever archived are reported.
+    /// Sets the archive that is checked for [`DeleteStatus::is_in_archive`]. Without it, the flag is set on
+    /// all requests of a table that has ever been archived.
     #[must_use]
     pub fn with_archive(self, archive: Option<Arc<Catalog>>) -> Self {
         Self { archive, ..self }
     }
 
-    /// Waits until `second` is over. A request concerns all that is received in its second, so whoever gets the answer
-    /// earlier and pushes at once would lose these entries.
-    async fn until_next_second(&self, second: i64) {
-        let left = second.saturating_add(1).saturating_mul(SECOND).saturating_sub(self.clock.now());
-        tokio::time::sleep(Duration::from_nanos(left.clamp(0, SECOND) as u64)).await;
+    /// Sleeps until `second` has passed. A request applies to all entries received in its second, so a client
+    /// that got the response earlier and pushed immediately would lose those entries.
+    async fn sleep_until_next_second(&self, second: i64) {
+        let remaining = second.saturating_add(1).saturating_mul(SECOND).saturating_sub(self.clock.now());
+        tokio::time::sleep(Duration::from_nanos(remaining.clamp(0, SECOND) as u64)).await;
     }
 }
 
 #[async_trait]
 impl DeleteRequests for Service {
-    async fn add(&self, request: NewDelete) -> Result<String> {
-        let NewDelete { tenant, query, start, end } = request;
-        if query.len() > QUERY_BYTES_MAX {
+    async fn add(&self, request: NewDeleteRequest) -> Result<String> {
+        let NewDeleteRequest { tenant, query, start, end } = request;
+        if query.len() > MAX_QUERY_BYTES {
             return Err(Error::invalid(format!(
-                "the query of a delete request has {} bytes; the limit is {QUERY_BYTES_MAX}",
+                "the query of a delete request has {} bytes; the limit is {MAX_QUERY_BYTES}",
                 query.len()
             )));
         }
@@ -68,28 +69,29 @@ impl DeleteRequests for Service {
             return Err(Error::invalid("start time can't be greater than end time"));
         }
         let id = format!("{:016x}", skald_runtime::random());
-        // Whoever does not wait for the answer may ask again. So a request is never about what came after its begin.
+        // Fix the timestamp before any I/O. A client may time out and retry, so a request must not cover
+        // entries received after the call began.
         let created = self.clock.now();
         let request =
             DeleteRequest { id: id.clone(), query, start, end, created, generation: 0, processed: None };
-        // Reports an error in the query before anything is written.
+        // Validate the query before writing anything.
         let new = CompiledDelete::compile(request.rule())?;
         self.lists
             .update(&tenant, |compiled, _| {
-                DeleteFilters::check_room(&compiled.deletes, &new)?;
-                Ok((compiled.list.with(request.clone(), created)?, ()))
+                CompiledQueryCache::check_regex_budget(&compiled.deletes, &new)?;
+                Ok((compiled.list.with_request(request.clone(), created)?, ()))
             })
             .await?;
-        self.until_next_second(request.accepted()).await;
+        self.sleep_until_next_second(request.accepted()).await;
         self.metrics.received.with_label_values(&[tenant.as_str()]).inc();
-        // The query may quote the deleted text, and this log is often collected into Skald.
+        // Do not log the query: it may quote the deleted text, and this log is often collected into Skald.
         tracing::info!(%tenant, delete_request_id = id, start, end, "delete request added");
         Ok(id)
     }
 
     async fn list(&self, tenant: &TenantId) -> Result<Vec<DeleteStatus>> {
         let snapshot = self.lists.catalog().snapshot(tenant).await?;
-        let compiled = self.lists.at(tenant, &snapshot).await?.unwrap_or_default();
+        let compiled = self.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
         let now = self.clock.now();
         let archived = match &self.archive {
             Some(archive) => archive.snapshot(tenant).await.ok(),
@@ -103,30 +105,31 @@ impl DeleteRequests for Service {
             progress: progress(request, delete, &snapshot, now, self.cancel_period),
             created: request.created,
             is_in_archive: match &archived {
-                Some(archived) => archived.blocks.iter().any(|block| delete.is_about(block)),
-                None => snapshot.txn(ARCHIVE_APP).is_some(),
+                Some(archived) => archived.blocks.iter().any(|block| delete.may_match_block(block)),
+                None => snapshot.txn(ARCHIVE_APP_ID).is_some(),
             },
         };
-        let mut all: Vec<_> = compiled.list.requests.iter().zip(&*compiled.deletes).map(status).collect();
-        all.sort_by_key(|s| s.created);
-        Ok(all)
+        let mut statuses: Vec<_> =
+            compiled.list.requests.iter().zip(&*compiled.deletes).map(status).collect();
+        statuses.sort_by_key(|s| s.created);
+        Ok(statuses)
     }
 
     async fn cancel(&self, tenant: &TenantId, id: &str, force: bool) -> Result<()> {
         let now = self.clock.now();
-        let mut tried = false;
+        let mut is_retry = false;
         let change = |compiled: &CompiledList, snapshot: &Snapshot| {
-            // The request has disappeared after an earlier try: that try has succeeded.
-            if std::mem::replace(&mut tried, true) && compiled.list.find(id).is_none() {
+            // If the request is missing on a retry, the previous attempt succeeded.
+            if std::mem::replace(&mut is_retry, true) && compiled.list.find(id).is_none() {
                 return Ok((None, ()));
             }
-            let is_begun = |request: &DeleteRequest| {
+            let has_started = |request: &DeleteRequest| {
                 let delete = compiled.deletes.iter().find(|d| d.rule().generation == request.generation);
                 delete.is_some_and(|d| {
                     progress(request, d, snapshot, now, self.cancel_period) != DeleteProgress::Received
                 })
             };
-            Ok((Some(compiled.list.without(id, force, now, is_begun)?), ()))
+            Ok((Some(compiled.list.without_request(id, force, now, has_started)?), ()))
         };
         self.lists.update(tenant, change).await?;
         self.metrics.cancelled.with_label_values(&[tenant.as_str()]).inc();
@@ -134,20 +137,22 @@ impl DeleteRequests for Service {
         Ok(())
     }
 
-    async fn newest(&self, tenant: &TenantId) -> Result<Option<i64>> {
+    async fn latest_created_at(&self, tenant: &TenantId) -> Result<Option<i64>> {
         let snapshot = self.lists.catalog().snapshot_for_query(tenant).await?;
-        let compiled = self.lists.at(tenant, &snapshot).await?.unwrap_or_default();
+        let compiled = self.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
         Ok(compiled.list.requests.iter().map(|request| request.created).max())
     }
 
     async fn generation(&self, tenant: &TenantId) -> Result<u64> {
-        Ok(self.lists.catalog().snapshot(tenant).await?.deletes())
+        Ok(self.lists.catalog().snapshot(tenant).await?.delete_generation())
     }
 }
 
-/// Returns the progress of a request, in stored bytes of the blocks that the request is about. Clients see it as processed once
-/// it is due on no block. Queries apply it until it is marked as carried out, because ingesters may still hold entries that it
-/// names: a flush leaves them out, and if the flush did not know of the request yet, a rewrite does.
+/// Returns the progress of a request, weighted by the file size of the blocks that it may match.
+///
+/// Clients see a request as processed once it is due on no block. Queries still apply it until it is marked
+/// as processed, because ingesters may hold matching entries. A flush omits those, or a later rewrite does if
+/// the flush had not seen the request.
 pub(crate) fn progress(
     request: &DeleteRequest,
     delete: &CompiledDelete,
@@ -158,41 +163,46 @@ pub(crate) fn progress(
     if request.processed.is_some() {
         return DeleteProgress::Processed;
     }
-    if delete.is_set_aside || !request.is_final(now, cancel_period) {
+    if delete.is_quarantined || !request.is_final(now, cancel_period) {
         return DeleteProgress::Received;
     }
-    let (mut done, mut all) = (0u128, 0u128);
-    for block in snapshot.blocks.iter().filter(|b| delete.is_about(b)) {
+    let (mut done_bytes, mut total_bytes) = (0u128, 0u128);
+    for block in snapshot.blocks.iter().filter(|b| delete.may_match_block(b)) {
         let size = u128::from(block.size().max(1));
-        all += size;
-        done += if delete.is_due(block) { 0 } else { size };
+        total_bytes += size;
+        done_bytes += if delete.is_due(block) { 0 } else { size };
     }
-    match (done * 100).checked_div(all) {
+    match (done_bytes * 100).checked_div(total_bytes) {
         Some(0) => DeleteProgress::Received,
         None | Some(100) => DeleteProgress::Processed,
         Some(percent) => DeleteProgress::Percent(percent as u8),
     }
 }
 
-/// Returns the ids of the requests that are completely carried out at `now`: clients can no longer cancel them, they are due on no
-/// block of the table, and since they became final the time `settle` has passed, in which flushes under way have ended.
+/// Returns the IDs of the requests that can be marked as processed at `now`. Such a request is final and due
+/// on no block, and `flush_drain_time` has passed since it became final, so in-flight flushes have finished.
 ///
 /// `snapshot` must have been taken at `now` or later.
-pub(crate) fn completed(
+pub(crate) fn completed_ids(
     compiled: &CompiledList,
     snapshot: &Snapshot,
     now: i64,
     cancel_period: Duration,
-    settle: Duration,
+    flush_drain_time: Duration,
 ) -> Vec<String> {
-    let (ready, _) = compiled.list.ready(now, cancel_period);
-    let done = |(request, delete): &(&DeleteRequest, &Arc<CompiledDelete>)| {
+    let (final_requests, _) = compiled.list.final_prefix(now, cancel_period);
+    let is_completed = |(request, delete): &(&DeleteRequest, &Arc<CompiledDelete>)| {
         request.processed.is_none()
-            && !delete.is_set_aside
-            && now >= request.final_at(cancel_period).saturating_add(nanos(settle))
+            && !delete.is_quarantined
+            && now >= request.final_at(cancel_period).saturating_add(nanos(flush_drain_time))
             && !snapshot.blocks.iter().any(|b| delete.is_due(b))
     };
-    ready.iter().zip(&*compiled.deletes).filter(done).map(|(request, _)| request.id.clone()).collect()
+    final_requests
+        .iter()
+        .zip(&*compiled.deletes)
+        .filter(is_completed)
+        .map(|(request, _)| request.id.clone())
+        .collect()
 }
 
 #[cfg(test)]

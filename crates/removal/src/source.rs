@@ -1,28 +1,29 @@
-//! The place of entries: a block, or the memory of an ingester.
+//! The source of entries: a block or an ingester's memory.
 
 use skald_storage::table::BlockOrigin;
 
-/// The place of some entries: a delete request is about entries that came before it, and is carried out on a block once.
+/// Where entries are stored, with the metadata that determines which delete requests apply. A request applies
+/// only to entries received before it, and only once to each block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySource {
-    /// A block. A request is about all of its entries or none.
+    /// A block. Receive time is checked for the block as a whole.
     Block {
-        /// The generation up to which all requests have been carried out on the block.
+        /// The generation up to which all requests have been applied to the block.
         deletes: u64,
-        /// The second in which the first entry was received; 0 if it is unknown.
-        received_min: i64,
+        /// The Unix second at which the first entry was received; 0 if unknown.
+        min_received: i64,
     },
-    /// The memory of an ingester, which knows the second of each entry.
+    /// An ingester's memory, where each entry has its own receive time.
     Memory {
-        /// The second in which the first entry was received.
-        received_min: i64,
-        /// The second in which the last entry was received.
-        received_max: i64,
+        /// The Unix second at which the first entry was received.
+        min_received: i64,
+        /// The Unix second at which the last entry was received.
+        max_received: i64,
     },
 }
 
 impl From<&BlockOrigin> for EntrySource {
     fn from(origin: &BlockOrigin) -> Self {
-        Self::Block { deletes: origin.deletes, received_min: origin.received_min }
+        Self::Block { deletes: origin.deletes, min_received: origin.received_min }
     }
 }

@@ -1,58 +1,59 @@
-//! The state of tables as their compactor sees it, for status pages. Each process shows its own tables; nothing of this
-//! crosses the wire.
+//! Compaction status for status pages. Each process reports only the tables that it owns, so there is no gRPC
+//! transport.
 
 use skald_model::Timestamp;
 
-/// A tenant's table, as its compactor sees it.
+/// The compaction status of one tenant's table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableStatus {
     /// The tenant that the table belongs to.
     pub tenant: String,
-    /// The table's newest version.
+    /// The latest table version.
     pub version: i64,
     /// Number of blocks.
     pub blocks: u64,
-    /// Number of blocks that no compaction has merged yet.
+    /// Number of flushed blocks that have not been compacted yet.
     pub blocks_flushed: u64,
-    /// Bytes of all blocks.
+    /// Total size of the blocks, in bytes.
     pub bytes: u64,
-    /// Bytes of all lines.
+    /// Total uncompressed size of the lines, in bytes.
     pub raw_bytes: u64,
-    /// Rows.
+    /// Number of rows.
     pub rows: u64,
-    /// Time of the oldest entry, nanoseconds; absent without any.
+    /// Timestamp of the oldest entry, in nanoseconds; `None` if the table is empty.
     pub oldest_entry: Option<Timestamp>,
     /// Number of merges that are due.
     pub pending_merges: u64,
     /// Bytes that these merges will read.
     pub pending_bytes: u64,
-    /// Number of blocks that hold entries to be removed. They will be rewritten, or dropped as a whole.
+    /// Number of blocks with deleted or expired entries. They will be rewritten or dropped.
     pub pending_removals: u64,
-    /// Number of delete requests that are not carried out yet.
-    pub open_requests: u64,
-    /// Time at which the oldest of these requests was accepted, nanoseconds.
-    pub oldest_request: Option<Timestamp>,
-    /// Number of files that no version of the table names and that vacuum will delete.
-    pub files_waiting: u64,
-    /// Unreferenced blocks that vacuum keeps, because they may hold entries that the table lacks.
+    /// Number of delete requests that have not been fully applied.
+    pub pending_delete_requests: u64,
+    /// When the oldest pending delete request was accepted, in nanoseconds.
+    pub oldest_delete_request: Option<Timestamp>,
+    /// Number of unreferenced files that vacuum will delete.
+    pub files_pending_vacuum: u64,
+    /// Number of unreferenced blocks that vacuum retains, because they may hold entries that are missing from
+    /// the table.
     pub files_quarantined: u64,
-    /// Time since which the first of these files waits, nanoseconds.
-    pub waiting_since: Option<Timestamp>,
-    /// Time at which the compactor last looked at the table, nanoseconds.
+    /// When the oldest file pending vacuum became pending, in nanoseconds.
+    pub vacuum_pending_since: Option<Timestamp>,
+    /// When the compactor last processed the table, in nanoseconds.
     pub last_run: Option<Timestamp>,
     /// The error of that run, if it failed.
     pub last_error: Option<String>,
-    /// Bytes that rewrites have read since the start of the process.
+    /// Bytes read by rewrites since process start.
     pub rewritten_bytes_read: u64,
-    /// Bytes that rewrites have written since the start of the process.
+    /// Bytes written by rewrites since process start.
     pub rewritten_bytes_written: u64,
-    /// Rows that rewrites have removed since the start of the process.
+    /// Rows removed by rewrites since process start.
     pub rows_removed: u64,
-    /// Files that vacuum has deleted since the start of the process.
+    /// Files deleted by vacuum since process start.
     pub files_removed: u64,
 }
 
-/// The compactor of this process.
+/// Reports the status of this process's compactor.
 pub trait Compaction: Send + Sync + 'static {
     /// Returns the tables that this compactor owns, sorted by tenant.
     fn tables(&self) -> Vec<TableStatus>;

@@ -1,20 +1,21 @@
-//! The service that accepts, lists and cancels delete requests.
+//! The service that creates, lists and cancels delete requests.
 //!
-//! Delete requests lie in the object store, so every process serves them by itself; nothing of this crosses the wire.
+//! Delete requests are stored in the object store and every process serves them locally, so there is no gRPC
+//! transport.
 
 use async_trait::async_trait;
 use skald_model::{Result, TenantId, Timestamp};
 
-/// A delete request as a client makes it.
+/// A delete request as submitted by a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewDelete {
+pub struct NewDeleteRequest {
     /// The tenant whose entries are deleted.
     pub tenant: TenantId,
     /// A log query that selects the entries.
     pub query: String,
-    /// The first nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// The last nanosecond, inclusive.
+    /// End of the range, in nanoseconds, inclusive.
     pub end: Timestamp,
 }
 
@@ -23,51 +24,57 @@ pub struct NewDelete {
 pub enum DeleteProgress {
     /// No block has been rewritten for it yet.
     Received,
-    /// So many percent of the blocks are done, below 100.
+    /// The percentage of blocks processed, below 100.
     Percent(u8),
-    /// The entries are gone from all blocks.
+    /// The entries have been removed from all blocks.
     Processed,
 }
 
 /// A delete request and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteStatus {
-    /// Name of the request.
+    /// The request ID.
     pub id: String,
-    /// The first nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// The last nanosecond, inclusive.
+    /// End of the range, in nanoseconds, inclusive.
     pub end: Timestamp,
     /// The log query that selects the entries, as the client wrote it.
     pub query: String,
-    /// The progress.
+    /// How far the request has been applied.
     pub progress: DeleteProgress,
-    /// Time at which the request was accepted.
+    /// When the request was accepted, in nanoseconds.
     pub created: Timestamp,
-    /// True if the archive may hold matching entries. Delete requests do not apply to it.
+    /// Whether the archive may hold matching entries. Delete requests do not apply to the archive.
     pub is_in_archive: bool,
 }
 
-/// Keeps the delete requests of tenants.
+/// Manages the delete requests of all tenants.
 #[async_trait]
 pub trait DeleteRequests: Send + Sync + 'static {
-    /// Accepts a request and returns its name. Queries that begin later do not show its entries any more.
-    /// `Kind::InvalidArgument` for a query that cannot select entries, `Kind::LimitExceeded` when too many requests are
-    /// open.
-    async fn add(&self, request: NewDelete) -> Result<String>;
+    /// Stores a request and returns its ID. Queries that start afterwards no longer return the matching
+    /// entries.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if the query cannot select entries, `Kind::LimitExceeded` if too many requests
+    /// are pending.
+    async fn add(&self, request: NewDeleteRequest) -> Result<String>;
 
     /// Returns the requests of a tenant, oldest first.
     async fn list(&self, tenant: &TenantId) -> Result<Vec<DeleteStatus>>;
 
-    /// Cancels a request. `Kind::NotFound` if there is none of this name, `Kind::InvalidArgument` if it has been carried
-    /// out. One that has been carried out in part is cancelled only with `force`.
+    /// Cancels a request. A partially applied request is cancelled only with `force`.
+    ///
+    /// # Errors
+    /// `Kind::NotFound` if there is no request with this ID, `Kind::InvalidArgument` if it has already been
+    /// applied.
     async fn cancel(&self, tenant: &TenantId, id: &str, force: bool) -> Result<()>;
 
-    /// Returns the generation of the tenant's requests: a number that grows with each change of their list.
+    /// Returns the tenant's delete generation, which increases whenever its list of requests changes.
     async fn generation(&self, tenant: &TenantId) -> Result<u64>;
 
-    /// Returns the time at which the tenant's newest request was accepted, in nanoseconds.
-    async fn newest(&self, tenant: &TenantId) -> Result<Option<Timestamp>> {
+    /// Returns when the tenant's latest request was accepted, in nanoseconds.
+    async fn latest_created_at(&self, tenant: &TenantId) -> Result<Option<Timestamp>> {
         Ok(self.list(tenant).await?.iter().map(|request| request.created).max())
     }
 }

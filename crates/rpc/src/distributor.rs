@@ -1,14 +1,16 @@
-//! The service that accepts pushes.
+//! The distributor service: the entry point of the write path.
 
 use async_trait::async_trait;
 use skald_model::{Push, Result, TenantId};
 
-/// Validates pushes and hands them to the ingesters.
+/// Validates pushes and replicates them to the ingesters.
 #[async_trait]
 pub trait Distributor: Send + Sync + 'static {
-    /// Stores a push. `Ok` means: on the write-ahead log of a quorum of ingesters.
+    /// Stores a push. `Ok` means that it is in the WAL of a quorum of ingesters.
     ///
-    /// If some entries were refused, the others are stored, and the error tells the refusal (Loki answers 400 or 429 then,
-    /// too). `Kind::Unavailable`, `Kind::LimitExceeded` and `Kind::Internal` may be retried: a repeated entry is one entry.
+    /// # Errors
+    /// If some entries are rejected, the rest are still stored and the error describes the rejection, like
+    /// Loki's 400 and 429 responses. `Kind::Unavailable`, `Kind::LimitExceeded` and `Kind::Internal` are safe
+    /// to retry, because duplicate entries are deduplicated.
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<()>;
 }

@@ -1,144 +1,146 @@
-//! The service that answers queries.
+//! The query frontend service: the entry point of the read path.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{Direction, Labels, LogEntry, QueryStats, Result, TenantId, TimeRange, Timestamp};
 
-use crate::memory::QueryShare;
+use crate::memory::QueryReservation;
 use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
-use crate::tasks::{FieldColumns, HeldStream};
+use crate::tasks::{FieldColumns, StreamStats};
 
-/// The start of the warning on a result that `query_partial_data` let through.
-pub const PARTIAL_RESULT: &str = "the result may be incomplete";
+/// The prefix of the warning on a partial result that `query_partial_data` allowed.
+pub const PARTIAL_RESULT_WARNING: &str = "the result may be incomplete";
 
-/// A query over a range of time.
+/// A query over a time range.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
-    /// The tenant, or several tenants, whose entries are queried.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// The query in LogQL.
+    /// The LogQL query.
     pub query: String,
-    /// First nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// For log queries the first nanosecond after the range; for metric queries the last evaluation time.
+    /// End of the range, in nanoseconds: exclusive for log queries, the last evaluation time for metric
+    /// queries.
     pub end: Timestamp,
-    /// Distance of evaluation times in nanoseconds, over 0.
+    /// The evaluation step, in nanoseconds. Must be positive.
     pub step: i64,
-    /// Shortest distance between two entries that a log query returns, in nanoseconds; those between are left out. 0
+    /// The minimum interval between returned entries, in nanoseconds. Entries in between are skipped; 0
     /// returns all.
     pub interval: i64,
-    /// Most entries that a log query returns.
+    /// The maximum number of entries that a log query returns.
     pub limit: usize,
-    /// Order of the entries.
+    /// The sort order of the entries.
     pub direction: Direction,
-    /// Also returns all other entries that have the time of the last one, so that the next query can begin at another time. The
-    /// answer is then a page of a larger one: the tenant's limit on entries does not apply, and a range at the end of the query
-    /// is the caller's business.
+    /// Also returns all entries with the same timestamp as the last one, so that the next page can start at a
+    /// different timestamp. The response is then one page of a larger result: the tenant's entry limit does
+    /// not apply, and the caller handles a range suffix at the end of the query.
     pub with_ties: bool,
-    /// Tags of the client, `name=value,…`; see [`wants_partial_results`].
+    /// Client-supplied query tags, `name=value,…`; see [`allows_partial_results`].
     pub tags: String,
 }
 
 /// A query at one point in time.
 #[derive(Clone, Debug)]
 pub struct InstantQuery {
-    /// The tenant, or several tenants, whose entries are queried.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// The query in LogQL. Log queries are refused, as in Loki.
+    /// The LogQL query. Log queries are rejected, as in Loki.
     pub query: String,
-    /// The evaluation time.
+    /// The evaluation time, in nanoseconds.
     pub time: Timestamp,
-    /// Most entries that a log query returns.
+    /// The maximum number of entries that a log query returns.
     pub limit: usize,
-    /// Order of the entries.
+    /// The sort order of the entries.
     pub direction: Direction,
-    /// Tags of the client, as in [`RangeQuery`].
+    /// Client-supplied query tags, as in [`RangeQuery`].
     pub tags: String,
 }
 
-/// Returns true if a client with these tags wants some of the series with a warning, instead of an error, when there are
-/// too many. Grafana's Logs Drilldown does.
-pub fn wants_partial_results(tags: &str) -> bool {
+/// Returns `true` if the tags identify Grafana Logs Drilldown, which expects a truncated result with a
+/// warning instead of an error when a query exceeds the series limit.
+pub fn allows_partial_results(tags: &str) -> bool {
     tags.split(',').any(|tag| {
         let (name, value) = tag.split_once('=').unwrap_or((tag, ""));
         name.trim().eq_ignore_ascii_case("source") && value.trim() == "grafana-lokiexplore-app"
     })
 }
 
-/// Samples over time that share their labels.
+/// A time series.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
-    /// The labels.
+    /// The labels that identify the series.
     pub labels: Labels,
-    /// `(time in nanoseconds, value)`, oldest first.
+    /// `(timestamp in nanoseconds, value)`, oldest first.
     pub samples: Vec<(Timestamp, f64)>,
 }
 
-/// The data of an answer.
+/// The result data of a query.
 #[derive(Clone, Debug)]
 pub enum QueryData {
-    /// Entries in the query's direction over all streams.
+    /// Entries of all streams, merged in the query's direction.
     Streams(Vec<LogEntry>),
-    /// Series over time.
+    /// The series of a range query.
     Matrix(Vec<Series>),
-    /// Series at one time, each with one sample, in the order that the query asks for.
+    /// Series with one sample each, in the order that the query specifies.
     Vector(Vec<Series>),
-    /// A number at a time in nanoseconds.
+    /// A timestamp in nanoseconds and a value.
     Scalar(Timestamp, f64),
 }
 
 impl QueryData {
-    /// Returns about how many bytes of memory the data takes.
+    /// Returns the approximate memory usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let series =
+        let series_bytes =
             |s: &Series| size_of::<Series>() + s.labels.packed().len() + size_of_val(s.samples.as_slice());
         match self {
             Self::Streams(entries) => entries.iter().map(LogEntry::memory_bytes).sum(),
-            Self::Matrix(all) | Self::Vector(all) => all.iter().map(series).sum(),
+            Self::Matrix(all) | Self::Vector(all) => all.iter().map(series_bytes).sum(),
             Self::Scalar(..) => 0,
         }
     }
 }
 
-/// The answer to a query.
+/// The response to a query.
 #[derive(Clone, Debug)]
 pub struct QueryResponse {
-    /// The data.
+    /// The result data.
     pub data: QueryData,
-    /// The cost of the query.
+    /// Execution statistics.
     pub stats: QueryStats,
-    /// Warnings for the reader of the answer, for example that it is incomplete.
+    /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,
-    /// Reserves memory for the data until it is written; `None` if the answer came from another process.
-    pub memory: Option<Arc<QueryShare>>,
+    /// The memory reservation for `data`, held until the response is sent; `None` if it came from another
+    /// process.
+    pub memory: Option<Arc<QueryReservation>>,
 }
 
 impl QueryResponse {
-    /// Creates an answer without warnings that reserves no memory.
+    /// Creates a response with no warnings and no memory reservation.
     pub fn new(data: QueryData, stats: QueryStats) -> Self {
         Self { data, stats, warnings: Vec::new(), memory: None }
     }
 }
 
-/// Asks for streams, label names or values.
+/// A request for streams, label names or label values.
 #[derive(Clone, Debug)]
 pub struct MetadataRequest {
-    /// The tenant, or several tenants, whose streams are looked for.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// Only streams with entries inside this range are found.
+    /// Only streams with entries in this range are returned.
     pub range: TimeRange,
-    /// Only streams that one of these selectors matches are found; without selectors, all. As the client wrote them.
+    /// Unparsed stream selectors, combined with OR. An empty list matches all streams.
     pub selectors: Vec<String>,
 }
 
-/// The size of some streams.
+/// Size statistics of a set of streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IndexStats {
     /// Number of streams.
     pub streams: u64,
-    /// Number of chunks. A chunk is the part of one stream that lies in one block or one segment.
+    /// Number of chunks. A chunk is one stream's entries within one block or segment.
     pub chunks: u64,
     /// Bytes of lines and structured metadata.
     pub bytes: u64,
@@ -146,111 +148,112 @@ pub struct IndexStats {
     pub entries: u64,
 }
 
-/// Asks for the volume of streams, over all of a range or step by step.
+/// A request for the volume of streams, in total or per step.
 #[derive(Clone, Debug)]
 pub struct VolumeQuery {
-    /// The tenant, or several tenants, whose streams are counted.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// The selector of the streams, as the client wrote it.
+    /// The unparsed stream selector.
     pub query: String,
-    /// First nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// First nanosecond after the range.
+    /// End of the range, in nanoseconds, exclusive.
     pub end: Timestamp,
-    /// Distance of points in nanoseconds, which lie at its multiples; 0 asks for one number over the whole range.
+    /// The step, in nanoseconds. Samples are aligned to its multiples; 0 returns one total for the range.
     pub step: i64,
-    /// Most series of the answer, which has the largest; 0 leaves the number to the tenant's limit.
+    /// The maximum number of series, largest first; 0 uses the tenant's limit.
     pub limit: usize,
-    /// Labels to group streams by. If there are none, the labels that the selector names are taken.
+    /// The labels to group by. If empty, the labels in the selector are used.
     pub target_labels: Vec<String>,
-    /// Groups streams by the names of their labels instead of by values.
+    /// Groups by label name instead of label value.
     pub by_name: bool,
 }
 
-/// A label and the number of its values.
+/// A label and its cardinality.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetectedLabel {
-    /// The name.
+    /// The label name.
     pub name: String,
-    /// Number of its values.
+    /// Number of distinct values.
     pub cardinality: u64,
 }
 
-/// Asks for the fields of the entries that a log query gives.
+/// A request to detect the fields in the results of a log query.
 #[derive(Clone, Debug)]
 pub struct DetectedFieldsQuery {
-    /// The tenant, or several tenants, whose entries are looked at.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// A log query, whose entries have the fields.
+    /// The log query that selects the entries to sample.
     pub query: String,
-    /// First nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// First nanosecond after the range.
+    /// End of the range, in nanoseconds, exclusive.
     pub end: Timestamp,
-    /// Most entries that are looked at, beginning with the newest.
+    /// The maximum number of entries to sample, newest first.
     pub line_limit: usize,
-    /// Most fields (or values of a field) of the answer.
+    /// The maximum number of fields, or field values, to return.
     pub limit: usize,
 }
 
-/// A field of entries: structured metadata, a label that a stage of the query made, or a value that a parser finds in
-/// lines.
+/// A field found in entries: structured metadata, a label created by a pipeline stage, or a value that a
+/// parser extracts from lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetectedField {
-    /// The name, as a label would have it.
+    /// The field name, sanitized as a label name.
     pub name: String,
     /// The type of its values: `string`, `int`, `float`, `boolean`, `duration` or `bytes`.
     pub kind: String,
-    /// Number of different values.
+    /// Number of distinct values.
     pub cardinality: u64,
-    /// The parsers that find the field in lines; empty for structured metadata.
+    /// The parsers that extract the field; empty for structured metadata.
     pub parsers: Vec<String>,
     /// Path of the field in JSON lines; empty if it does not come from JSON.
     pub json_path: Vec<String>,
 }
 
-/// Answers queries over all acknowledged entries, in memory and in the table, each once.
+/// Serves queries over all acknowledged entries, flushed or not, and deduplicates replicas.
 #[async_trait]
 pub trait QueryFrontend: Send + Sync + 'static {
-    /// Answers a range query.
+    /// Executes a range query.
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse>;
 
-    /// Answers an instant query.
+    /// Executes an instant query.
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse>;
 
-    /// Returns the names of labels, sorted.
+    /// Returns the label names, sorted.
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>>;
 
     /// Returns the values of one label, sorted.
     async fn label_values(&self, request: MetadataRequest, name: &str) -> Result<Vec<String>>;
 
     /// Returns streams, sorted by labels.
-    async fn series(&self, request: MetadataRequest) -> Result<Vec<HeldStream>>;
+    async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>>;
 
     /// Returns the patterns of lines, the most frequent first.
     async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>>;
 
-    /// Follows a log query: returns first the newest entries that exist, then every entry once it is acknowledged, each
-    /// once.
+    /// Tails a log query: returns the newest existing entries, then each new entry exactly once after it is
+    /// acknowledged.
     async fn tail(&self, query: TailQuery) -> Result<TailStream>;
 
-    /// Returns the size of the streams that the request's one selector matches.
+    /// Returns size statistics of the streams that match the request's single selector.
     async fn index_stats(&self, request: MetadataRequest) -> Result<IndexStats>;
 
-    /// Returns the volume of streams, the largest series first: a vector, or a matrix if there is more than one step.
+    /// Returns the volume of streams, largest series first: a vector, or a matrix if there is more than one
+    /// step.
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse>;
 
-    /// Returns labels with their numbers of values, sorted by name.
+    /// Returns labels with their cardinality, sorted by name.
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>>;
 
-    /// Returns the fields of entries, sorted by name.
+    /// Returns the detected fields, sorted by name.
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>>;
 
-    /// Returns which fields of lines have columns in the blocks that may have the request's streams. Looks at some of the blocks if
+    /// Returns the field columns of the blocks that may contain the requested streams. Samples the blocks if
     /// there are many.
     async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns>;
 
-    /// Returns the values of one field of entries, sorted.
+    /// Returns the values of one detected field, sorted.
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>>;
 }
 
@@ -259,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_drilldown_wants_partial_results() {
+    fn logs_drilldown_allows_partial_results() {
         for (tags, expected) in [
             ("Source=grafana-lokiexplore-app", true),
             ("a=b, source=grafana-lokiexplore-app", true),
@@ -267,7 +270,7 @@ mod tests {
             ("grafana-lokiexplore-app", false),
             ("", false),
         ] {
-            assert_eq!(wants_partial_results(tags), expected, "{tags}");
+            assert_eq!(allows_partial_results(tags), expected, "{tags}");
         }
     }
 }

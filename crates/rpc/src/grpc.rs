@@ -1,14 +1,13 @@
-//! The services across the wire. Each trait has an adapter that serves an `Arc<dyn Trait>`, and a client that implements
-//! the trait over a [`Connection`].
+//! gRPC transport for the service traits. Each trait has a server adapter that wraps an `Arc<dyn Trait>`, and
+//! a client that implements the trait over a [`Connection`].
 //!
-//! * An [`Error`] arrives with the kind, the message and the time to retry that it was sent with.
-//! * Answers of unknown size are streams of bounded chunks. A push is one message, written from its two buffers without
-//!   joining them first.
-//! * Every call has a deadline. When the caller drops a call, the other side cancels it, too.
+//! * An [`Error`] keeps its kind, message and retry delay across the wire.
+//! * Responses of unbounded size are streamed in bounded chunks. A push is a single message, encoded from its
+//!   two buffers without concatenating them first.
+//! * Every call has a deadline. Cancellation propagates: dropping a call cancels it on the server.
 //!
-//! The wire format is `proto/skald/v1`; its compatibility promise stands there.
+//! The wire format and its compatibility rules are defined in `proto/skald/v1`.
 
-mod addressee;
 #[cfg(test)]
 #[path = "../../runtime/src/tls/authority.rs"]
 mod authority;
@@ -20,6 +19,7 @@ mod entries;
 mod error;
 mod frontend;
 mod ingester;
+mod ingester_name;
 mod patterns;
 mod querier;
 mod removals;
@@ -56,20 +56,21 @@ pub use querier::QuerierClient;
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::restriction, reason = "generated code")]
 mod proto;
 
-/// Deadlines of calls to other processes.
+/// Timeouts for calls to other processes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientConfig {
-    /// Longest time to connect.
+    /// The timeout for establishing a connection.
     #[serde(with = "skald_runtime::units::duration")]
     pub connect_timeout: Duration,
-    /// Longest time of a push. Less moves on from a slow peer sooner; more spares retries when disks are slow.
+    /// The timeout of a push. A lower value fails over from a slow peer sooner; a higher one avoids retries
+    /// when disks are slow.
     #[serde(with = "skald_runtime::units::duration")]
     pub remote_timeout: Duration,
-    /// Longest time of one task of a query. A tenant's `query_timeout` ends a query earlier.
+    /// The timeout of one query task. A tenant's `query_timeout` may end the query earlier.
     #[serde(with = "skald_runtime::units::duration")]
     pub query_timeout: Duration,
-    /// Longest time of a flush on request.
+    /// The timeout of an explicit flush request.
     #[serde(with = "skald_runtime::units::duration")]
     pub flush_timeout: Duration,
 }
@@ -85,7 +86,7 @@ impl Default for ClientConfig {
     }
 }
 
-/// A connection to one peer, made when first used and made again when lost. Clones share it.
+/// A connection to one peer. It connects lazily and reconnects automatically. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Connection {
     channel: Channel,
@@ -95,10 +96,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Creates a connection to `peer` (`host:port`), with `tls` over TLS. Sends nothing before the first call.
+    /// Creates a connection to `peer` (`host:port`), over TLS if `tls` is set. Does not connect until the
+    /// first call.
     ///
     /// # Errors
-    /// Fails if `peer` is no address.
+    /// Fails if `peer` is not a valid address.
     pub fn new(
         peer: &str,
         config: &ClientConfig,
@@ -107,7 +109,7 @@ impl Connection {
     ) -> Result<Self> {
         let uri = |scheme: &str| {
             Uri::try_from(format!("{scheme}://{peer}"))
-                .map_err(|e| Error::invalid(format!("{peer:?} is not an address for gRPC: {e}")))
+                .map_err(|e| Error::invalid(format!("invalid gRPC address {peer:?}: {e}")))
         };
         let endpoint = Endpoint::from(uri("http")?)
             .connect_timeout(config.connect_timeout)
@@ -124,39 +126,40 @@ impl Connection {
         Ok(Self { channel, peer: peer.into(), config: Arc::new(config.clone()), limits })
     }
 
-    /// Returns the peer's address as it was given.
+    /// Returns the peer address as passed to [`Connection::new`].
     pub fn peer(&self) -> &str {
         &self.peer
     }
 
-    /// Awaits `answer` until `deadline`. The peer knows the deadline, too (see [`request`]).
+    /// Awaits `response` for at most `deadline`. [`request_with_deadline`] sends the same deadline to the
+    /// peer.
     async fn call<T>(
         &self,
         operation: &'static str,
         deadline: Duration,
-        answer: impl Future<Output = std::result::Result<T, Status>>,
+        response: impl Future<Output = std::result::Result<T, Status>>,
     ) -> Result<T> {
-        match tokio::time::timeout(deadline, answer).await {
+        match tokio::time::timeout(deadline, response).await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(status)) => Err(error::from_status(&status, &self.peer)),
             Err(_) => Err(Error::new(
                 Kind::Timeout,
-                format!("{operation}: no answer from {} within {deadline:?}", self.peer),
+                format!("{operation}: no response from {} within {deadline:?}", self.peer),
             )),
         }
     }
 }
 
-/// Creates a request with its deadline and, in a trace, the span that it belongs to.
-fn request<T>(message: T, deadline: Duration) -> Request<T> {
-    let mut request = endless(message);
+/// Creates a request that carries a deadline and the current trace context, if any.
+fn request_with_deadline<T>(message: T, deadline: Duration) -> Request<T> {
+    let mut request = request_without_deadline(message);
     request.set_timeout(deadline);
     request
 }
 
-/// Creates a request without a deadline, for a stream that ends when its reader drops it. The connection's keep-alive
-/// notices when the peer is gone.
-fn endless<T>(message: T) -> Request<T> {
+/// Creates a request for a stream that lasts until the client drops it. HTTP/2 keep-alive detects a dead
+/// peer.
+fn request_without_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(parent) = current_traceparent().and_then(|p| p.parse().ok()) {
         request.metadata_mut().insert(TRACEPARENT, parent);
@@ -164,22 +167,22 @@ fn endless<T>(message: T) -> Request<T> {
     request
 }
 
-/// The services that a process offers to other processes.
+/// The services that a process exposes over gRPC.
 #[derive(Clone, Default)]
 pub struct Services {
-    /// Accepts pushes.
+    /// Validates and replicates pushes.
     pub distributor: Option<Arc<dyn crate::Distributor>>,
-    /// Keeps what the table does not hold yet.
+    /// Buffers and serves unflushed entries.
     pub ingester: Option<Arc<dyn crate::Ingester>>,
     /// Runs tasks over blocks.
     pub querier: Option<Arc<dyn crate::Querier>>,
-    /// Answers queries.
+    /// Plans queries and merges their results.
     pub frontend: Option<Arc<dyn crate::QueryFrontend>>,
 }
 
 impl Services {
-    /// Returns the services as routes for [`skald_runtime::grpc::router`]. `name` is that of this process among the members:
-    /// calls for another ingester are refused.
+    /// Converts the services into routes for [`skald_runtime::grpc::router`]. `name` is the member name of
+    /// this process; calls addressed to a different ingester are rejected.
     pub fn into_routes(self, limits: MessageLimits, name: &str) -> Routes {
         let Self { distributor, ingester, querier, frontend } = self;
         let mut routes = Routes::builder();

@@ -1,4 +1,4 @@
-//! The service that keeps what the table does not hold yet.
+//! The ingester service, which buffers and serves entries until they are flushed to the table.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,96 +9,105 @@ use skald_model::{Batch, EntryHash, GroupVolume, PushStamp, Result, StreamId, Te
 use crate::patterns::{PatternSeries, PatternsTask};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
-    HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
+    IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask, VolumesTask,
 };
 
-/// A batch of one tenant for one ingester.
+/// One tenant's batch, addressed to one ingester.
 #[derive(Clone, Debug)]
 pub struct IngesterPush {
-    /// The tenant whose entries they are.
+    /// The tenant that owns the entries.
     pub tenant: TenantId,
-    /// The push that the batch is a part of, and when it came.
+    /// Identifies the push that the batch belongs to, and when it was received.
     pub stamp: PushStamp,
     /// The entries.
     pub batch: Arc<Batch>,
-    /// Write the entries to the table before answering, because there is no quorum of ingesters that could keep them.
+    /// Commit the entries to the table before responding, because no quorum of ingesters is available.
     pub write_through: bool,
 }
 
-/// The entries in an ingester's memory that a metric task reads.
+/// Selects the in-memory entries of an ingester that a metric task reads.
 #[derive(Clone, Debug)]
 pub struct MemorySource {
-    /// Only entries that the table does not hold at this version; −1 when there is no table.
+    /// Read only entries that are not in this table version; −1 if there is no table.
     pub version: i64,
-    /// Only entries up to this place in the ingester's log ([`HeldStreams::cut`]); `None` for all.
-    pub cut: Option<u64>,
-    /// Streams to leave out, because another source answers for them.
+    /// Read only entries up to this WAL position ([`IngesterStreams::read_lsn`]); `None` reads all.
+    pub read_lsn: Option<u64>,
+    /// Streams to skip, because another source serves them.
     pub skip: Arc<HashSet<StreamId>>,
-    /// Entries to leave out, because another source has them, too. Rarely any.
+    /// Entries to skip, because they are duplicated in another source. Usually empty.
     pub exclude: Arc<HashSet<(StreamId, EntryHash)>>,
 }
 
 impl MemorySource {
-    /// All entries that the table does not hold at `version`.
-    pub fn at(version: i64) -> Self {
-        Self { version, cut: None, skip: Arc::default(), exclude: Arc::default() }
+    /// Selects all entries that are not in the table at `version`.
+    pub fn at_version(version: i64) -> Self {
+        Self { version, read_lsn: None, skip: Arc::default(), exclude: Arc::default() }
     }
 }
 
 /// The streams that an ingester holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HeldStreams {
-    /// The place in the ingester's log up to which they were counted. Later tasks that name it see the same entries,
-    /// whatever is pushed in between.
-    pub cut: u64,
+pub struct IngesterStreams {
+    /// The WAL position up to which entries were counted. Later tasks that pass this LSN see the same
+    /// entries, regardless of concurrent pushes.
+    pub read_lsn: u64,
     /// The streams, sorted by labels.
-    pub streams: Vec<HeldStream>,
+    pub streams: Vec<StreamStats>,
 }
 
-/// The progress of an ingester with writing to tables.
+/// How far an ingester has flushed its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlushProgress {
-    /// Name of the ingester.
+    /// The name of the ingester.
     pub name: String,
-    /// The stamp of the oldest push of which the table does not hold everything; `None` when it holds all.
+    /// The stamp of the oldest push that is not fully flushed; `None` if everything is flushed.
     pub oldest_stamp: Option<i64>,
 }
 
-/// Stores entries durably and answers for them until the table does.
+/// Stores entries durably and serves them until they are flushed.
 ///
-/// Queries read a tenant's table at one version, which they name as `version` (−1 when there is no table), and ingesters
-/// answer for the entries that it lacks. `Kind::SnapshotTooOld` says that some of these are no longer in memory, because
-/// a newer version has them.
+/// A query reads the tenant's table at one `version` (−1 if there is no table), and ingesters serve the
+/// entries that are not in that version. Reads fail with `Kind::SnapshotTooOld` if some of those entries were
+/// flushed to a newer version and evicted from memory.
 #[async_trait]
 pub trait Ingester: Send + Sync + 'static {
-    /// Appends a batch. `Ok` means: on the write-ahead log, synced, and visible to queries; if the push is to be written
-    /// through, also that the table has it.
+    /// Appends a batch. `Ok` means that it is synced to the WAL and visible to queries. With write-through,
+    /// it is also committed to the table.
     ///
-    /// Entries outside the out-of-order window are refused with `Kind::InvalidArgument` after the others were
-    /// stored. Over its memory budget the ingester waits a moment and then says `Kind::LimitExceeded`. `Kind::Timeout` means
-    /// that the table did not get the entries in time; they are in memory and on the log.
+    /// # Errors
+    /// - `Kind::InvalidArgument` if entries are outside the out-of-order window. The other entries are
+    ///   stored.
+    /// - `Kind::LimitExceeded` if the ingester is still over its memory budget after briefly applying
+    ///   backpressure.
+    /// - `Kind::Timeout` if a write-through was not committed in time. The entries are in memory and in the
+    ///   WAL.
     async fn push(&self, push: IngesterPush) -> Result<()>;
 
     /// Returns the first entries of a log query.
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult>;
 
-    /// Returns the partial states of a metric query.
+    /// Returns the partial aggregates of a metric query.
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult>;
 
-    /// Returns the streams of which the ingester holds entries.
-    async fn streams(&self, task: StreamsTask, version: i64) -> Result<HeldStreams>;
+    /// Returns the matching streams that have entries in memory.
+    async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams>;
 
-    /// Returns the identities of entries up to a cut ([`HeldStreams::cut`]). `Kind::InvalidArgument` when they are too many
-    /// to be compared.
+    /// Returns the identities of entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), for deduplication.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if there are too many entries to compare.
     async fn identities(
         &self,
         task: IdentitiesTask,
         version: i64,
-        cut: u64,
+        read_lsn: u64,
     ) -> Result<Vec<(StreamId, EntryHash)>>;
 
-    /// Returns how much the streams hold, counted entry by entry, without those of `skip`, which are counted elsewhere.
-    /// `Kind::InvalidArgument` for an answer that is too large.
+    /// Returns the volume of the matching streams, counted entry by entry. Omits the streams in `skip`, which
+    /// another source counts.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if the result is too large.
     async fn volumes(
         &self,
         task: VolumesTask,
@@ -106,19 +115,22 @@ pub trait Ingester: Send + Sync + 'static {
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>>;
 
-    /// Returns how far the ingester is with writing to tables.
+    /// Returns how far the ingester has flushed its entries.
     async fn flush_progress(&self) -> Result<FlushProgress>;
 
-    /// Follows what is appended: once this has returned, every entry that becomes visible to queries and was not yet
-    /// is handed on, repeated pushes included. `Kind::InvalidArgument` when the tenant has as many tails as it may.
+    /// Subscribes to appended entries. Every entry that becomes visible to queries after this call returns is
+    /// delivered, including duplicates from retried pushes.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if the tenant has reached its limit of concurrent tails.
     async fn tail(&self, task: TailTask) -> Result<TailStream>;
 
-    /// Returns for each selected stream how often its lines were counted in patterns.
+    /// Returns, for each selected stream, the number of lines counted in patterns.
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>>;
 
     /// Returns the patterns of the selected streams, the most frequent first.
     async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>>;
 
-    /// Writes what is in memory now (of one tenant or of all) to the table and returns when it is committed.
+    /// Flushes the entries currently in memory, of one tenant or of all, and waits for the commit.
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()>;
 }

@@ -1,16 +1,32 @@
-//! The services of Skald as traits, their messages, and the two ways to call them.
+//! Skald's service traits, their request and response types, and their gRPC transport.
 //!
-//! A service is called through its trait, whether the other side is in this process (the service itself behind an
-//! `Arc`) or across the wire (a gRPC client that implements the same trait). So the single binary and the cluster
-//! run the same code path. Messages are the types of `skald-model` and the plain structs of this crate; generated
-//! protobuf types stay inside the adapters. Bodies of pushes move by reference in both cases.
+//! The main traits are [`Distributor`], [`Ingester`], [`Querier`] and [`QueryFrontend`]. Callers hold an
+//! `Arc<dyn Trait>`, which is either the service itself or a [`grpc`] client. A single process and a cluster
+//! therefore run the same code path. Requests and responses are plain Rust types; generated protobuf types
+//! are private to [`grpc`]. Push bodies are reference-counted buffers in both cases.
 //!
-//! This crate never looks into a query: it carries LogQL as text, and the selectors of streams as
-//! [`skald_model::Selector`].
+//! This crate implements no service and does not interpret queries. It carries LogQL as strings and stream
+//! selectors as [`skald_model::Selector`].
+//!
+//! # Examples
+//! ```no_run
+//! use std::sync::Arc;
+//!
+//! use skald_rpc::Ingester;
+//! use skald_rpc::grpc::{ClientConfig, Connection, IngesterClient};
+//! use skald_runtime::grpc::MessageLimits;
+//!
+//! async fn flush_remote_ingester() -> skald_rpc::Result<()> {
+//!     let config = ClientConfig::default();
+//!     let connection = Connection::new("10.0.0.7:9095", &config, MessageLimits::default(), None)?;
+//!     let ingester: Arc<dyn Ingester> = Arc::new(IngesterClient::new(connection, "ingester-0"));
+//!     ingester.flush(None).await
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 pub mod compaction;

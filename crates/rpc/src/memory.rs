@@ -1,10 +1,13 @@
-//! The budget of memory that the queries of one process share, and the most that one part of a query may reserve.
+//! Memory accounting for queries: a process-wide budget, with per-tenant and per-query limits.
 //!
-//! The parts of a query are the frontend's merge, and each task at a querier or an ingester. Each part reserves the memory
-//! that it takes in a [`QueryShare`]. If the budget is used up, a part waits in line (where nobody else waits for it) for as
-//! long as the configuration says, and is then refused with 429. An answer keeps its memory until its client has taken it; if
-//! others wait, the slowest clients lose their connections. The queries of one tenant never hold all of the budget, so that
-//! others can go on.
+//! The frontend's merge and each task on a querier or ingester account for their memory in a
+//! [`QueryReservation`].
+//!
+//! # Backpressure
+//! When the budget is exhausted, [`QueryReservation::resize`] queues for up to the configured wait and then
+//! fails with HTTP 429. A response holds its reservation until the client has read it, so the slowest clients
+//! are evicted while other queries wait. A tenant can hold at most 7/8 of the budget, so that it cannot
+//! starve other tenants.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -13,57 +16,58 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skald_model::{Error, QueryBounds, Result, TenantId};
 use skald_runtime::memory::{MemoryBudget, Reservation};
-use skald_runtime::patience::Patience;
+use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::units::format_bytes;
 
-/// Memory that a scan may take in one step without reserving it first.
-pub const STEP_BYTES: usize = 1 << 20;
-/// The part of the budget that is left to others by each tenant: one of so many.
-const LEFT_TO_OTHERS: usize = 8;
+/// Headroom that a scan reserves in advance, so that one step can allocate this much without growing its
+/// reservation.
+pub const SCAN_HEADROOM_BYTES: usize = 1 << 20;
+/// Each tenant must leave 1/N of the budget to other tenants.
+const TENANT_HEADROOM_DIVISOR: usize = 8;
 
-/// Settings of the memory of queries. They stand in the section `querier`.
+/// Query memory settings, from the `querier` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueryMemoryConfig {
-    /// Bytes of all queries together (`querier.query_memory_budget`).
+    /// The total budget of all queries, in bytes (`querier.query_memory_budget`).
     pub budget: u64,
-    /// Most bytes of one part of a query (`querier.query_memory_max`).
-    pub query_max: u64,
-    /// Longest time that a query waits for memory (`querier.query_memory_wait`).
+    /// The maximum size of one reservation, in bytes (`querier.max_query_memory`).
+    pub max_query_bytes: u64,
+    /// The maximum time that a query waits for memory (`querier.query_memory_wait`).
     pub wait: Duration,
-    /// Bounds of what the text of a query may cost.
+    /// Resource limits for compiling and evaluating a query expression.
     pub bounds: QueryBounds,
 }
 
 impl Default for QueryMemoryConfig {
     fn default() -> Self {
         let bounds = QueryBounds::default();
-        Self { budget: 256 << 20, query_max: 128 << 20, wait: Duration::from_secs(2), bounds }
+        Self { budget: 256 << 20, max_query_bytes: 128 << 20, wait: Duration::from_secs(2), bounds }
     }
 }
 
-/// The budget of memory for all queries of the process. Clones share it.
+/// The memory budget for all queries of the process. Clones share the budget.
 #[derive(Clone, Debug)]
 pub struct QueryMemory(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     budget: MemoryBudget,
-    query_max: usize,
+    max_query_bytes: usize,
     wait: Duration,
-    /// Knows the clients that answers wait for.
-    clients: Patience,
+    /// Clients with unsent responses, which are evicted under memory pressure if they are slow.
+    slow_clients: SlowClients,
     bounds: QueryBounds,
-    /// The budgets of tenants whose queries hold memory.
-    by_tenant: Mutex<HashMap<TenantId, Weak<MemoryBudget>>>,
+    /// The budgets of tenants with live reservations.
+    tenant_budgets: Mutex<HashMap<TenantId, Weak<MemoryBudget>>>,
 }
 
-/// The memory that one part of a query has reserved. Dropping it gives the memory back.
+/// Memory reserved by one task or merge of a query. Released on drop.
 #[derive(Debug)]
-pub struct QueryShare {
+pub struct QueryReservation {
     memory: QueryMemory,
-    held: Reservation,
-    /// The same bytes in the budget of the tenant.
-    of_tenant: Option<(Reservation, Arc<MemoryBudget>)>,
+    global: Reservation,
+    /// The same bytes, charged to the tenant's budget.
+    tenant: Option<(Reservation, Arc<MemoryBudget>)>,
 }
 
 impl Default for QueryMemory {
@@ -73,43 +77,50 @@ impl Default for QueryMemory {
 }
 
 impl QueryMemory {
-    /// Creates the budget that the settings allow.
+    /// Creates a budget from `config`.
     pub fn new(config: &QueryMemoryConfig) -> Self {
-        Self::with_clients(config, Patience::default())
+        Self::with_slow_clients(config, SlowClients::default())
     }
 
-    /// Creates the budget that the settings allow. `clients` are those that answers wait for.
-    pub fn with_clients(config: &QueryMemoryConfig, clients: Patience) -> Self {
+    /// Creates a budget that evicts clients tracked by `slow_clients` under memory pressure.
+    pub fn with_slow_clients(config: &QueryMemoryConfig, slow_clients: SlowClients) -> Self {
         let budget = MemoryBudget::new(config.budget as usize);
-        let query_max = (config.query_max as usize).min(tenant_max(&budget));
+        let max_query_bytes = (config.max_query_bytes as usize).min(max_tenant_bytes(&budget));
         let (wait, bounds) = (config.wait, config.bounds);
-        Self(Arc::new(Inner { budget, query_max, wait, clients, bounds, by_tenant: Mutex::default() }))
+        Self(Arc::new(Inner {
+            budget,
+            max_query_bytes,
+            wait,
+            slow_clients,
+            bounds,
+            tenant_budgets: Mutex::default(),
+        }))
     }
 
-    /// Returns the bounds of what the text of a query may cost.
+    /// Returns the resource limits for query expressions.
     pub fn bounds(&self) -> QueryBounds {
         self.0.bounds
     }
 
-    /// Returns an empty share for what belongs to no tenant.
-    pub fn share(&self) -> QueryShare {
-        QueryShare { memory: self.clone(), held: self.0.budget.reserve_none(), of_tenant: None }
+    /// Creates an empty reservation that is not charged to any tenant.
+    pub fn new_reservation(&self) -> QueryReservation {
+        QueryReservation { memory: self.clone(), global: self.0.budget.empty_reservation(), tenant: None }
     }
 
-    /// Returns an empty share for a query of `tenant`.
-    pub fn share_of(&self, tenant: &TenantId) -> QueryShare {
-        let mut by_tenant = self.0.by_tenant.lock();
-        let known = by_tenant.get(tenant).and_then(Weak::upgrade);
-        let budget = known.unwrap_or_else(|| {
-            by_tenant.retain(|_, budget| budget.strong_count() > 0);
-            let budget = Arc::new(MemoryBudget::new(tenant_max(&self.0.budget)));
-            by_tenant.insert(tenant.clone(), Arc::downgrade(&budget));
+    /// Creates an empty reservation that is also charged to `tenant`.
+    pub fn new_tenant_reservation(&self, tenant: &TenantId) -> QueryReservation {
+        let mut tenant_budgets = self.0.tenant_budgets.lock();
+        let existing = tenant_budgets.get(tenant).and_then(Weak::upgrade);
+        let budget = existing.unwrap_or_else(|| {
+            tenant_budgets.retain(|_, budget| budget.strong_count() > 0);
+            let budget = Arc::new(MemoryBudget::new(max_tenant_bytes(&self.0.budget)));
+            tenant_budgets.insert(tenant.clone(), Arc::downgrade(&budget));
             budget
         });
-        QueryShare { of_tenant: Some((budget.reserve_none(), budget)), ..self.share() }
+        QueryReservation { tenant: Some((budget.empty_reservation(), budget)), ..self.new_reservation() }
     }
 
-    /// Returns the bytes that all queries have reserved.
+    /// Returns the bytes reserved by all queries.
     pub fn used(&self) -> usize {
         self.0.budget.used()
     }
@@ -128,60 +139,63 @@ impl QueryMemory {
     }
 }
 
-/// Returns the most bytes that the queries of one tenant may hold.
-fn tenant_max(budget: &MemoryBudget) -> usize {
-    budget.total() - budget.total() / LEFT_TO_OTHERS
+/// Returns the maximum number of bytes that one tenant's queries may reserve.
+fn max_tenant_bytes(budget: &MemoryBudget) -> usize {
+    budget.total() - budget.total() / TENANT_HEADROOM_DIVISOR
 }
 
-impl QueryShare {
+impl QueryReservation {
     /// Returns the reserved bytes.
     pub fn bytes(&self) -> usize {
-        self.held.bytes()
+        self.global.bytes()
     }
 
-    /// Returns the bounds of what the text of the query may cost.
+    /// Returns the resource limits for query expressions.
     pub fn bounds(&self) -> QueryBounds {
         self.memory.bounds()
     }
 
-    /// Reserves more until the share has at least `bytes`. Does not wait.
+    /// Grows the reservation to at least `bytes`, without waiting.
     ///
     /// # Errors
-    /// `InvalidArgument` for more than one query may hold, `LimitExceeded` while others hold too much.
+    /// `InvalidArgument` if `bytes` exceeds the per-query limit, `LimitExceeded` if the global or tenant
+    /// budget is exhausted.
     pub fn grow_to(&mut self, bytes: usize) -> Result<()> {
-        self.check_max(bytes)?;
-        let fits = self.of_tenant.as_mut().is_none_or(|(held, _)| held.try_grow_to(bytes));
-        if !fits || !self.held.try_grow_to(bytes) {
-            self.memory.0.clients.send_latest_away();
+        self.check_query_limit(bytes)?;
+        let fits = self.tenant.as_mut().is_none_or(|(reservation, _)| reservation.try_grow_to(bytes));
+        if !fits || !self.global.try_grow_to(bytes) {
+            self.memory.0.slow_clients.evict_slowest();
             return Err(self.memory.out_of_memory());
         }
         Ok(())
     }
 
-    /// Reserves more or gives back until the share has exactly `bytes`. Waits in line if the budget is used up, so it must
-    /// not be called where others wait for the caller.
+    /// Grows or shrinks the reservation to exactly `bytes`. Queues if the budget is exhausted, so do not call
+    /// it while other tasks are blocked on the caller.
     ///
     /// # Errors
-    /// As [`Self::grow_to`], after the wait.
+    /// As for [`Self::grow_to`], but `LimitExceeded` is returned only after the wait times out.
     pub async fn resize(&mut self, bytes: usize) -> Result<()> {
-        self.check_max(bytes)?;
-        let Inner { clients, wait, .. } = &*self.memory.0;
-        for held in self.of_tenant.iter_mut().map(|(held, _)| held).chain([&mut self.held]) {
-            if bytes <= held.bytes() {
-                held.shrink_to(bytes);
-            } else if !clients.make_room(held, bytes, *wait).await {
+        self.check_query_limit(bytes)?;
+        let Inner { slow_clients, wait, .. } = &*self.memory.0;
+        for reservation in
+            self.tenant.iter_mut().map(|(reservation, _)| reservation).chain([&mut self.global])
+        {
+            if bytes <= reservation.bytes() {
+                reservation.shrink_to(bytes);
+            } else if !slow_clients.grow_with_eviction(reservation, bytes, *wait).await {
                 return Err(self.memory.out_of_memory());
             }
         }
         Ok(())
     }
 
-    fn check_max(&self, bytes: usize) -> Result<()> {
-        let query_max = self.memory.0.query_max;
-        if bytes > query_max {
+    fn check_query_limit(&self, bytes: usize) -> Result<()> {
+        let max_query_bytes = self.memory.0.max_query_bytes;
+        if bytes > max_query_bytes {
             return Err(Error::invalid(format!(
-                "the query needs {bytes} bytes of memory, more than the {query_max} that one query may hold (settings \
-                 querier.query_memory_max, querier.query_memory_budget); narrow its time range or its selector, or group \
+                "query needs {bytes} bytes of memory, exceeding the per-query limit of {max_query_bytes} (settings \
+                 querier.max_query_memory, querier.query_memory_budget); narrow the time range or the selector, or group \
                  by fewer labels"
             )));
         }
@@ -194,20 +208,20 @@ mod tests {
     use super::*;
     use skald_model::Kind;
 
-    fn memory(budget: u64, query_max: u64) -> QueryMemory {
+    fn memory(budget: u64, max_query_bytes: u64) -> QueryMemory {
         let wait = Duration::from_secs(3);
-        QueryMemory::new(&QueryMemoryConfig { budget, query_max, wait, ..QueryMemoryConfig::default() })
+        QueryMemory::new(&QueryMemoryConfig { budget, max_query_bytes, wait, ..QueryMemoryConfig::default() })
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waits_in_line_and_is_then_refused_naming_the_setting() {
+    async fn applies_backpressure_then_rejects() {
         let memory = memory(8000, 8000);
-        let (mut a, mut b) = (memory.share(), memory.share());
+        let (mut a, mut b) = (memory.new_reservation(), memory.new_reservation());
         a.grow_to(7000).unwrap();
         assert_eq!(b.grow_to(1200).unwrap_err().kind, Kind::LimitExceeded);
-        let refusal = b.resize(1200).await.unwrap_err();
-        assert_eq!((refusal.kind, refusal.retry_after), (Kind::LimitExceeded, Some(Duration::from_secs(3))));
-        assert!(refusal.message.contains("querier.query_memory_budget"), "{refusal}");
+        let error = b.resize(1200).await.unwrap_err();
+        assert_eq!((error.kind, error.retry_after), (Kind::LimitExceeded, Some(Duration::from_secs(3))));
+        assert!(error.message.contains("querier.query_memory_budget"), "{error}");
         let waiting = tokio::spawn(async move { b.resize(1200).await });
         tokio::task::yield_now().await;
         a.resize(100).await.unwrap();
@@ -217,52 +231,52 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_queries_of_one_tenant_leave_some_to_others() {
+    async fn tenant_cannot_exhaust_budget() {
         let memory = memory(8000, 8000);
         let (a, b) = (TenantId::new("a").unwrap(), TenantId::new("b").unwrap());
-        let mut all = [memory.share_of(&a), memory.share_of(&a)];
-        all[0].grow_to(5000).unwrap();
-        assert_eq!(all[1].resize(3000).await.unwrap_err().kind, Kind::LimitExceeded);
-        all[1].grow_to(1900).unwrap();
-        let mut other = memory.share_of(&b);
+        let mut reservations = [memory.new_tenant_reservation(&a), memory.new_tenant_reservation(&a)];
+        reservations[0].grow_to(5000).unwrap();
+        assert_eq!(reservations[1].resize(3000).await.unwrap_err().kind, Kind::LimitExceeded);
+        reservations[1].grow_to(1900).unwrap();
+        let mut other = memory.new_tenant_reservation(&b);
         other.resize(900).await.unwrap();
-        drop((all, other));
+        drop((reservations, other));
         assert_eq!(memory.used(), 0);
-        assert!(memory.share_of(&b).grow_to(7000).is_ok());
-        assert_eq!(memory.0.by_tenant.lock().len(), 1, "who holds nothing is forgotten");
+        assert!(memory.new_tenant_reservation(&b).grow_to(7000).is_ok());
+        assert_eq!(memory.0.tenant_budgets.lock().len(), 1, "unused tenant budgets are evicted");
     }
 
     #[tokio::test]
-    async fn more_than_one_query_may_hold_fails_at_once_naming_limit_and_setting() {
+    async fn rejects_reservation_over_query_limit() {
         let memory = memory(6400, 1000);
-        let mut share = memory.share();
-        share.grow_to(900).unwrap();
-        let error = share.grow_to(1001).unwrap_err();
+        let mut reservation = memory.new_reservation();
+        reservation.grow_to(900).unwrap();
+        let error = reservation.grow_to(1001).unwrap_err();
         assert_eq!(error.kind, Kind::InvalidArgument);
-        for part in ["1001", "1000", "querier.query_memory_max"] {
-            assert!(error.message.contains(part), "{error}");
+        for fragment in ["1001", "1000", "querier.max_query_memory"] {
+            assert!(error.message.contains(fragment), "{error}");
         }
-        assert_eq!(share.bytes(), 900);
+        assert_eq!(reservation.bytes(), 900);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_take_no_answer_make_room() {
-        let clients = Patience::default();
+    async fn evicts_slow_client_to_free_memory() {
+        let slow_clients = SlowClients::default();
         let config = QueryMemoryConfig {
             budget: 1024,
-            query_max: 1024,
+            max_query_bytes: 1024,
             wait: Duration::from_secs(3),
             ..QueryMemoryConfig::default()
         };
-        let memory = QueryMemory::with_clients(&config, clients.clone());
-        let mut answer = memory.share();
-        answer.grow_to(800).unwrap();
-        let go = skald_runtime::CancellationToken::new();
-        let client = clients.wait(go.clone());
+        let memory = QueryMemory::with_slow_clients(&config, slow_clients.clone());
+        let mut response = memory.new_reservation();
+        response.grow_to(800).unwrap();
+        let evicted = skald_runtime::CancellationToken::new();
+        let client = slow_clients.track(evicted.clone());
         tokio::spawn(async move {
-            go.cancelled().await;
-            drop((answer, client));
+            evicted.cancelled().await;
+            drop((response, client));
         });
-        memory.share().resize(500).await.unwrap();
+        memory.new_reservation().resize(500).await.unwrap();
     }
 }

@@ -1,60 +1,60 @@
-//! Patterns of lines with their numbers of lines over time.
+//! Request and response types for log patterns.
 
 use std::collections::BTreeMap;
 
 use skald_model::{Selector, StreamId, TenantId, TimeRange, Timestamp};
 
-/// Asks an ingester for patterns.
+/// A pattern request to an ingester.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatternsTask {
-    /// The tenant whose lines count.
+    /// The tenant to query.
     pub tenant: TenantId,
-    /// Only lines of streams that it matches count.
+    /// Only lines of matching streams are counted.
     pub selector: Selector,
-    /// Only lines of these times count.
+    /// Only lines in this range are counted.
     pub range: TimeRange,
-    /// Distance of samples in nanoseconds.
+    /// The interval between samples, in nanoseconds.
     pub step: i64,
-    /// Streams to leave out, because another replica has counted more of their lines.
+    /// Streams to skip, because another replica has counted more of their lines.
     pub exclude: Vec<StreamId>,
 }
 
-/// Asks a query frontend for patterns.
+/// A pattern request to a query frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatternsQuery {
-    /// The tenant, or several tenants, whose lines count.
+    /// The tenant or tenants to query.
     pub tenant: TenantId,
-    /// A query in LogQL, of which only the selector matters. Metric queries have no patterns.
+    /// A LogQL query, of which only the selector is used. Metric queries have no patterns.
     pub query: String,
-    /// First nanosecond.
+    /// Start of the range, in nanoseconds, inclusive.
     pub start: Timestamp,
-    /// First nanosecond after the range.
+    /// End of the range, in nanoseconds, exclusive.
     pub end: Timestamp,
-    /// Distance of samples in nanoseconds.
+    /// The interval between samples, in nanoseconds.
     pub step: i64,
 }
 
-/// A pattern with the number of its lines over time.
+/// A pattern and its line counts over time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatternSeries {
     /// The pattern, in the syntax of LogQL's pattern filter.
     pub pattern: String,
-    /// The level of the lines; `unknown` if they have none.
+    /// The log level of the lines; `unknown` if they have none.
     pub level: String,
-    /// `(time in seconds, lines)`, oldest first.
+    /// `(timestamp in seconds, line count)`, oldest first.
     pub samples: Vec<(i64, u64)>,
 }
 
 impl PatternSeries {
-    /// Most patterns of an answer, which has the most frequent ones.
-    pub const MAX: usize = 1000;
+    /// The maximum number of patterns in a response. The most frequent ones are kept.
+    pub const MAX_PATTERNS: usize = 1000;
 
-    /// Adds up the counts of several sources. Returns each pattern once, the most frequent first, and no more than
-    /// [`PatternSeries::MAX`].
-    pub fn join(all: impl IntoIterator<Item = PatternSeries>) -> Vec<PatternSeries> {
-        let mut joined: BTreeMap<(String, String), BTreeMap<i64, u64>> = BTreeMap::new();
-        for series in all {
-            let samples = joined.entry((series.pattern, series.level)).or_default();
+    /// Sums the counts of several sources by pattern and level. Returns at most
+    /// [`PatternSeries::MAX_PATTERNS`] series, most frequent first.
+    pub fn merge_all(sources: impl IntoIterator<Item = PatternSeries>) -> Vec<PatternSeries> {
+        let mut merged: BTreeMap<(String, String), BTreeMap<i64, u64>> = BTreeMap::new();
+        for series in sources {
+            let samples = merged.entry((series.pattern, series.level)).or_default();
             for (second, count) in series.samples {
                 *samples.entry(second).or_default() += count;
             }
@@ -64,9 +64,9 @@ impl PatternSeries {
             level,
             samples: samples.into_iter().collect(),
         };
-        let mut joined: Vec<_> = joined.into_iter().map(series).collect();
-        joined.sort_by_cached_key(|s| std::cmp::Reverse(s.samples.iter().map(|s| s.1).sum::<u64>()));
-        joined.truncate(Self::MAX);
-        joined
+        let mut merged: Vec<_> = merged.into_iter().map(series).collect();
+        merged.sort_by_cached_key(|s| std::cmp::Reverse(s.samples.iter().map(|s| s.1).sum::<u64>()));
+        merged.truncate(Self::MAX_PATTERNS);
+        merged
     }
 }

@@ -1,4 +1,4 @@
-//! The service that runs tasks over blocks.
+//! The querier service, which runs query tasks over blocks.
 
 use std::sync::Arc;
 
@@ -6,62 +6,63 @@ use async_trait::async_trait;
 use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId, Timestamp};
 
 use crate::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 
-/// A block with all that is needed to open it without asking the table.
+/// A reference to a block, with enough metadata to open it without reading the Delta log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BlockRef {
-    /// Path below the tenant's table.
+    /// The path, relative to the tenant's table.
     pub path: Arc<str>,
     /// Size of the file in bytes.
     pub size: u64,
-    /// Place in the file where the end of the block begins: one read from here on gets all that opening it takes.
-    pub tail_offset: u64,
-    /// Length of the count index, which ends at `tail_offset`; 0 if the block has none.
-    pub counts_bytes: u64,
-    /// Length of the head of the id filter, which ends where the count index begins; 0 if it does not lie there.
-    pub id_head_bytes: u64,
-    /// Length of the slices of the id filter, which end where its head begins.
-    pub id_slices_bytes: u64,
-    /// Time at which its first entry was received, seconds since the Unix epoch; 0 when nobody knows.
-    pub received_min: i64,
-    /// All delete requests up to this generation have been carried out on the block.
-    pub deletes: u64,
-    /// Time of its oldest entry.
+    /// The file offset of the footer. One read from here to the end of the file is enough to open the block.
+    pub footer_offset: u64,
+    /// Length of the count index, which ends at `footer_offset`; 0 if the block has none.
+    pub count_index_bytes: u64,
+    /// Length of the ID filter's header, which directly precedes the count index; 0 if it is not stored
+    /// there.
+    pub id_filter_header_bytes: u64,
+    /// Length of the ID filter's slices, which directly precede its header.
+    pub id_filter_slices_bytes: u64,
+    /// When the earliest entry was received, in seconds since the Unix epoch; 0 if unknown.
+    pub min_received: i64,
+    /// All delete requests up to this generation have been applied to the block.
+    pub delete_generation: u64,
+    /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
-    /// Time of its newest entry.
+    /// Timestamp of the newest entry.
     pub max_ts: Timestamp,
 }
 
-/// One of several equal shares of a tenant's streams, by their ids.
+/// One of `count` hash partitions of a tenant's streams, by stream ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
-    /// The number of this share, below `count`.
-    pub number: u32,
-    /// The number of shares, at least 1.
+    /// The index of this shard, less than `count`.
+    pub index: u32,
+    /// The number of shards, at least 1.
     pub count: u32,
 }
 
 impl Shard {
-    /// The only share: all streams.
-    pub const ALL: Self = Self { number: 0, count: 1 };
+    /// The single shard that contains all streams.
+    pub const ALL: Self = Self { index: 0, count: 1 };
 
-    /// Returns true if the stream belongs to this share.
-    pub fn has(self, stream: StreamId) -> bool {
-        stream.0 % u64::from(self.count) == u64::from(self.number)
+    /// Returns `true` if `stream` belongs to this shard.
+    pub fn contains(self, stream: StreamId) -> bool {
+        stream.0 % u64::from(self.count) == u64::from(self.index)
     }
 }
 
-/// Runs tasks over the blocks that come with them.
+/// Runs query tasks over the blocks that the caller specifies.
 #[async_trait]
 pub trait Querier: Send + Sync + 'static {
     /// Returns the first entries of a log query.
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult>;
 
-    /// Returns the partial states of a metric query over the streams of `shard`. An entry that several of the blocks hold
-    /// counts once.
+    /// Returns the partial aggregates of a metric query over the streams of `shard`. Entries are deduplicated
+    /// across `blocks`.
     async fn query_metric(
         &self,
         task: MetricTask,
@@ -69,20 +70,25 @@ pub trait Querier: Send + Sync + 'static {
         shard: Shard,
     ) -> Result<MetricResult>;
 
-    /// Returns the streams of the blocks, each once, with what the blocks hold of it taken together.
-    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<HeldStream>>;
+    /// Returns the distinct streams of the blocks, with their statistics merged across blocks.
+    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>>;
 
-    /// Returns the identities of entries. `Kind::InvalidArgument` when they are too many to be compared.
+    /// Returns the identities of entries, for deduplication.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if there are too many entries to compare.
     async fn identities(
         &self,
         task: IdentitiesTask,
         blocks: Vec<BlockRef>,
     ) -> Result<Vec<(StreamId, EntryHash)>>;
 
-    /// Returns how much the blocks hold, by their stream indexes alone. `Kind::InvalidArgument` for an answer that is too
-    /// large.
+    /// Returns the volume of the matching streams, computed from the blocks' stream indexes alone.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if the result is too large.
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>>;
 
-    /// Returns which fields of lines have columns in the blocks.
+    /// Returns the field columns of the blocks.
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns>;
 }

@@ -1,21 +1,20 @@
-//! The service that keeps and evaluates rules.
+//! The ruler service, which stores and evaluates rules.
 //!
-//! Rules and their state go over this interface as documents in YAML and JSON, because only people and programs outside of
-//! Skald read them.
+//! Rules and their state are passed as YAML and JSON documents, because only external clients consume them.
 
 use async_trait::async_trait;
 use skald_model::{Result, TenantId};
 
-/// The two kinds of rules.
+/// The type of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleKind {
-    /// A rule that finds alerts.
+    /// A rule that fires alerts.
     Alerting,
     /// A rule whose results are written as series.
     Recording,
 }
 
-/// Says which evaluated rules are asked for. An empty list asks for all.
+/// Filters the rules returned by [`Rules::group_states`]. An empty list matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleFilter {
     /// Only rules of this kind.
@@ -24,59 +23,59 @@ pub struct RuleFilter {
     pub names: Vec<String>,
     /// Only groups with one of these names.
     pub groups: Vec<String>,
-    /// Only groups of one of these namespaces.
+    /// Only groups in one of these namespaces.
     pub namespaces: Vec<String>,
-    /// Only rules whose labels one of these selectors matches.
+    /// Only rules whose labels match one of these selectors.
     pub selectors: Vec<String>,
-    /// Leaves out the alerts of the rules.
-    pub without_alerts: bool,
+    /// Omits each rule's alerts.
+    pub exclude_alerts: bool,
 }
 
-/// Says which stored groups are asked for.
+/// Filters the stored groups returned by [`Rules::groups`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupFilter {
-    /// Only those of this namespace.
+    /// Only groups in this namespace.
     pub namespace: Option<String>,
-    /// Only rules that have one of these labels. An empty list asks for all.
+    /// Only rules that have one of these labels. An empty list matches everything.
     pub labels: Vec<(String, String)>,
 }
 
-/// Keeps the rules of tenants, evaluates them, and tells what they found.
+/// Stores and evaluates the rules of all tenants, and reports their state.
 #[async_trait]
 pub trait Rules: Send + Sync + 'static {
-    /// Returns groups by namespace, in YAML.
+    /// Returns the stored groups by namespace, as YAML.
     ///
     /// # Errors
     /// `NotFound` if there are none.
     async fn groups(&self, tenant: &TenantId, filter: &GroupFilter) -> Result<String>;
 
-    /// Returns one group in YAML.
+    /// Returns one group as YAML.
     ///
     /// # Errors
     /// `NotFound` if it does not exist.
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<String>;
 
-    /// Stores a group, in place of one of the same name.
+    /// Creates a group, or replaces the group of the same name.
     ///
     /// # Errors
-    /// `InvalidArgument` if the text is no valid group, or if the tenant would have too many.
-    async fn set_group(&self, tenant: &TenantId, namespace: &str, text: &str) -> Result<()>;
+    /// `InvalidArgument` if `yaml` is not a valid group, or if the tenant would exceed its limits.
+    async fn set_group(&self, tenant: &TenantId, namespace: &str, yaml: &str) -> Result<()>;
 
-    /// Deletes a group, or a whole namespace.
+    /// Deletes a group, or the entire namespace if `group` is `None`.
     ///
     /// # Errors
     /// `NotFound` if it does not exist.
     async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()>;
 
-    /// Returns the groups that are evaluated, with the state of their rules, as a list in JSON.
+    /// Returns the groups under evaluation, with the state of their rules, as a JSON array.
     ///
     /// # Errors
-    /// Fails if a part of them cannot be read.
-    async fn evaluated(&self, tenant: &TenantId, filter: &RuleFilter) -> Result<String>;
+    /// Fails if the state of any group cannot be read.
+    async fn group_states(&self, tenant: &TenantId, filter: &RuleFilter) -> Result<String>;
 
-    /// Returns the pending and firing alerts as a list in JSON.
+    /// Returns the pending and firing alerts as a JSON array.
     ///
     /// # Errors
-    /// Fails if a part of them cannot be read.
+    /// Fails if the state of any group cannot be read.
     async fn alerts(&self, tenant: &TenantId) -> Result<String>;
 }

@@ -1,7 +1,7 @@
-//! The messages of live tails, and a bounded buffer between pushes and a reader that may be slow.
+//! Live tail messages, and a bounded buffer that decouples pushes from a slow reader.
 //!
-//! A tail is a stream of batches that ends when its reader drops it. Pushes never wait for a reader: entries for which its
-//! buffer has no room are dropped and counted, and the next batch tells the reader of them.
+//! A tail is a stream of batches that ends when the reader drops it. A reader never applies backpressure to
+//! pushes: when its buffer is full, entries are dropped, and the next batch reports them.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -14,176 +14,176 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use skald_model::{Error, Labels, LogEntry, Result, TenantId, Timestamp};
 
-/// Asks an ingester for the entries that it appends from now on.
+/// A request to an ingester for the entries that it appends from now on.
 #[derive(Clone, Debug)]
 pub struct TailTask {
-    /// The tenant whose entries are followed.
+    /// The tenant to tail.
     pub tenant: TenantId,
-    /// The log query as LogQL text.
+    /// The LogQL log query.
     pub query: Arc<str>,
 }
 
-/// Asks a query frontend to follow a log query.
+/// A request to a query frontend to tail a log query.
 #[derive(Clone, Debug)]
 pub struct TailQuery {
-    /// The tenant whose entries are followed.
+    /// The tenant to tail.
     pub tenant: TenantId,
-    /// The log query in LogQL.
+    /// The LogQL log query.
     pub query: String,
-    /// The tail begins with older entries, from this time on.
+    /// The tail first returns existing entries from this timestamp on.
     pub start: Timestamp,
-    /// Most of these older entries.
+    /// The maximum number of existing entries to return.
     pub limit: usize,
-    /// Time for which entries are held back, so that those that arrive late come in order.
+    /// How long entries are buffered, so that late arrivals are delivered in order.
     pub delay: Duration,
 }
 
-/// An entry that was dropped because its reader is slow.
+/// An entry that was dropped because the reader was too slow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedEntry {
-    /// Time of the entry.
+    /// The timestamp of the entry.
     pub timestamp: Timestamp,
     /// The labels of its stream.
     pub labels: Labels,
 }
 
-/// The entries that were dropped because their reader is slow.
+/// A summary of the entries that were dropped because the reader was too slow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DroppedEntries {
     /// Number of dropped entries.
-    pub entries: u64,
-    /// The first few of them.
-    pub listed: Vec<DroppedEntry>,
+    pub count: u64,
+    /// The first [`Self::MAX_SAMPLES`] dropped entries.
+    pub samples: Vec<DroppedEntry>,
 }
 
 impl DroppedEntries {
-    /// Most dropped entries that are listed one by one, as in Loki.
-    pub const LISTED_MAX: usize = 10;
+    /// The maximum number of dropped entries that are reported individually, as in Loki.
+    pub const MAX_SAMPLES: usize = 10;
 
-    /// Adds a dropped entry.
+    /// Records a dropped entry.
     pub fn add(&mut self, timestamp: Timestamp, labels: &Labels) {
-        self.entries += 1;
-        if self.listed.len() < Self::LISTED_MAX {
-            self.listed.push(DroppedEntry { timestamp, labels: labels.clone() });
+        self.count += 1;
+        if self.samples.len() < Self::MAX_SAMPLES {
+            self.samples.push(DroppedEntry { timestamp, labels: labels.clone() });
         }
     }
 
-    /// Adds the entries that were dropped elsewhere.
+    /// Merges `other` into this summary.
     pub fn merge(&mut self, other: DroppedEntries) {
-        self.entries += other.entries;
-        self.listed.extend(other.listed);
-        self.listed.truncate(Self::LISTED_MAX);
+        self.count += other.count;
+        self.samples.extend(other.samples);
+        self.samples.truncate(Self::MAX_SAMPLES);
     }
 
-    /// Returns true if no entry was dropped.
+    /// Returns `true` if no entry was dropped.
     pub fn is_empty(&self) -> bool {
-        self.entries == 0
+        self.count == 0
     }
 }
 
 /// The next entries of a tail.
 #[derive(Clone, Debug, Default)]
 pub struct TailBatch {
-    /// Entries, each once. Later batches may have older entries.
+    /// The entries, without duplicates. Later batches may contain older entries.
     pub entries: Vec<LogEntry>,
-    /// Entries that were dropped since the batch before.
+    /// Entries dropped since the previous batch.
     pub dropped: DroppedEntries,
 }
 
-/// The batches of a tail. An error is the last item. Dropping the stream ends the tail in all processes and frees its
-/// memory.
+/// A stream of tail batches. An error ends the stream. Dropping the stream cancels the tail in all processes
+/// and frees its memory.
 pub type TailStream = BoxStream<'static, Result<TailBatch>>;
 
-/// Most entries of a batch, and about the most bytes of them.
-const BATCH_ENTRIES_MAX: usize = 1000;
-const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Batch size limits. The byte limit may be exceeded by one entry.
+const MAX_BATCH_ENTRIES: usize = 1000;
+const MAX_BATCH_BYTES: usize = 512 << 10;
 
-/// About the bytes that an entry takes besides its line and labels.
-const ENTRY_BYTES: usize = size_of::<LogEntry>() + 64;
+/// The approximate memory usage of an entry, excluding its line and labels.
+const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
-/// Creates a buffer for entries on their way to one reader. It takes at most `bytes_max` bytes, or one larger entry.
-pub fn buffer(bytes_max: usize) -> (TailWriter, TailReader) {
+/// Creates a single-reader buffer that holds at most `max_bytes` bytes, or one oversized entry.
+pub fn buffer(max_bytes: usize) -> (TailWriter, TailReader) {
     let state = State {
         entries: VecDeque::new(),
         bytes: 0,
         dropped: DroppedEntries::default(),
-        end: None,
+        closed: None,
         waker: None,
     };
-    let shared = Arc::new(Shared { state: Mutex::new(state), bytes_max });
+    let shared = Arc::new(Shared { state: Mutex::new(state), max_bytes });
     (TailWriter(shared.clone()), TailReader(shared))
 }
 
 struct Shared {
     state: Mutex<State>,
-    bytes_max: usize,
+    max_bytes: usize,
 }
 
 struct State {
     entries: VecDeque<LogEntry>,
     bytes: usize,
     dropped: DroppedEntries,
-    /// Set when the writer has gone, with or without an error.
-    end: Option<Option<Error>>,
+    /// Set when the writer closes the buffer, with its error if it failed.
+    closed: Option<Option<Error>>,
     waker: Option<Waker>,
 }
 
-/// The writing side of a buffer, which never waits. Dropping it ends the stream after the entries that are in the buffer.
+/// The non-blocking write half of a tail buffer. Dropping it ends the stream once the buffer is drained.
 pub struct TailWriter(Arc<Shared>);
 
-/// The reading side of a buffer: a stream of the entries that came since the last poll.
+/// The read half of a tail buffer, which yields the buffered entries in batches.
 pub struct TailReader(Arc<Shared>);
 
-/// Returns the bytes that an entry takes in a buffer.
-pub fn weight(entry: &LogEntry) -> usize {
+/// Returns the approximate memory usage of a buffered entry, in bytes.
+pub fn entry_bytes(entry: &LogEntry) -> usize {
     let labels = &entry.labels;
     let labels = labels.stream.packed().len()
         + labels.structured_metadata.packed().len()
         + labels.parsed.packed().len();
-    ENTRY_BYTES + entry.line.len() + labels
+    ENTRY_OVERHEAD_BYTES + entry.line.len() + labels
 }
 
 impl TailWriter {
-    /// Adds entries as long as there is room, and returns the number of those that were dropped.
+    /// Buffers the entries that fit and drops the rest. Returns the number of dropped entries.
     pub fn write(&self, entries: impl IntoIterator<Item = LogEntry>) -> u64 {
         let mut state = self.0.state.lock();
-        let before = state.dropped.entries;
+        let before = state.dropped.count;
         for entry in entries {
-            let bytes = weight(&entry);
-            if state.bytes + bytes > self.0.bytes_max && !state.entries.is_empty() {
+            let bytes = entry_bytes(&entry);
+            if state.bytes + bytes > self.0.max_bytes && !state.entries.is_empty() {
                 state.dropped.add(entry.timestamp, &entry.labels.stream);
                 continue;
             }
             state.bytes += bytes;
             state.entries.push_back(entry);
         }
-        let dropped = state.dropped.entries - before;
+        let dropped = state.dropped.count - before;
         state.wake();
         dropped
     }
 
-    /// Tells the reader of entries that were dropped elsewhere.
+    /// Reports entries that were dropped upstream to the reader.
     pub fn add_dropped(&self, dropped: DroppedEntries) {
         let mut state = self.0.state.lock();
         state.dropped.merge(dropped);
         state.wake();
     }
 
-    /// Returns true as long as somebody may read what is written.
+    /// Returns `true` until the reader is dropped.
     pub fn has_reader(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 
     /// Ends the stream with an error.
     pub fn fail(self, error: Error) {
-        self.0.state.lock().end = Some(Some(error));
+        self.0.state.lock().closed = Some(Some(error));
     }
 }
 
 impl Drop for TailWriter {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.end.get_or_insert(None);
+        state.closed.get_or_insert(None);
         state.wake();
     }
 }
@@ -195,18 +195,18 @@ impl State {
         }
     }
 
-    fn take(&mut self) -> Option<TailBatch> {
+    fn take_batch(&mut self) -> Option<TailBatch> {
         if self.entries.is_empty() && self.dropped.is_empty() {
             return None;
         }
         let mut batch = TailBatch { entries: Vec::new(), dropped: std::mem::take(&mut self.dropped) };
-        let mut taken = 0;
-        while taken < BATCH_BYTES_MAX && batch.entries.len() < BATCH_ENTRIES_MAX {
+        let mut batch_bytes = 0;
+        while batch_bytes < MAX_BATCH_BYTES && batch.entries.len() < MAX_BATCH_ENTRIES {
             let Some(entry) = self.entries.pop_front() else { break };
-            taken += weight(&entry);
+            batch_bytes += entry_bytes(&entry);
             batch.entries.push(entry);
         }
-        self.bytes -= taken;
+        self.bytes -= batch_bytes;
         Some(batch)
     }
 }
@@ -216,11 +216,11 @@ impl Stream for TailReader {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut state = self.0.state.lock();
-        if let Some(batch) = state.take() {
+        if let Some(batch) = state.take_batch() {
             return Poll::Ready(Some(Ok(batch)));
         }
-        match &mut state.end {
-            Some(end) => Poll::Ready(end.take().map(Err)),
+        match &mut state.closed {
+            Some(error) => Poll::Ready(error.take().map(Err)),
             None => {
                 state.waker = Some(cx.waker().clone());
                 Poll::Pending
@@ -243,7 +243,7 @@ mod tests {
         };
         LogEntry {
             timestamp,
-            identity: EntryHash::of(timestamp, line.as_bytes(), LabelsRef::EMPTY),
+            identity: EntryHash::new(timestamp, line.as_bytes(), LabelsRef::EMPTY),
             line: line.into(),
             labels: Arc::new(labels),
             stream: StreamId(1),
@@ -251,35 +251,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_is_told_what_was_dropped_and_the_buffer_stays_small() {
-        let (writer, mut reader) = buffer(3 * weight(&entry(0, "x")));
+    async fn drops_and_reports_entries_when_full() {
+        let (writer, mut reader) = buffer(3 * entry_bytes(&entry(0, "x")));
         assert_eq!(writer.write((0..3).map(|t| entry(t, "x"))), 0);
         assert_eq!(writer.write((3..23).map(|t| entry(t, "x"))), 20);
-        writer.add_dropped(DroppedEntries { entries: 5, listed: vec![] });
+        writer.add_dropped(DroppedEntries { count: 5, samples: vec![] });
         let batch = reader.next().await.unwrap().unwrap();
         assert_eq!(batch.entries.iter().map(|e| e.timestamp).collect::<Vec<_>>(), [0, 1, 2]);
-        assert_eq!((batch.dropped.entries, batch.dropped.listed.len()), (25, DroppedEntries::LISTED_MAX));
-        assert_eq!(batch.dropped.listed[0].timestamp, 3);
-        assert!(reader.next().now_or_never().is_none(), "nothing more is there");
-        assert_eq!(writer.write([entry(30, "x")]), 0, "there is room again");
+        assert_eq!((batch.dropped.count, batch.dropped.samples.len()), (25, DroppedEntries::MAX_SAMPLES));
+        assert_eq!(batch.dropped.samples[0].timestamp, 3);
+        assert!(reader.next().now_or_never().is_none(), "buffer should be empty");
+        assert_eq!(writer.write([entry(30, "x")]), 0, "buffer should have capacity again");
         let batch = reader.next().await.unwrap().unwrap();
         assert!(batch.entries.len() == 1 && batch.dropped.is_empty());
     }
 
     #[tokio::test]
-    async fn an_entry_larger_than_the_buffer_passes_alone() {
+    async fn empty_buffer_accepts_oversized_entry() {
         let (writer, mut reader) = buffer(1);
         assert_eq!(writer.write([entry(0, "large"), entry(1, "lost")]), 1);
         assert_eq!(reader.next().await.unwrap().unwrap().entries.len(), 1);
     }
 
     #[tokio::test]
-    async fn what_was_written_is_read_before_the_end() {
+    async fn drains_buffer_before_closing() {
         let (writer, reader) = buffer(1000);
         writer.write([entry(0, "x")]);
         writer.fail(Error::unavailable("gone"));
-        let all: Vec<_> = reader.collect().await;
-        assert!(all.len() == 2 && all[0].is_ok() && all[1].is_err());
+        let items: Vec<_> = reader.collect().await;
+        assert!(items.len() == 2 && items[0].is_ok() && items[1].is_err());
         let (writer, mut reader) = buffer(1000);
         let waiting = tokio::spawn(async move { reader.next().await.is_none() });
         tokio::task::yield_now().await;

@@ -1,7 +1,7 @@
-//! Tasks: the parts of a query that queriers and ingesters work on.
+//! Query tasks: the units of work that queriers and ingesters execute.
 //!
-//! Both services take the same tasks. What a service reads for one comes beside it: a querier is told which blocks
-//! ([`crate::Querier`]), an ingester at which version of the table, and what to leave out ([`crate::Ingester`]).
+//! Both services accept the same tasks, and take the data source as a separate argument. A [`crate::Querier`]
+//! gets a list of blocks. An [`crate::Ingester`] gets a table version and the streams or entries to skip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,47 +12,47 @@ use skald_model::{
     TenantId, TimeRange, Timestamp, VolumeSpec,
 };
 
-/// Finds the first entries of a log query.
+/// Finds the first `limit` entries of a log query.
 #[derive(Clone, Debug)]
 pub struct LogTask {
-    /// The tenant whose entries are read.
+    /// The tenant to query.
     pub tenant: TenantId,
-    /// The log query as LogQL text.
+    /// The LogQL log query.
     pub query: Arc<str>,
-    /// Only entries inside this range count.
+    /// The time range to scan.
     pub range: TimeRange,
-    /// Decides which end of the range comes first.
+    /// The sort order of the entries.
     pub direction: Direction,
-    /// Most entries of the answer: the first in `direction`.
+    /// The maximum number of entries to return.
     pub limit: usize,
-    /// Raw bytes of lines that the task may read; over it the task fails naming `max_query_bytes_read`.
+    /// The maximum uncompressed line bytes to read. Exceeding it fails the task with a `max_query_bytes_read`
+    /// error.
     pub max_bytes: u64,
-    /// Entries that the query must not see; `None` if there are none.
+    /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
 }
 
-/// The answer to a [`LogTask`].
+/// The result of a [`LogTask`].
 #[derive(Clone, Debug, Default)]
 pub struct LogResult {
-    /// The first `limit` entries in the task's direction. Copies of one entry that the service has in several places are
-    /// joined.
+    /// The first `limit` entries in the task's direction, deduplicated.
     pub entries: Vec<LogEntry>,
-    /// The cost of the task.
+    /// Execution statistics.
     pub stats: QueryStats,
 }
 
-/// The fields of lines that have columns in some blocks.
+/// The fields that have field columns in a set of blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldColumns {
     /// The number of entries in the blocks.
     pub entries: u64,
-    /// For each field that has a column the number of entries in the blocks that have one.
+    /// For each field, the total number of entries in the blocks that have a column for it.
     pub fields: BTreeMap<String, u64>,
 }
 
 impl FieldColumns {
-    /// Adds those of other blocks.
-    pub fn add(&mut self, other: Self) {
+    /// Merges in the field columns of other blocks.
+    pub fn merge(&mut self, other: Self) {
         self.entries += other.entries;
         for (name, entries) in other.fields {
             *self.fields.entry(name).or_default() += entries;
@@ -60,141 +60,143 @@ impl FieldColumns {
     }
 }
 
-/// Computes partial states of a metric query's range aggregations.
+/// Computes partial aggregates for the range aggregations of a metric query.
 #[derive(Clone, Debug)]
 pub struct MetricTask {
-    /// The tenant whose entries are read.
+    /// The tenant to query.
     pub tenant: TenantId,
-    /// The metric query as LogQL text.
+    /// The LogQL metric query.
     pub query: Arc<str>,
-    /// First evaluation time, nanoseconds.
+    /// The first evaluation time, in nanoseconds.
     pub start: i64,
-    /// Last evaluation time, nanoseconds, inclusive.
+    /// The last evaluation time, in nanoseconds, inclusive.
     pub end: i64,
-    /// Distance of evaluation times in nanoseconds; 0 for an instant query (`start == end`).
+    /// The evaluation step, in nanoseconds; 0 for an instant query (`start == end`).
     pub step: i64,
-    /// Raw bytes of lines that the task may read; over it the task fails naming `max_query_bytes_read`.
+    /// The maximum uncompressed line bytes to read. Exceeding it fails the task with a `max_query_bytes_read`
+    /// error.
     pub max_bytes: u64,
-    /// Entries that the query must not see; `None` if there are none.
+    /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
 }
 
-/// The answer to a [`MetricTask`]: partial states, to be merged with those of other tasks.
+/// The result of a [`MetricTask`]: partial aggregates, to be merged with those of other tasks.
 #[derive(Clone, Debug, Default)]
 pub struct MetricResult {
-    /// For each range aggregation, in the query's order, the length of its state (u32, little endian) and the state in
-    /// the encoding of `skald-logql`; the length is 0 where no stream matched.
+    /// One partial aggregate per range aggregation, in query order. Each is a little-endian `u32` length
+    /// followed by the `skald-logql` encoding. The length is 0 if no stream matched.
     pub partials: bytes::Bytes,
-    /// The cost of the task.
+    /// Execution statistics.
     pub stats: QueryStats,
 }
 
 impl MetricResult {
-    /// Puts the states of the range aggregations together. A state is empty where no stream matched.
-    pub fn pack(states: &[Vec<u8>]) -> bytes::Bytes {
-        let mut out = Vec::with_capacity(states.iter().map(|s| s.len() + 4).sum());
-        for s in states {
+    /// Encodes partial aggregates in the format of [`MetricResult::partials`].
+    pub fn pack(aggregates: &[Vec<u8>]) -> bytes::Bytes {
+        let mut out = Vec::with_capacity(aggregates.iter().map(|s| s.len() + 4).sum());
+        for s in aggregates {
             out.extend_from_slice(&(s.len() as u32).to_le_bytes());
             out.extend_from_slice(s);
         }
         out.into()
     }
 
-    /// Returns the states that [`MetricResult::pack`] put together; `None` if the bytes are not well formed.
+    /// Decodes the output of [`MetricResult::pack`]. Returns `None` if it is malformed.
     pub fn unpack(partials: &[u8]) -> Option<Vec<&[u8]>> {
-        let (mut rest, mut states) = (partials, Vec::new());
+        let (mut rest, mut aggregates) = (partials, Vec::new());
         while !rest.is_empty() {
             let (len, after) = rest.split_first_chunk::<4>()?;
-            let (state, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-            states.push(state);
+            let (aggregate, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+            aggregates.push(aggregate);
             rest = after;
         }
-        Some(states)
+        Some(aggregates)
     }
 }
 
-/// Finds streams.
+/// Lists the streams that match a set of selectors.
 #[derive(Clone, Debug)]
 pub struct StreamsTask {
-    /// The tenant whose streams are looked for.
+    /// The tenant to query.
     pub tenant: TenantId,
-    /// Only streams with entries inside this range are found.
+    /// Only streams with entries in this range are returned.
     pub range: TimeRange,
-    /// Only streams that one of these selectors matches are found; without selectors, all.
+    /// Stream selectors, combined with OR. An empty list matches all streams.
     pub selectors: Arc<[Selector]>,
-    /// Entries that the query must not see; `None` if there are none. Streams of which nothing is left are not found.
+    /// Delete and retention rules to apply; `None` if there are none. Streams with no remaining entries are
+    /// omitted.
     pub removals: Option<Arc<RemovalSpec>>,
 }
 
 impl StreamsTask {
-    /// Returns true if the task is about a stream with these labels.
-    pub fn selects(&self, labels: LabelsRef<'_>) -> bool {
+    /// Returns `true` if the task selects a stream with these labels.
+    pub fn matches(&self, labels: LabelsRef<'_>) -> bool {
         self.selectors.is_empty() || self.selectors.iter().any(|s| s.matches(labels))
     }
 }
 
-/// Counts how much the streams of a [`StreamsTask`] hold.
+/// Computes the volume of the streams that a [`StreamsTask`] selects.
 #[derive(Clone, Debug)]
 pub struct VolumesTask {
-    /// The streams and the range of time.
+    /// The streams and time range to count.
     pub streams: StreamsTask,
-    /// The groups and steps to count by.
+    /// The grouping and step.
     pub spec: VolumeSpec,
 }
 
-/// Collects the identities of entries, to find copies that several sources hold.
+/// Collects entry identities, for deduplication across sources.
 #[derive(Clone, Debug)]
 pub struct IdentitiesTask {
-    /// The tenant whose entries are compared.
+    /// The tenant to query.
     pub tenant: TenantId,
-    /// Only entries inside this range are compared.
+    /// Only entries in this range are collected.
     pub range: TimeRange,
-    /// Only entries of these streams are compared.
+    /// Only entries of these streams are collected.
     pub streams: Vec<StreamId>,
-    /// Entries that the query must not see; `None` if there are none.
+    /// Delete and retention rules to apply; `None` if there are none.
     pub removals: Option<Arc<RemovalSpec>>,
 }
 
-/// Most entries whose identities one task collects or compares.
-pub const IDENTITIES_MAX: usize = 2_000_000;
+/// The maximum number of entry identities that one task collects or compares.
+pub const MAX_IDENTITIES: usize = 2_000_000;
 
-/// Checks that no more than `max` entries are compared by identity.
+/// Checks that at most `max` entries need deduplication by identity.
 ///
 /// # Errors
-/// `Kind::InvalidArgument`, in words for whoever asked the query.
-pub fn check_identities(count: usize, max: usize) -> Result<()> {
+/// `Kind::InvalidArgument`, with a message for the user, if `count` exceeds `max`.
+pub fn check_identity_limit(count: usize, max: usize) -> Result<()> {
     if count <= max {
         return Ok(());
     }
     Err(skald_model::Error::invalid(format!(
-        "more than {max} entries of the same streams and times lie in several places and would have to be compared; narrow \
-         the query's time range or its selector, or wait until they are flushed and compacted"
+        "more than {max} entries overlap across ingesters or blocks and would need deduplication; narrow the time range or \
+         the selector, or wait until they are flushed and compacted"
     )))
 }
 
-/// A stream and how much of it a source holds. Sources are ingesters and blocks.
+/// A stream and the statistics of its entries in one source (an ingester or a set of blocks).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldStream {
-    /// Identity.
+pub struct StreamStats {
+    /// The stream ID.
     pub id: StreamId,
-    /// Labels.
+    /// The stream labels.
     pub labels: Labels,
-    /// Time of the oldest entry.
+    /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,
-    /// Time of the newest entry.
+    /// Timestamp of the newest entry.
     pub max_ts: Timestamp,
     /// Number of entries.
     pub entries: u64,
-    /// Raw bytes of their lines.
+    /// Uncompressed size of the lines, in bytes.
     pub bytes: u64,
-    /// Digest of all entries that the source holds of the stream, also of those outside of the task's range. Two sources
-    /// with equal digests hold the same. Empty from a source that does not compute it.
+    /// Digest of all of the stream's entries in the source, including those outside the task's range. Sources
+    /// with equal digests hold the same entries. Empty if the source does not compute it.
     pub digest: Digest,
 }
 
-impl HeldStream {
-    /// Adds what another source holds of the same stream.
-    pub fn merge(&mut self, other: &HeldStream) {
+impl StreamStats {
+    /// Merges in the statistics of the same stream from another source.
+    pub fn merge(&mut self, other: &StreamStats) {
         self.min_ts = self.min_ts.min(other.min_ts);
         self.max_ts = self.max_ts.max(other.max_ts);
         self.entries += other.entries;
@@ -202,19 +204,19 @@ impl HeldStream {
         self.digest.merge(&other.digest);
     }
 
-    /// Joins streams of several sources: each once, sorted by labels.
-    pub fn join(streams: impl IntoIterator<Item = HeldStream>) -> Vec<HeldStream> {
-        let mut by_labels: FxHashMap<Labels, HeldStream> = FxHashMap::default();
+    /// Merges the streams of several sources into one item per label set, sorted by labels.
+    pub fn merge_all(streams: impl IntoIterator<Item = StreamStats>) -> Vec<StreamStats> {
+        let mut by_labels: FxHashMap<Labels, StreamStats> = FxHashMap::default();
         for s in streams {
             match by_labels.get_mut(&s.labels) {
-                Some(known) => known.merge(&s),
+                Some(existing) => existing.merge(&s),
                 None => {
                     by_labels.insert(s.labels.clone(), s);
                 }
             }
         }
-        let mut joined: Vec<HeldStream> = by_labels.into_values().collect();
-        joined.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
-        joined
+        let mut merged: Vec<StreamStats> = by_labels.into_values().collect();
+        merged.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        merged
     }
 }

@@ -1,7 +1,7 @@
-//! A call whose caller goes away ends on the other side, too.
+//! Cancellation propagates over gRPC: dropping a call cancels it on the server.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use skald_rpc::Querier;
 use skald_rpc::grpc::{ClientConfig, Connection, QuerierClient, Services};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_runtime::CancellationToken;
@@ -21,55 +21,55 @@ use skald_runtime::grpc::MessageLimits;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use tokio::sync::mpsc;
 
-/// Says when a question came, and when its work was dropped; never answers.
-struct Endless(mpsc::UnboundedSender<&'static str>);
+/// A querier that never responds. It reports when a request starts and when its future is dropped.
+struct HangingQuerier(mpsc::UnboundedSender<&'static str>);
 
-struct Dropped(mpsc::UnboundedSender<&'static str>);
+struct DropNotifier(mpsc::UnboundedSender<&'static str>);
 
-impl Drop for Dropped {
+impl Drop for DropNotifier {
     fn drop(&mut self) {
         let _ = self.0.send("dropped");
     }
 }
 
-impl Endless {
-    async fn work<T>(&self) -> T {
-        let _dropped = Dropped(self.0.clone());
-        self.0.send("asked").unwrap();
+impl HangingQuerier {
+    async fn hang<T>(&self) -> T {
+        let _notifier = DropNotifier(self.0.clone());
+        self.0.send("started").unwrap();
         std::future::pending().await
     }
 }
 
 #[async_trait]
-impl Querier for Endless {
+impl Querier for HangingQuerier {
     async fn query_logs(&self, _: LogTask, _: Vec<BlockRef>) -> Result<LogResult> {
-        self.work().await
+        self.hang().await
     }
     async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Shard) -> Result<MetricResult> {
-        self.work().await
+        self.hang().await
     }
-    async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<HeldStream>> {
-        self.work().await
+    async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
+        self.hang().await
     }
     async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.work().await
+        self.hang().await
     }
     async fn volumes(&self, _: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        self.work().await
+        self.hang().await
     }
     async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumns> {
-        self.work().await
+        self.hang().await
     }
 }
 
 #[tokio::test]
-async fn a_task_whose_caller_goes_away_ends_at_the_querier() {
-    let (said, mut heard) = mpsc::unbounded_channel();
+async fn dropping_call_cancels_querier_task() {
+    let (events_tx, mut events_rx) = mpsc::unbounded_channel();
     let server = Server::bind("grpc", "127.0.0.1", 0, "server.grpc_listen_port").await.unwrap();
     let peer = server.address().to_string();
     let connection =
         Connection::new(&peer, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
-    let services = Services { querier: Some(Arc::new(Endless(said))), ..Services::default() };
+    let services = Services { querier: Some(Arc::new(HangingQuerier(events_tx))), ..Services::default() };
     let router = skald_runtime::grpc::router(services.into_routes(MessageLimits::default(), "i"));
     let metrics = ServerMetrics::new(&Registry::new()).unwrap();
     let stop = CancellationToken::new();
@@ -88,9 +88,9 @@ async fn a_task_whose_caller_goes_away_ends_at_the_querier() {
     };
     let call = client.query_metric(task, Vec::new(), Shard::ALL);
     tokio::select! {
-        answer = call => panic!("{answer:?}"),
-        said = heard.recv() => assert_eq!(said, Some("asked")),
+        response = call => panic!("{response:?}"),
+        event = events_rx.recv() => assert_eq!(event, Some("started")),
     }
-    // The call was dropped with the select.
-    assert_eq!(heard.recv().await, Some("dropped"));
+    // Leaving the `select!` dropped the call.
+    assert_eq!(events_rx.recv().await, Some("dropped"));
 }

@@ -1,4 +1,4 @@
-//! The life of alerts: pending, firing, resolved. Pure: the time is an argument.
+//! Alert state machine: pending, firing, resolved. Callers pass in the time, so it is deterministic.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,24 +9,23 @@ use skald_model::{Labels, Timestamp};
 
 use crate::rules::Pairs;
 
-/// Resolved alerts are kept, and sent, for this long.
-const RESOLVED_KEPT: i64 = 15 * 60 * SECOND;
+/// How long a resolved alert is retained and resent, in nanoseconds.
+const RESOLVED_RETENTION: i64 = 15 * 60 * SECOND;
 
-/// The state of an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum AlertState {
-    /// There is a result, but not for long enough.
+    /// The query returns the series, but the `for` duration has not elapsed.
     Pending,
-    /// The alert is sent.
+    /// The `for` duration has elapsed, so the alert is sent to Alertmanager.
     Firing,
-    /// There is no result any more. This is sent, too.
+    /// The query no longer returns the series. Resolved alerts are also sent.
     Resolved,
 }
 
 impl AlertState {
-    /// Returns the name that Prometheus has for the state.
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns Prometheus' name for the state.
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Firing => "firing",
@@ -35,9 +34,9 @@ impl AlertState {
     }
 }
 
-/// A series for which an alerting rule found a result.
+/// A series returned by an alerting rule's query, with the rule's templates expanded.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct AlertFinding {
+pub(crate) struct AlertCandidate {
     /// The labels of the series.
     pub(crate) series: Labels,
     /// The labels of the alert.
@@ -46,123 +45,135 @@ pub(crate) struct AlertFinding {
     pub(crate) value: f64,
 }
 
-/// An alert and its times.
+/// An alert and the timestamps of its state transitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Alert {
     pub(crate) state: AlertState,
     pub(crate) annotations: Pairs,
-    /// As text, because JSON has no infinite numbers.
-    #[serde(with = "crate::documents::number")]
+    /// Serialized as a string, because JSON cannot represent NaN or infinity.
+    #[serde(with = "crate::serde_helpers::float_as_string")]
     pub(crate) value: f64,
-    /// The first evaluation with a result.
+    /// The first evaluation that returned the series.
     pub(crate) active_at: Timestamp,
-    /// The last evaluation with a result, from which the annotations stem.
-    #[serde(default)]
-    pub(crate) found_at: Timestamp,
-    /// The evaluation at which the alert began to fire.
+    /// The last evaluation that returned the series. The annotations were expanded at that time.
+    #[serde(default, rename = "found_at")]
+    pub(crate) last_seen_at: Timestamp,
+    /// The evaluation at which the alert started firing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fired_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resolved_at: Option<Timestamp>,
-    /// The first evaluation without a result, while `keep_firing_for` keeps the alert.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kept_since: Option<Timestamp>,
-    /// The last time at which the alert was sent. It is not stored: whoever goes on sends at once, since the last post may not
-    /// have arrived. Receivers know by the start that it is the same alert.
+    /// The first evaluation that did not return the series. `keep_firing_for` is measured from here.
+    #[serde(default, rename = "kept_since", skip_serializing_if = "Option::is_none")]
+    pub(crate) keep_firing_since: Option<Timestamp>,
+    /// When the alert was last sent. Not persisted: after a restart or handover the alert is resent
+    /// immediately, because the last notification may have been lost. Alertmanager deduplicates it, since the
+    /// labels and start time are unchanged.
     #[serde(skip)]
     pub(crate) sent_at: Option<Timestamp>,
 }
 
-/// The bounds by which a rule's alerts change, in nanoseconds.
+/// Per-rule settings of the state machine. Durations are in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct AlertBounds {
-    /// The time with a result after which an alert fires.
-    pub(crate) hold: i64,
-    /// The time without a result for which it goes on.
+pub(crate) struct AlertOptions {
+    /// How long an alert stays pending before it fires (the rule's `for`).
+    pub(crate) hold_duration: i64,
+    /// How long an alert keeps firing after its series disappears.
     pub(crate) keep_firing_for: i64,
-    /// Most alerts that are pending or fire; 0 is no limit.
+    /// Maximum number of pending and firing alerts; 0 means unlimited.
     pub(crate) limit: usize,
 }
 
-/// The alerts of a rule, by their labels.
+/// The alerts of one rule, keyed by label set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Alerts(#[serde(with = "crate::documents::by_labels")] BTreeMap<Labels, Alert>);
+pub(crate) struct Alerts(#[serde(with = "crate::serde_helpers::label_keyed_map")] BTreeMap<Labels, Alert>);
 
 impl Alerts {
-    /// Takes in what an evaluation at `time` found.
+    /// Advances the state machine with the result of the evaluation at `time`.
     ///
     /// # Errors
-    /// Fails if two findings have the same labels; then nothing has changed. Fails if there are too many alerts; then there are
-    /// none any more.
-    pub(crate) fn take_in(
+    /// Fails without changing any alert if two candidates have the same labels. Fails and clears all alerts
+    /// if the limit is exceeded.
+    pub(crate) fn update(
         &mut self,
-        findings: Vec<AlertFinding>,
-        bounds: &AlertBounds,
+        candidates: Vec<AlertCandidate>,
+        options: &AlertOptions,
         time: Timestamp,
     ) -> Result<(), String> {
-        let mut found = BTreeMap::new();
-        for finding in findings {
-            if found.insert(finding.labels.clone(), finding).is_some() {
+        let mut by_labels = BTreeMap::new();
+        for candidate in candidates {
+            if by_labels.insert(candidate.labels.clone(), candidate).is_some() {
                 return Err(
                     "vector contains metrics with the same labelset after applying alert labels".into()
                 );
             }
         }
-        self.0.retain(|labels, alert| found.contains_key(labels) || alert.miss(bounds, time));
-        for (labels, AlertFinding { annotations, value, .. }) in found {
+        self.0.retain(|labels, alert| by_labels.contains_key(labels) || alert.mark_absent(options, time));
+        for (labels, AlertCandidate { annotations, value, .. }) in by_labels {
             match self.0.entry(labels) {
                 Entry::Occupied(mut entry) if entry.get().is_active() => {
                     let alert = entry.get_mut();
-                    (alert.annotations, alert.value, alert.kept_since) = (annotations, value, None);
-                    alert.found_at = time;
+                    alert.annotations = annotations;
+                    alert.value = value;
+                    alert.keep_firing_since = None;
+                    alert.last_seen_at = time;
                 }
                 Entry::Occupied(mut entry) => drop(entry.insert(Alert::new(annotations, value, time))),
                 Entry::Vacant(entry) => drop(entry.insert(Alert::new(annotations, value, time))),
             }
         }
         for alert in self.0.values_mut() {
-            if alert.state == AlertState::Pending && time - alert.active_at >= bounds.hold {
-                (alert.state, alert.fired_at) = (AlertState::Firing, Some(time));
+            if alert.state == AlertState::Pending && time - alert.active_at >= options.hold_duration {
+                alert.state = AlertState::Firing;
+                alert.fired_at = Some(time);
             }
         }
         let active = self.active().count();
-        if bounds.limit > 0 && active > bounds.limit {
+        if options.limit > 0 && active > options.limit {
             self.0.clear();
-            return Err(format!("exceeded limit of {} with {active} alerts", bounds.limit));
+            return Err(format!("exceeded limit of {} with {active} alerts", options.limit));
         }
         Ok(())
     }
 
-    /// Removes what alerts found until `deleted_at` may quote of deleted lines: resolved alerts, and the annotations that differ
-    /// from their `templates`.
+    /// Redacts alerts last seen at or before `deleted_at`, which may quote deleted log lines. Drops resolved
+    /// alerts, and replaces annotations that differ from their entry in `templates`.
     pub(crate) fn redact(&mut self, templates: &Pairs, deleted_at: Timestamp) {
-        self.0.retain(|_, alert| alert.is_active() || alert.found_at > deleted_at);
-        let stale = self.0.values_mut().filter(|alert| alert.found_at <= deleted_at);
-        for (name, text) in stale.flat_map(|alert| &mut alert.annotations) {
-            if templates.get(name) != Some(text) {
-                *text = "<redacted after a delete request>".to_owned();
+        self.0.retain(|_, alert| alert.is_active() || alert.last_seen_at > deleted_at);
+        let stale = self.0.values_mut().filter(|alert| alert.last_seen_at <= deleted_at);
+        for (name, annotation) in stale.flat_map(|alert| &mut alert.annotations) {
+            if templates.get(name) != Some(annotation) {
+                *annotation = "<redacted after a delete request>".to_owned();
             }
         }
     }
 
-    /// Lets a pending alert begin earlier, because there was a result for its series before anybody looked.
-    pub(crate) fn backdate(&mut self, labels: &Labels, active_at: Timestamp, hold: i64, time: Timestamp) {
+    /// Moves a pending alert's start back to `active_at`, because its condition already held before the
+    /// rule's first evaluation.
+    pub(crate) fn backdate(
+        &mut self,
+        labels: &Labels,
+        active_at: Timestamp,
+        hold_duration: i64,
+        time: Timestamp,
+    ) {
         let Some(alert) = self.0.get_mut(labels) else { return };
         if alert.state == AlertState::Pending {
             alert.active_at = alert.active_at.min(active_at);
-            if time - alert.active_at >= hold {
-                (alert.state, alert.fired_at) = (AlertState::Firing, Some(time));
+            if time - alert.active_at >= hold_duration {
+                alert.state = AlertState::Firing;
+                alert.fired_at = Some(time);
             }
         }
     }
 
-    /// Returns the alerts that are pending or fire.
+    /// Returns the pending and firing alerts.
     pub(crate) fn active(&self) -> impl Iterator<Item = (&Labels, &Alert)> {
         self.0.iter().filter(|(_, alert)| alert.is_active())
     }
 
-    /// Returns the alerts that have to be sent at `time`, and remembers that they are.
+    /// Returns the alerts that are due for notification at `time`, and marks them as sent.
     pub(crate) fn take_due(&mut self, time: Timestamp, resend_delay: i64) -> Vec<(Labels, Alert)> {
         let mut due = vec![];
         for (labels, alert) in &mut self.0 {
@@ -174,17 +185,19 @@ impl Alerts {
         due
     }
 
-    /// Returns the state of the rule: that of its furthest alert.
+    /// Returns the rule's state: firing if any alert is firing, otherwise pending if any is pending,
+    /// otherwise resolved.
     pub(crate) fn state(&self) -> AlertState {
         let states = || self.0.values().map(|alert| alert.state);
         [AlertState::Firing, AlertState::Pending]
             .into_iter()
-            .find(|wanted| states().any(|state| state == *wanted))
+            .find(|expected| states().any(|state| state == *expected))
             .unwrap_or(AlertState::Resolved)
     }
 
-    /// Returns a text that changes when an alert begins, fires or ends, but not when only its value does.
-    pub(crate) fn stages(&self) -> impl Iterator<Item = (&Labels, AlertState, Timestamp)> {
+    /// Returns each alert's labels, state and `active_at`. These change on state transitions, but not when
+    /// only the value changes.
+    pub(crate) fn state_summary(&self) -> impl Iterator<Item = (&Labels, AlertState, Timestamp)> {
         self.0.iter().map(|(labels, alert)| (labels, alert.state, alert.active_at))
     }
 }
@@ -196,10 +209,10 @@ impl Alert {
             annotations,
             value,
             active_at: time,
-            found_at: time,
+            last_seen_at: time,
             fired_at: None,
             resolved_at: None,
-            kept_since: None,
+            keep_firing_since: None,
             sent_at: None,
         }
     }
@@ -208,19 +221,21 @@ impl Alert {
         self.state != AlertState::Resolved
     }
 
-    /// Notes that an evaluation found no result. Returns false if the alert can be forgotten.
-    fn miss(&mut self, bounds: &AlertBounds, time: Timestamp) -> bool {
+    /// Records that the evaluation at `time` did not return the series. Returns `false` if the alert can be
+    /// dropped.
+    fn mark_absent(&mut self, options: &AlertOptions, time: Timestamp) -> bool {
         match (self.state, self.resolved_at) {
             (AlertState::Pending, _) => false,
             (AlertState::Firing, _) => {
-                let since = *self.kept_since.get_or_insert(time);
-                if time - since >= bounds.keep_firing_for {
-                    (self.state, self.resolved_at) = (AlertState::Resolved, Some(time));
+                let since = *self.keep_firing_since.get_or_insert(time);
+                if time - since >= options.keep_firing_for {
+                    self.state = AlertState::Resolved;
+                    self.resolved_at = Some(time);
                 }
                 true
             }
             (AlertState::Resolved, resolved_at) => {
-                resolved_at.is_some_and(|resolved_at| time - resolved_at <= RESOLVED_KEPT)
+                resolved_at.is_some_and(|resolved_at| time - resolved_at <= RESOLVED_RETENTION)
             }
         }
     }

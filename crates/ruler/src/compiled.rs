@@ -1,42 +1,42 @@
-//! Rules that can be evaluated: parsed, with their templates and the query for their lines.
+//! Compiled rules: the parsed query, the templates, and the log query that fetches an alert's sample lines.
 
 use skald_gotext::strings::quote;
-use skald_logql::syntax::each_range;
-use skald_logql::{Expr, MetricExpr, canonical, one_line};
+use skald_logql::syntax::try_for_each_range;
+use skald_logql::{Expr, MetricExpr, canonical, format_one_line};
 use skald_model::{Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::alerts::AlertBounds;
+use crate::alerts::AlertOptions;
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
 use crate::template::NamedTemplate;
 
-/// The annotation that shows lines when the configuration asks for it.
+/// The annotation that holds sample log lines when `alert_lines` is set.
 const LINES_ANNOTATION: &str = "lines";
 
-/// A rule that can be evaluated.
+/// A rule that is ready for evaluation.
 #[derive(Debug)]
 pub(crate) struct CompiledRule {
-    /// The rule as written, with the labels of its group.
+    /// The rule definition, with the group's labels merged in.
     pub(crate) rule: Rule,
-    /// The query on one line, as pages and links show it.
-    pub(crate) shown_query: String,
-    /// True if the query is a log query, which has no result that a rule could use.
+    /// The query formatted on one line, for API responses and generator URLs.
+    pub(crate) display_query: String,
+    /// Whether the query is a log query. Such a rule always fails, because it returns no samples.
     pub(crate) is_log_query: bool,
-    /// Finds the lines behind an alert; `None` if no line is.
-    pub(crate) lines: Option<LineSource>,
-    /// Templates of labels, and of annotations.
+    /// Selects the log lines that triggered an alert; `None` if the query has no range aggregation.
+    pub(crate) line_source: Option<LineSource>,
+    /// Label and annotation templates. Empty for recording rules.
     pub(crate) labels: Vec<NamedTemplate>,
     pub(crate) annotations: Vec<NamedTemplate>,
-    /// Tells rules apart whose state is kept. It changes when a label or the query does.
+    /// Identifies the rule in persisted state. A hash of the rule's name, query and labels.
     pub(crate) key: String,
 }
 
 impl CompiledRule {
-    /// Compiles the rules of a group. Alerts get so many lines as an annotation.
+    /// Compiles the rules of a group. Alerting rules get an annotation with up to `alert_lines` log lines.
     ///
     /// # Errors
-    /// Fails if a rule is wrong, which [`crate::rules::check_group`] would have found.
-    pub(crate) fn of_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, String> {
+    /// Fails if a rule is invalid, which [`crate::rules::validate_group`] also detects.
+    pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, String> {
         group.rules.iter().map(|rule| Self::new(rule, &group.labels, alert_lines)).collect()
     }
 
@@ -46,38 +46,42 @@ impl CompiledRule {
         for (name, value) in group_labels {
             rule.labels.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        let mut shown = rule.annotations.clone();
+        let mut annotations = rule.annotations.clone();
         if rule.is_alerting() && alert_lines > 0 {
-            let text = format!("{{{{ samples {alert_lines} }}}}");
-            shown.entry(LINES_ANNOTATION.to_owned()).or_insert(text);
+            let template = format!("{{{{ samples {alert_lines} }}}}");
+            annotations.entry(LINES_ANNOTATION.to_owned()).or_insert(template);
         }
-        let templates = |pairs: &Pairs| -> Result<Vec<_>, String> {
+        let parse_templates = |pairs: &Pairs| -> Result<Vec<_>, String> {
             if !rule.is_alerting() {
                 return Ok(vec![]);
             }
-            pairs.iter().map(|(name, text)| NamedTemplate::parse(&rule.alert, name, text)).collect()
+            pairs.iter().map(|(name, template)| NamedTemplate::parse(&rule.alert, name, template)).collect()
         };
         Ok(Self {
-            shown_query: one_line(&expr),
+            display_query: format_one_line(&expr),
             is_log_query: matches!(expr, Expr::Log(_)),
-            lines: LineSource::of(&expr),
-            labels: templates(&rule.labels)?,
-            annotations: templates(&shown)?,
-            key: key(&rule),
+            line_source: LineSource::from_expr(&expr),
+            labels: parse_templates(&rule.labels)?,
+            annotations: parse_templates(&annotations)?,
+            key: state_key(&rule),
             rule,
         })
     }
 
-    /// Returns the bounds of the rule's alerts in a group with this limit.
-    pub(crate) fn alert_bounds(&self, limit: usize) -> AlertBounds {
-        let nanos = |period: Option<std::time::Duration>| {
-            i64::try_from(period.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
+    /// Returns the state machine options for this rule. `limit` is the group's alert limit.
+    pub(crate) fn alert_options(&self, limit: usize) -> AlertOptions {
+        let nanos = |duration: Option<std::time::Duration>| {
+            i64::try_from(duration.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
         };
-        AlertBounds { hold: nanos(self.rule.hold), keep_firing_for: nanos(self.rule.keep_firing_for), limit }
+        AlertOptions {
+            hold_duration: nanos(self.rule.hold_duration),
+            keep_firing_for: nanos(self.rule.keep_firing_for),
+            limit,
+        }
     }
 }
 
-fn key(rule: &Rule) -> String {
+fn state_key(rule: &Rule) -> String {
     let mut hash = Xxh3::new();
     let labels = rule.labels.iter().flat_map(|(name, value)| [name, value]);
     for part in [&rule.record, &rule.alert, &rule.expr].into_iter().chain(labels) {
@@ -87,17 +91,17 @@ fn key(rule: &Rule) -> String {
     format!("{:016x}", hash.digest())
 }
 
-/// The entries that the first range aggregation of a query counts.
+/// Selects the entries that feed the first range aggregation of a query.
 #[derive(Debug, PartialEq)]
 pub(crate) struct LineSource {
     query: String,
-    /// The length of the range, and the time by which it is shifted back, in nanoseconds.
+    /// The aggregation's range and `offset` modifier, in nanoseconds.
     interval: i64,
     offset: i64,
 }
 
 impl LineSource {
-    fn of(expr: &Expr) -> Option<Self> {
+    fn from_expr(expr: &Expr) -> Option<Self> {
         let Expr::Metric(metric) = expr else { return None };
         let range = first_range(metric)?;
         let query = canonical(&Expr::Log(range.log.clone()));
@@ -110,7 +114,7 @@ impl LineSource {
         filters.fold(self.query.clone(), |query, filter| query + &filter)
     }
 
-    /// Returns the range of the entries that count at `time`.
+    /// Returns the time range that the aggregation covers when evaluated at `time`.
     pub(crate) fn range(&self, time: Timestamp) -> TimeRange {
         let end = time - self.offset;
         TimeRange::new(end - self.interval + 1, end + 1)
@@ -118,7 +122,7 @@ impl LineSource {
 }
 
 fn first_range(metric: &MetricExpr) -> Option<&skald_logql::ast::RangeAggregation> {
-    each_range(metric, &mut |range| Err(range)).err()
+    try_for_each_range(metric, &mut |range| Err(range)).err()
 }
 
 #[cfg(test)]
@@ -137,19 +141,19 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_those_that_the_query_counts_for_the_series() {
+    fn line_source_selects_lines_of_series() {
         let rule = compile(r#"sum by (app) (rate({a="b"} |= "x" | json [5m] offset 1m)) > 0"#, &[]);
-        let lines = rule.lines.unwrap();
+        let source = rule.line_source.unwrap();
         let series = Labels::from_pairs([("app", "q\"")]);
-        assert_eq!(lines.query(&series), r#"{a="b"} |= "x" | json | app="q\"""#);
+        assert_eq!(source.query(&series), r#"{a="b"} |= "x" | json | app="q\"""#);
         let minute = 60 * skald_model::time::SECOND;
-        assert_eq!(lines.range(10 * minute), TimeRange::new(4 * minute + 1, 9 * minute + 1));
-        assert_eq!(compile("vector(1)", &[]).lines, None);
+        assert_eq!(source.range(10 * minute), TimeRange::new(4 * minute + 1, 9 * minute + 1));
+        assert_eq!(compile("vector(1)", &[]).line_source, None);
         assert_eq!(rule.annotations.len(), 1);
     }
 
     #[test]
-    fn labels_of_the_group_are_for_rules_without_them() {
+    fn rule_labels_override_group_labels() {
         let rule = compile("vector(1)", &[("own", "2"), ("team", "a")]);
         assert_eq!((rule.rule.labels["own"].as_str(), rule.rule.labels["team"].as_str()), ("1", "a"));
         assert_ne!(rule.key, compile("vector(1)", &[]).key);

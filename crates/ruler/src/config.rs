@@ -1,4 +1,4 @@
-//! Settings of the ruler. The names are Loki's where Loki has them.
+//! Ruler configuration. Setting names follow Loki where an equivalent exists.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,52 +9,53 @@ use skald_model::relabel::{RelabelConfig, Relabeling};
 use skald_push::settings::{Authorization, BasicAuth, OAuth2, Secret, TlsConfig};
 use url::Url;
 
-/// `ruler`
+/// The `ruler` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Serves the paths for rules and alerts.
+    /// Enables the rules and alerts HTTP API.
     pub enable_api: bool,
-    /// The beginning of the names of groups in metrics. Loki keeps files there; Skald does not.
+    /// Prefix of the `rule_group` metric label. Unlike Loki, Skald writes no files to this path.
     pub rule_path: PathBuf,
-    /// The time between evaluations of groups that do not name one.
+    /// Default evaluation interval, for rule groups that do not set their own.
     #[serde(with = "skald_runtime::units::duration")]
     pub evaluation_interval: Duration,
-    /// The time between looks for changed rules. Changes through the API count at once.
+    /// How often the rule store is polled. Changes made through the API apply immediately.
     #[serde(with = "skald_runtime::units::duration")]
     pub poll_interval: Duration,
-    /// Most queries of rules at a time. More evaluates many groups in less time, and takes more from other queries.
+    /// Maximum number of concurrent rule queries. Higher values evaluate groups faster but compete with other
+    /// queries.
     pub max_concurrent: usize,
-    /// The longest time for which missed evaluations are made up, after a restart for example. Older ones are left out.
+    /// How far back missed evaluations are backfilled, for example after a restart. Older ones are skipped.
     #[serde(with = "skald_runtime::units::duration")]
     pub for_outage_tolerance: Duration,
-    /// An alerting rule that is new, and whose `for` is at least this long, looks back: the time for which there was a result
-    /// already counts.
+    /// Minimum `for` duration at which a new alerting rule looks back: the time for which its condition
+    /// already held counts toward `for`.
     #[serde(with = "skald_runtime::units::duration")]
     pub for_grace_period: Duration,
-    /// The least time between two posts of the same alert.
+    /// Minimum time before an unchanged alert is resent to Alertmanager.
     #[serde(with = "skald_runtime::units::duration")]
     pub resend_delay: Duration,
-    /// Only rules of these tenants are evaluated, separated by commas; empty means all.
+    /// Comma-separated tenants whose rules are evaluated; empty means all.
     pub enabled_tenants: String,
-    /// Rules of these tenants are not evaluated.
+    /// Comma-separated tenants whose rules are not evaluated.
     pub disabled_tenants: String,
-    /// The address of Grafana, or of Skald itself, for links in alerts.
+    /// Base URL of Grafana or Skald's web UI, for links in alerts.
     pub external_url: String,
-    /// The data source in Grafana that links open.
+    /// UID of the Grafana data source that those links open.
     pub datasource_uid: String,
-    /// Labels that alerts get when they are sent, unless they have them.
+    /// Labels added to outgoing alerts. They do not override an alert's own labels.
     pub external_labels: BTreeMap<String, String>,
-    /// Adds so many of the newest lines behind an alert as its annotation `lines`; 0 adds none.
+    /// Number of recent matching log lines to attach to each alert as the `lines` annotation; 0 disables it.
     pub alert_lines: usize,
-    /// The receivers of alerts.
+    /// Notifier settings.
     #[serde(flatten)]
     pub alertmanager: AlertmanagerConfig,
-    /// Rules in objects of Kubernetes.
+    /// Discovery of rules in Kubernetes custom resources.
     pub kubernetes: KubernetesConfig,
-    /// The log on disk through which series go to their receivers.
-    pub wal: LogConfig,
-    /// The receivers of series.
+    /// The WAL that buffers samples for remote write.
+    pub wal: WalConfig,
+    /// Remote write settings.
     pub remote_write: RemoteWriteConfig,
 }
 
@@ -77,67 +78,67 @@ impl Default for Config {
             alert_lines: 0,
             alertmanager: AlertmanagerConfig::default(),
             kubernetes: KubernetesConfig::default(),
-            wal: LogConfig::default(),
+            wal: WalConfig::default(),
             remote_write: RemoteWriteConfig::default(),
         }
     }
 }
 
 impl Config {
-    /// Checks what types do not express, without looking at files.
+    /// Validates constraints that the types cannot express. Does not access the file system.
     ///
     /// # Errors
-    /// Names the setting that is wrong.
+    /// Returns a message that names the invalid setting.
     pub fn validate(&self) -> Result<(), String> {
-        let wrong = |key: &str, error: &dyn std::fmt::Display| Err(format!("ruler.{key}: {error}"));
+        let invalid = |key: &str, error: &dyn std::fmt::Display| Err(format!("ruler.{key}: {error}"));
         if self.evaluation_interval.is_zero() || self.poll_interval.is_zero() {
-            return Err("ruler.evaluation_interval and ruler.poll_interval must be longer than 0".into());
+            return Err("ruler.evaluation_interval and ruler.poll_interval must be greater than 0".into());
         }
         if self.max_concurrent == 0 {
-            return Err("ruler.max_concurrent is 0; no rule could be evaluated".into());
+            return Err("ruler.max_concurrent must be greater than 0".into());
         }
         if let Err(error) = Relabeling::compile(&self.alertmanager.alert_relabel_configs) {
-            return wrong("alert_relabel_configs", &error);
+            return invalid("alert_relabel_configs", &error);
         }
         for url in self.alertmanager.alertmanager_url.split(',').map(str::trim).filter(|url| !url.is_empty())
         {
             if let Err(error) = Url::parse(url) {
-                return wrong("alertmanager_url", &error);
+                return invalid("alertmanager_url", &error);
             }
         }
         for (name, client) in &self.remote_write.clients {
             let key = format!("remote_write.clients.{name}");
             if let Err(error) = Url::parse(&client.url) {
-                return wrong(&format!("{key}.url"), &error);
+                return invalid(&format!("{key}.url"), &error);
             }
             if let Err(error) = Relabeling::compile(&client.write_relabel_configs) {
-                return wrong(&format!("{key}.write_relabel_configs"), &error);
+                return invalid(&format!("{key}.write_relabel_configs"), &error);
             }
         }
         Ok(())
     }
 }
 
-/// The receivers of alerts: keys of `ruler`, and of a tenant's `ruler_alertmanager_config`.
+/// Notifier settings. The keys appear directly under `ruler` and in a tenant's `ruler_alertmanager_config`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertmanagerConfig {
-    /// The addresses, separated by commas. Each gets every alert, at its path and `/api/v2/alerts`.
+    /// Comma-separated Alertmanager URLs. Every alert is posted to `<url>/api/v2/alerts` on each.
     pub alertmanager_url: String,
-    /// Sends to every host that DNS gives for the name in an address, not only to one. For a name like `_http._tcp.alertmanager`
-    /// these are the hosts and ports of a service (SRV).
+    /// Sends alerts to every address that a URL's host name resolves to. A name like
+    /// `_http._tcp.alertmanager` is resolved as a DNS SRV record.
     pub enable_alertmanager_discovery: bool,
-    /// The time between questions to DNS.
+    /// How often DNS discovery is refreshed.
     #[serde(with = "skald_runtime::units::duration")]
     pub alertmanager_refresh_interval: Duration,
-    /// Rules by which alerts are changed or dropped when they are sent.
+    /// Relabeling rules applied to outgoing alerts.
     pub alert_relabel_configs: Vec<RelabelConfig>,
-    /// Most alerts that wait for a receiver. Of more the oldest are dropped.
+    /// Maximum number of queued alerts per Alertmanager. On overflow the oldest are dropped.
     pub notification_queue_capacity: usize,
-    /// The longest time for a post.
+    /// Timeout for one request to Alertmanager.
     #[serde(with = "skald_runtime::units::duration")]
     pub notification_timeout: Duration,
-    /// Certificates and credentials for the receivers.
+    /// TLS and authentication settings.
     pub alertmanager_client: AlertmanagerClient,
 }
 
@@ -155,44 +156,44 @@ impl Default for AlertmanagerConfig {
     }
 }
 
-/// `ruler.alertmanager_client`
+/// The `ruler.alertmanager_client` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertmanagerClient {
-    /// A file with the certificate that the ruler shows.
+    /// Path to the client certificate.
     pub tls_cert_path: PathBuf,
-    /// A file with the key of the certificate.
+    /// Path to the client certificate's private key.
     pub tls_key_path: PathBuf,
-    /// A file with the authorities that the ruler trusts. Without it those of the system count.
+    /// Path to the CA certificates. Defaults to the system's root certificates.
     pub tls_ca_path: PathBuf,
-    /// The name that the certificate of a receiver must have. Without it it must have the name in the address.
+    /// Expected name in the server certificate. Defaults to the URL's host.
     pub tls_server_name: String,
-    /// Accepts any certificate.
+    /// Disables server certificate verification.
     pub tls_insecure_skip_verify: bool,
-    /// The user, unless the address has one.
+    /// Basic auth username. Credentials in the URL take precedence.
     pub basic_auth_username: String,
-    /// The password of the user.
+    /// Basic auth password.
     pub basic_auth_password: Secret,
-    /// The first word of the header `Authorization`, if there is no user.
+    /// Scheme of the `Authorization` header when basic auth is not used. Defaults to `Bearer`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The rest of the header.
+    /// Credentials for the `Authorization` header.
     pub credentials: Secret,
-    /// A file with the rest of the header.
+    /// Path to a file that contains those credentials.
     pub credentials_file: PathBuf,
 }
 
-/// `ruler.kubernetes`
+/// The `ruler.kubernetes` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KubernetesConfig {
-    /// Takes rules from the objects `PrometheusRule`, `AlertingRule` and `RecordingRule` of the cluster.
+    /// Loads rules from the cluster's `PrometheusRule`, `AlertingRule` and `RecordingRule` objects.
     pub enabled: bool,
-    /// A selector for the labels of the objects. If it is empty, all objects count.
+    /// Label selector for the objects; empty selects all.
     pub rule_selector: String,
-    /// The tenant of objects that do not name one; without it, the tenant of servers without tenants.
+    /// Tenant for objects that do not specify one. Defaults to the tenant used in single-tenant mode.
     pub tenant: String,
-    /// A file that says where the API server is. Without it the ruler uses what each pod has.
+    /// Path to a kubeconfig file. Defaults to the in-cluster configuration.
     pub kubeconfig: PathBuf,
 }
 
@@ -207,35 +208,35 @@ impl Default for KubernetesConfig {
     }
 }
 
-/// `ruler.wal`
+/// The `ruler.wal` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LogConfig {
-    /// The directory of the log. If it is empty, it is `ruler-wal` below `common.path_prefix`.
+pub struct WalConfig {
+    /// WAL directory. Defaults to `ruler-wal` under `common.path_prefix`.
     pub dir: PathBuf,
-    /// The longest time for which samples wait for a receiver. Older ones are dropped.
+    /// Maximum age of unsent samples. Older samples are dropped.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_age: Duration,
-    /// Most bytes of samples of a tenant that wait. Of more the oldest are dropped.
+    /// Maximum WAL size per tenant, in bytes. On overflow the oldest samples are dropped.
     #[serde(with = "skald_runtime::units::bytes")]
     pub max_size: u64,
 }
 
-impl Default for LogConfig {
+impl Default for WalConfig {
     fn default() -> Self {
         Self { dir: PathBuf::new(), max_age: Duration::from_secs(4 * 3600), max_size: 256 << 20 }
     }
 }
 
-/// `ruler.remote_write`
+/// The `ruler.remote_write` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RemoteWriteConfig {
-    /// Writes the series of rules.
+    /// Enables remote write.
     pub enabled: bool,
-    /// The receivers by names of your choice. Each gets every series.
+    /// Remote write clients, keyed by an arbitrary name. Each receives every series.
     pub clients: BTreeMap<String, WriteClientConfig>,
-    /// Names the tenant in the header `X-Scope-OrgID`.
+    /// Sends the tenant ID in the `X-Scope-OrgID` header.
     pub add_org_id_header: bool,
 }
 
@@ -245,42 +246,42 @@ impl Default for RemoteWriteConfig {
     }
 }
 
-/// A receiver of series, with the keys of Prometheus' `remote_write`.
+/// Settings of one remote write client. The keys match Prometheus' `remote_write`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WriteClientConfig {
-    /// The address.
+    /// URL of the remote write endpoint.
     pub url: String,
-    /// The name in metrics; without it, that of the entry.
+    /// Name used in metrics. Defaults to the client's key in `clients`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// The longest time for a request.
+    /// Request timeout.
     #[serde(with = "skald_runtime::units::duration")]
     pub remote_timeout: Duration,
-    /// Headers of every request.
+    /// Extra headers sent with every request.
     pub headers: BTreeMap<String, String>,
-    /// Rules by which series are changed or dropped.
+    /// Relabeling rules applied to outgoing series.
     pub write_relabel_configs: Vec<RelabelConfig>,
-    /// A user and a password.
+    /// Basic auth credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub basic_auth: Option<BasicAuth>,
-    /// Other credentials.
+    /// A custom `Authorization` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authorization: Option<Authorization>,
-    /// Tokens that a server gives.
+    /// OAuth 2.0 client credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oauth2: Option<OAuth2>,
-    /// Certificates.
+    /// TLS settings.
     #[serde(skip_serializing_if = "TlsConfig::is_default")]
     pub tls_config: TlsConfig,
-    /// The proxy for the requests.
+    /// Proxy URL.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub proxy_url: String,
-    /// Without effect: redirects are followed.
+    /// Ignored: redirects are always followed.
     pub follow_redirects: bool,
-    /// Without effect: HTTP/2 is used where the receiver has it.
+    /// Ignored: HTTP/2 is used whenever the endpoint supports it.
     pub enable_http2: bool,
-    /// The size of requests, and the pauses between tries.
+    /// Batching and retry settings.
     pub queue_config: QueueConfig,
 }
 
@@ -304,28 +305,28 @@ impl Default for WriteClientConfig {
     }
 }
 
-/// `queue_config` of a receiver of series.
+/// The `queue_config` of a remote write client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QueueConfig {
-    /// Most samples of a request.
+    /// Maximum number of samples per request.
     pub max_samples_per_send: usize,
-    /// The longest time for which samples wait for others.
+    /// Maximum time that samples wait to be batched.
     #[serde(with = "skald_runtime::units::duration")]
     pub batch_send_deadline: Duration,
-    /// The first pause before a request is repeated.
+    /// Initial retry backoff.
     #[serde(with = "skald_runtime::units::duration")]
     pub min_backoff: Duration,
-    /// The longest pause.
+    /// Maximum retry backoff.
     #[serde(with = "skald_runtime::units::duration")]
     pub max_backoff: Duration,
-    /// Repeats requests that the receiver refuses with 429. Without it they are dropped, as by Loki.
+    /// Retries requests rejected with HTTP 429. Otherwise their samples are dropped, as in Loki.
     pub retry_on_http_429: bool,
-    /// Without effect: samples wait on disk.
+    /// Ignored: samples are buffered in the WAL.
     pub capacity: usize,
-    /// Without effect: one request at a time keeps the order.
+    /// Ignored: requests are sent one at a time to preserve sample order.
     pub min_shards: usize,
-    /// Without effect: one request at a time keeps the order.
+    /// Ignored: requests are sent one at a time to preserve sample order.
     pub max_shards: usize,
 }
 

@@ -1,4 +1,4 @@
-//! A group of rules while it is evaluated.
+//! Runtime representation of a rule group: its compiled rules, schedule and state.
 
 mod run;
 
@@ -13,35 +13,36 @@ use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
 
-pub(crate) use run::Surroundings;
+pub(crate) use run::GroupContext;
 
-/// The name of a group with those of its tenant and its namespace.
+/// Identifies a rule group across tenants and namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct GroupName {
+pub(crate) struct GroupId {
     pub(crate) tenant: TenantId,
     pub(crate) namespace: String,
     pub(crate) name: String,
 }
 
-impl GroupName {
-    /// Returns the key by which rulers share groups.
+impl GroupId {
+    /// Returns the key used to shard groups across rulers.
     pub(crate) fn key(&self) -> String {
         format!("{}/{}/{}", self.tenant, self.namespace, self.name)
     }
 }
 
-/// The settings that a group has of its tenant and of the configuration, in nanoseconds.
+/// Group settings that come from the ruler configuration and the tenant's limits. Durations are in
+/// nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupDefaults {
     pub(crate) interval: i64,
     pub(crate) query_offset: i64,
-    /// The number of lines that alerts show.
+    /// Number of log lines attached to each alert.
     pub(crate) alert_lines: usize,
 }
 
-/// A group whose rules can be evaluated.
+/// A compiled rule group and its evaluation state.
 pub(crate) struct Group {
-    pub(crate) name: GroupName,
+    pub(crate) id: GroupId,
     pub(crate) definition: Arc<RuleGroup>,
     pub(crate) defaults: GroupDefaults,
     pub(crate) rules: Vec<Arc<CompiledRule>>,
@@ -52,25 +53,27 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Makes a group that goes on with `state`.
+    /// Compiles `definition` and resumes from `state`.
     ///
     /// # Errors
-    /// Fails if a rule is wrong.
+    /// Fails if a rule is invalid.
     pub(crate) fn new(
-        name: GroupName,
+        id: GroupId,
         definition: Arc<RuleGroup>,
         defaults: GroupDefaults,
         state: GroupState,
     ) -> Result<Self, String> {
-        let nanos = |period: std::time::Duration| i64::try_from(period.as_nanos()).unwrap_or(i64::MAX);
+        let nanos = |duration: std::time::Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         let interval = definition.interval.map_or(defaults.interval, nanos);
         let query_offset = definition.query_offset.map_or(defaults.query_offset, nanos);
-        let rules: Vec<_> =
-            CompiledRule::of_group(&definition, defaults.alert_lines)?.into_iter().map(Arc::new).collect();
+        let rules: Vec<_> = CompiledRule::compile_group(&definition, defaults.alert_lines)?
+            .into_iter()
+            .map(Arc::new)
+            .collect();
         Ok(Self {
-            schedule: Schedule::new(interval, &name.key()),
-            state: Mutex::new(state.adopted_by(&rules)),
-            name,
+            schedule: Schedule::new(interval, &id.key()),
+            state: Mutex::new(state.align_with(&rules)),
+            id,
             definition,
             defaults,
             rules,
@@ -79,16 +82,16 @@ impl Group {
         })
     }
 
-    /// Returns the most alerts or series of a rule; 0 is no limit.
+    /// Returns the maximum number of alerts or series per rule; 0 means unlimited.
     pub(crate) fn limit(&self) -> usize {
         usize::try_from(self.definition.limit).unwrap_or(0)
     }
 
-    /// Returns true if this is still the group of that definition.
-    pub(crate) fn is(&self, definition: &RuleGroup, defaults: &GroupDefaults) -> bool {
+    /// Returns `true` if this group was compiled from the same definition and defaults.
+    pub(crate) fn matches(&self, definition: &RuleGroup, defaults: &GroupDefaults) -> bool {
         *self.definition == *definition && self.defaults == *defaults
     }
 }
 
-/// Groups by namespace and name, in the order in which Prometheus' API lists them.
+/// Groups keyed by `(namespace, name)`, which is also their order in the Prometheus API.
 pub(crate) type GroupsByName<T> = BTreeMap<(String, String), T>;

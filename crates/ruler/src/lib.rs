@@ -1,61 +1,83 @@
-//! The ruler evaluates rules over logs: alerting rules become alerts for Alertmanager, recording rules series for Prometheus.
+//! The ruler: evaluates LogQL alerting and recording rules, sends alerts to Alertmanager, and sends samples
+//! through Prometheus remote write.
 //!
-//! It owns the rules of tenants ([`rules`], [`store`]), the times at which they are evaluated, the state of alerts, and their way
-//! to the receivers. Queries go to the query frontends like those of anybody else ([`Queries`]).
+//! [`Ruler`] loads rule groups ([`rules`]) from a rule store ([`store`]) and evaluates them through a
+//! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_groups`] reports likely
+//! errors in them.
 //!
-//! It promises that a restart, a crash, or a move of a group to another ruler neither ends nor repeats an alert nor lets its
-//! `for` begin anew: every ruler evaluates a group at the same times, from the last one on whose outcome is stored. What was
-//! missed is made up for, within a bound. A tenant's wrong rule harms no other rule, and its receiver that hangs no other
-//! receiver.
+//! # Guarantees
+//! - A restart, a crash, or a handover of a group to another ruler does not resolve or duplicate an alert,
+//!   and does not reset its `for` timer. All rulers use the same evaluation timestamps and resume from the
+//!   last persisted evaluation.
+//! - Evaluations missed during an outage are backfilled, up to [`Config::for_outage_tolerance`].
+//! - A failing rule does not affect other rules, and a slow Alertmanager or remote write endpoint does not
+//!   delay other endpoints.
 //!
-//! It never reads a block or the memory of an ingester, and never writes rules into files.
+//! # Non-goals
+//! The ruler does not read blocks or query ingesters directly; it uses the query frontends like any other
+//! client. It never writes rule files.
+//!
+//! # Example
+//! ```
+//! use skald_ruler::{Config, Dependencies, Ruler};
+//! use skald_runtime::Tasks;
+//!
+//! async fn run(deps: Dependencies, tasks: &Tasks, shutdown: impl Future<Output = ()>) {
+//!     let registry = prometheus::Registry::new();
+//!     let ruler = Ruler::new(&Config::default(), deps, tasks, &registry).unwrap();
+//!     ruler.start(tasks);
+//!     shutdown.await;
+//!     ruler.stop().await;
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 mod alerts;
 mod compiled;
 mod config;
-mod documents;
-mod findings;
+mod dry_run;
+mod evaluator;
 mod group;
+mod lint;
 mod metrics;
-mod mistakes;
-mod notify;
-mod pages;
-mod queries;
-mod rehearsal;
+mod notifier;
+mod query_client;
+mod remote_write;
+mod response;
 mod ruler;
 pub mod rules;
-mod saver;
 mod schedule;
+mod serde_helpers;
 mod service;
 mod state;
+mod state_store;
 pub mod store;
 mod template;
-mod write;
 
 pub use config::{
-    AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, LogConfig, QueueConfig,
-    RemoteWriteConfig, WriteClientConfig,
+    AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
+    WalConfig, WriteClientConfig,
 };
-pub use findings::recorded_labels;
-pub use mistakes::{Mistake, find_mistakes, selectors};
-pub use queries::{FrontendQueries, Queries, Sample};
-pub use rehearsal::{ActiveAlert, Rehearsal, RehearsalSettings, RuleOutcome};
+pub use dry_run::{ActiveAlert, DryRun, DryRunOptions, RuleOutcome};
+pub use evaluator::recorded_labels;
+pub use lint::{Lint, lint_groups, selectors};
+pub use query_client::{FrontendQueryClient, QueryClient, Sample};
+pub use remote_write::{BackfillSeries, encode_remote_write};
 pub use ruler::{Dependencies, Ruler};
-pub use write::{PastSeries, remote_write_body};
 
-/// Checks the settings that tenants can have of their own, which are JSON texts.
+/// Validates a tenant's `ruler_alertmanager_config` and `ruler_remote_write_config` overrides. Each is a JSON
+/// string, or empty if unset.
 ///
 /// # Errors
-/// Says which of them is wrong.
-pub fn check_tenant_settings(alertmanager: &str, remote_write: &str) -> Result<(), String> {
-    notify::with_changes(&AlertmanagerConfig::default(), alertmanager)
+/// Returns a message that names the invalid setting.
+pub fn validate_tenant_overrides(alertmanager: &str, remote_write: &str) -> Result<(), String> {
+    notifier::apply_overrides(&AlertmanagerConfig::default(), alertmanager)
         .map_err(|e| format!("ruler_alertmanager_config: {e}"))?;
-    write::with_changes(&Default::default(), remote_write)
+    remote_write::apply_overrides(&Default::default(), remote_write)
         .map_err(|e| format!("ruler_remote_write_config: {e}"))?;
     Ok(())
 }

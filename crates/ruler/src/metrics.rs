@@ -1,35 +1,34 @@
-//! The metrics of the ruler, with Loki's names where Loki has them.
+//! Ruler metrics. Names follow Loki where an equivalent exists.
 
 use prometheus::{Gauge, GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, Result};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-/// The labels of metrics of a group.
-const GROUP: [&str; 2] = ["rule_group", "user"];
+const GROUP_LABELS: [&str; 2] = ["rule_group", "user"];
 
-/// The metrics of all groups.
+/// All ruler metrics.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     rules: IntGaugeVec,
     interval: GaugeVec,
     iterations: IntCounterVec,
     missed: IntCounterVec,
-    made_up: IntCounterVec,
+    backfilled: IntCounterVec,
     last_evaluation: GaugeVec,
     last_duration: GaugeVec,
     last_samples: IntGaugeVec,
     evaluations: IntCounterVec,
     failures: IntCounterVec,
-    /// 1 for each tenant whose rules could all be read.
-    pub(crate) config_good: IntGaugeVec,
+    /// Per tenant: 1 if the last sync loaded all rules, otherwise 0.
+    pub(crate) last_reload_successful: IntGaugeVec,
     pub(crate) writes: WriteMetrics,
     pub(crate) notifications: NotificationMetrics,
 }
 
-/// The metrics of one group.
+/// The metrics of one rule group.
 pub(crate) struct GroupMetrics {
     pub(crate) iterations: IntCounter,
     pub(crate) missed: IntCounter,
-    pub(crate) made_up: IntCounter,
+    pub(crate) backfilled: IntCounter,
     pub(crate) last_evaluation: Gauge,
     pub(crate) last_duration: Gauge,
     pub(crate) last_samples: IntGauge,
@@ -37,7 +36,7 @@ pub(crate) struct GroupMetrics {
     pub(crate) failures: IntCounter,
 }
 
-/// The metrics of remote write.
+/// Remote write metrics.
 #[derive(Clone)]
 pub(crate) struct WriteMetrics {
     pub(crate) appended: IntCounterVec,
@@ -50,7 +49,7 @@ pub(crate) struct WriteMetrics {
     pub(crate) dropped: IntCounterVec,
 }
 
-/// The metrics of alerts on their way.
+/// Notifier metrics.
 #[derive(Clone)]
 pub(crate) struct NotificationMetrics {
     pub(crate) sent: IntCounterVec,
@@ -61,136 +60,147 @@ pub(crate) struct NotificationMetrics {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Result<Self> {
-        let i = Instruments(registry);
-        let gauges = |name: &str, help: &str| i.add(GaugeVec::new(Opts::new(name, help), &GROUP)?);
-        const TENANT: [&str; 1] = ["tenant"];
-        const REMOTE: [&str; 3] = ["remote_name", "tenant", "url"];
-        const RECEIVER: [&str; 2] = ["alertmanager", "user"];
+        let factory = MetricFactory(registry);
+        let group_gauge =
+            |name: &str, help: &str| factory.register(GaugeVec::new(Opts::new(name, help), &GROUP_LABELS)?);
+        const TENANT_LABELS: [&str; 1] = ["tenant"];
+        const REMOTE_LABELS: [&str; 3] = ["remote_name", "tenant", "url"];
+        const ALERTMANAGER_LABELS: [&str; 2] = ["alertmanager", "user"];
         Ok(Self {
-            rules: i.gauges("loki_prometheus_rule_group_rules", "Rules of a group.", &GROUP)?,
-            interval: gauges(
+            rules: factory.gauge_vec(
+                "loki_prometheus_rule_group_rules",
+                "Number of rules in the group.",
+                &GROUP_LABELS,
+            )?,
+            interval: group_gauge(
                 "loki_prometheus_rule_group_interval_seconds",
-                "Time between evaluations of a group.",
+                "Evaluation interval of the rule group.",
             )?,
-            iterations: i.counters(
+            iterations: factory.counter_vec(
                 "loki_prometheus_rule_group_iterations_total",
-                "Evaluations of a group.",
-                &GROUP,
+                "Total rule group evaluations.",
+                &GROUP_LABELS,
             )?,
-            missed: i.counters(
+            missed: factory.counter_vec(
                 "loki_prometheus_rule_group_iterations_missed_total",
-                "Evaluations that were left out, because they were too long ago when the group could be evaluated again.",
-                &GROUP,
+                "Total rule group evaluations skipped because they were too far overdue.",
+                &GROUP_LABELS,
             )?,
-            made_up: i.counters(
-                "skald_ruler_group_iterations_made_up_total",
-                "Evaluations that were missed and done later.",
-                &GROUP,
+            backfilled: factory.counter_vec(
+                "skald_ruler_group_iterations_backfilled_total",
+                "Total missed rule group evaluations that were backfilled.",
+                &GROUP_LABELS,
             )?,
-            last_evaluation: gauges(
+            last_evaluation: group_gauge(
                 "loki_prometheus_rule_group_last_evaluation_timestamp_seconds",
-                "Time of the last evaluation of a group.",
+                "Timestamp of the last rule group evaluation.",
             )?,
-            last_duration: gauges(
+            last_duration: group_gauge(
                 "loki_prometheus_rule_group_last_duration_seconds",
-                "Duration of the last evaluation of a group.",
+                "Duration of the last rule group evaluation.",
             )?,
-            last_samples: i.gauges(
+            last_samples: factory.gauge_vec(
                 "loki_prometheus_rule_group_last_evaluation_samples",
-                "Samples of the last evaluation of a group.",
-                &GROUP,
+                "Number of samples produced by the last rule group evaluation.",
+                &GROUP_LABELS,
             )?,
-            evaluations: i.counters(
+            evaluations: factory.counter_vec(
                 "loki_prometheus_rule_evaluations_total",
-                "Evaluations of the rules of a group.",
-                &GROUP,
+                "Total rule evaluations.",
+                &GROUP_LABELS,
             )?,
-            failures: i.counters(
+            failures: factory.counter_vec(
                 "loki_prometheus_rule_evaluation_failures_total",
-                "Evaluations of the rules of a group that failed.",
-                &GROUP,
+                "Total failed rule evaluations.",
+                &GROUP_LABELS,
             )?,
-            config_good: i.gauges(
+            last_reload_successful: factory.gauge_vec(
                 "loki_ruler_config_last_reload_successful",
-                "Whether all rules of a tenant could be read at the last look.",
+                "Whether the last sync loaded all of the tenant's rules.",
                 &["user"],
             )?,
             writes: WriteMetrics {
-                appended: i.counters(
+                appended: factory.counter_vec(
                     "loki_ruler_wal_samples_appended_total",
-                    "Samples of rules that were written to the log on disk.",
-                    &TENANT,
+                    "Total samples appended to the ruler WAL.",
+                    &TENANT_LABELS,
                 )?,
-                ready: i.gauges(
+                ready: factory.gauge_vec(
                     "loki_ruler_wal_appender_ready",
-                    "Whether samples of a tenant can be written to the log on disk.",
-                    &TENANT,
+                    "Whether the tenant's ruler WAL is ready for appends.",
+                    &TENANT_LABELS,
                 )?,
-                series: i.gauges(
+                series: factory.gauge_vec(
                     "loki_ruler_wal_storage_active_series",
-                    "Series that the rules of a tenant write.",
-                    &TENANT,
+                    "Number of active series written by the tenant's rules.",
+                    &TENANT_LABELS,
                 )?,
-                disk_size: i.gauges(
+                disk_size: factory.gauge_vec(
                     "loki_ruler_wal_disk_size",
-                    "Bytes of a tenant's log on disk.",
-                    &TENANT,
+                    "Size of the tenant's ruler WAL in bytes.",
+                    &TENANT_LABELS,
                 )?,
-                sent: i.counters(
+                sent: factory.counter_vec(
                     "loki_ruler_wal_prometheus_remote_storage_samples_total",
-                    "Samples that were sent to a receiver, whether it took them or not.",
-                    &REMOTE,
+                    "Total samples sent by remote write, including rejected ones.",
+                    &REMOTE_LABELS,
                 )?,
-                failed: i.counters(
+                failed: factory.counter_vec(
                     "loki_ruler_wal_prometheus_remote_storage_samples_failed_total",
-                    "Samples that a receiver refused for good.",
-                    &REMOTE,
+                    "Total samples that remote write failed to send with a non-retryable error.",
+                    &REMOTE_LABELS,
                 )?,
-                retried: i.counters(
+                retried: factory.counter_vec(
                     "loki_ruler_wal_prometheus_remote_storage_samples_retried_total",
-                    "Samples that were sent once more.",
-                    &REMOTE,
+                    "Total samples retried by remote write.",
+                    &REMOTE_LABELS,
                 )?,
-                dropped: i.counters(
+                dropped: factory.counter_vec(
                     "loki_ruler_wal_prometheus_remote_storage_samples_dropped_total",
-                    "Samples that waited for a receiver for too long, or in too large a number.",
-                    &REMOTE,
+                    "Total unsent samples dropped because the WAL exceeded its age or size limit.",
+                    &REMOTE_LABELS,
                 )?,
             },
             notifications: NotificationMetrics {
-                sent: i.counters(
+                sent: factory.counter_vec(
                     "loki_prometheus_notifications_sent_total",
-                    "Alerts that a receiver took.",
-                    &RECEIVER,
+                    "Total alerts accepted by Alertmanager.",
+                    &ALERTMANAGER_LABELS,
                 )?,
-                errors: i.counters(
+                errors: factory.counter_vec(
                     "loki_prometheus_notifications_errors_total",
-                    "Posts of alerts that failed. They are repeated.",
-                    &RECEIVER,
+                    "Total alerts whose delivery to Alertmanager failed. They are retried.",
+                    &ALERTMANAGER_LABELS,
                 )?,
-                dropped: i.counters(
+                dropped: factory.counter_vec(
                     "loki_prometheus_notifications_dropped_total",
-                    "Alerts that no receiver will get, because too many waited or because they were too old.",
+                    "Total alerts dropped because the queue was full or they expired.",
                     &["user"],
                 )?,
-                queue_length: i.gauges(
+                queue_length: factory.gauge_vec(
                     "loki_prometheus_notifications_queue_length",
-                    "Alerts that wait for a receiver.",
+                    "Number of alerts in the notification queue.",
                     &["user"],
                 )?,
             },
         })
     }
 
-    /// Returns the metrics of a group with so many rules.
-    pub(crate) fn of_group(&self, group: &str, tenant: &str, rules: usize, seconds: f64) -> GroupMetrics {
+    /// Creates the metrics of a group and records its rule count and interval.
+    pub(crate) fn register_group(
+        &self,
+        group: &str,
+        tenant: &str,
+        rules: usize,
+        interval_seconds: f64,
+    ) -> GroupMetrics {
         let labels = [group, tenant];
         self.rules.with_label_values(&labels).set(rules as i64);
-        self.interval.with_label_values(&labels).set(seconds);
+        self.interval.with_label_values(&labels).set(interval_seconds);
         GroupMetrics {
             iterations: self.iterations.with_label_values(&labels),
             missed: self.missed.with_label_values(&labels),
-            made_up: self.made_up.with_label_values(&labels),
+            backfilled: self.backfilled.with_label_values(&labels),
             last_evaluation: self.last_evaluation.with_label_values(&labels),
             last_duration: self.last_duration.with_label_values(&labels),
             last_samples: self.last_samples.with_label_values(&labels),
@@ -199,10 +209,11 @@ impl Metrics {
         }
     }
 
-    /// Removes the metrics of a group that is not evaluated here any more.
-    pub(crate) fn forget_group(&self, group: &str, tenant: &str) {
+    /// Removes the metrics of a group that this ruler no longer evaluates.
+    pub(crate) fn remove_group(&self, group: &str, tenant: &str) {
         let labels = [group, tenant];
-        for counters in [&self.iterations, &self.missed, &self.made_up, &self.evaluations, &self.failures] {
+        for counters in [&self.iterations, &self.missed, &self.backfilled, &self.evaluations, &self.failures]
+        {
             let _ = counters.remove_label_values(&labels);
         }
         for gauges in [&self.interval, &self.last_evaluation, &self.last_duration] {

@@ -1,4 +1,5 @@
-//! Keeps the groups of all tenants running: those that belong to this ruler, as their rules are now.
+//! Rule manager: syncs all tenants' rule groups from the rule store and evaluates the groups that this ruler
+//! owns.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,83 +16,85 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::findings::Inquiry;
-use crate::group::{Group, GroupDefaults, GroupName, GroupsByName, Surroundings};
+use crate::evaluator::Evaluator;
+use crate::group::{Group, GroupContext, GroupDefaults, GroupId, GroupsByName};
 use crate::metrics::Metrics;
-use crate::notify::Notifier;
-use crate::queries::{Queries, Sample};
+use crate::notifier::Notifier;
+use crate::query_client::{QueryClient, Sample};
+use crate::remote_write::RemoteWriter;
 use crate::rules::RuleGroup;
-use crate::saver::{EXPIRE_EVERY, Saver, StoredGroup};
-use crate::state::{GroupState, STALE};
-use crate::store::{KubernetesRules, RuleStore, WithKubernetes};
-use crate::template::Outside;
-use crate::write::Writer;
+use crate::state::{GroupState, STALE_NAN};
+use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
+use crate::store::{KubernetesRuleWatcher, MergedRuleStore, RuleStore};
+use crate::template::ExternalConfig;
 
-/// The time between looks for states that have to be stored.
-const SAVE_EVERY: Duration = Duration::from_millis(500);
-/// The pause after a look for rules that failed.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The longest time for the end of evaluations when the ruler stops.
-const STOP_DEADLINE: Duration = Duration::from_secs(2);
+/// How often to check for group state that is due to be persisted.
+const SAVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before a failed sync is retried.
+const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long shutdown waits for cancelled evaluations to exit.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The things that a ruler works with.
+/// The services and identity that a [`Ruler`] needs.
 pub struct Dependencies {
-    /// The name, unique among rulers, with the characters `0-9A-Za-z._-`.
+    /// The instance name. Must be unique among rulers and contain only `0-9A-Za-z._-`.
     pub name: String,
-    /// The clock.
+    /// The wall clock that drives evaluation schedules.
     pub clock: Arc<dyn Clock>,
-    /// The limits of tenants.
+    /// Per-tenant limits and overrides.
     pub limits: Arc<dyn TenantLimits>,
-    /// Knows which groups belong to this ruler.
+    /// Determines which rule groups this ruler evaluates.
     pub ownership: Ownership,
-    /// Answers the queries of rules.
-    pub queries: Arc<dyn Queries>,
-    /// The rules.
+    /// Runs rule queries.
+    pub query_client: Arc<dyn QueryClient>,
+    /// The rule store.
     pub rules: Arc<dyn RuleStore>,
-    /// Rules in objects of Kubernetes, if they count.
-    pub kubernetes: Option<Arc<KubernetesRules>>,
-    /// The store that keeps the state of alerts.
-    pub states: Arc<dyn ObjectStore>,
-    /// The delete requests, after which annotations are redacted.
+    /// Additional rules from Kubernetes objects, if enabled.
+    pub kubernetes: Option<Arc<KubernetesRuleWatcher>>,
+    /// The object store in which alert state is persisted.
+    pub state_storage: Arc<dyn ObjectStore>,
+    /// Source of delete requests. Annotations that predate a delete request are redacted.
     pub deletes: Option<Arc<dyn DeleteRequests>>,
 }
 
-/// The ruler. See the documentation of the crate.
+/// Evaluates rule groups and serves the rules API. See the [crate documentation](crate) for its guarantees.
 pub struct Ruler {
     pub(crate) config: Config,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) rules: Arc<dyn RuleStore>,
-    pub(crate) saver: Arc<Saver>,
-    pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<RunningGroup>>>,
-    kubernetes: Option<Arc<KubernetesRules>>,
+    pub(crate) state_store: Arc<StateStore>,
+    pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<LoadedGroup>>>,
+    kubernetes: Option<Arc<KubernetesRuleWatcher>>,
     ownership: Ownership,
-    queries: Arc<dyn Queries>,
-    outside: Arc<Outside>,
-    around: Surroundings,
+    query_client: Arc<dyn QueryClient>,
+    external: Arc<ExternalConfig>,
+    context: GroupContext,
     metrics: Metrics,
-    /// Owns the evaluations, so that they end before the state is stored for the last time.
+    /// The evaluation tasks. They are tracked separately so that they stop before the final state is
+    /// persisted.
     evaluations: Tasks,
-    /// The tenants whose rules have changed through the API.
-    changed: Mutex<BTreeSet<TenantId>>,
+    /// Tenants whose rules changed through the API or Kubernetes and need an immediate sync.
+    changed_tenants: Mutex<BTreeSet<TenantId>>,
     wake: Notify,
     deletes: Option<Arc<dyn DeleteRequests>>,
 }
 
-/// A group that this ruler knows.
-pub(crate) struct RunningGroup {
+/// A loaded rule group, which this ruler may or may not own.
+pub(crate) struct LoadedGroup {
     pub(crate) group: Arc<Group>,
-    /// Ends the evaluation; `None` if another ruler evaluates the group.
+    /// Cancels the evaluation task; `None` if another ruler owns the group.
     pub(crate) stop: Option<CancellationToken>,
 }
 
 impl Ruler {
-    /// Creates a ruler, which does not work yet. Its receivers are served by `tasks`.
+    /// Creates a ruler, which is idle until [`Ruler::start`]. The notifier and remote write clients run on
+    /// `tasks`.
     ///
     /// # Errors
-    /// Fails if its metrics are registered already.
+    /// Fails if its metrics are already registered.
     pub fn new(
         config: &Config,
-        parts: Dependencies,
+        dependencies: Dependencies,
         tasks: &Tasks,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
@@ -100,66 +103,73 @@ impl Ruler {
             clock,
             limits,
             ownership,
-            queries,
+            query_client,
             rules: store,
             kubernetes,
-            states,
+            state_storage,
             deletes,
-        } = parts;
+        } = dependencies;
         let rules: Arc<dyn RuleStore> = match &kubernetes {
-            Some(kubernetes) => Arc::new(WithKubernetes { store, kubernetes: kubernetes.clone() }),
+            Some(kubernetes) => Arc::new(MergedRuleStore { store, kubernetes: kubernetes.clone() }),
             None => store,
         };
         let metrics = Metrics::new(registry)?;
-        let outside =
-            Arc::new(Outside { labels: config.external_labels.clone(), url: config.external_url.clone() });
-        let saver = Arc::new(Saver::new(states, clock.clone(), name));
+        let external = Arc::new(ExternalConfig {
+            labels: config.external_labels.clone(),
+            url: config.external_url.clone(),
+        });
+        let state_store = Arc::new(StateStore::new(state_storage, clock.clone(), name));
         let writes = metrics.writes.clone();
-        let writer = Writer::new(&config.wal, &config.remote_write, limits.clone(), tasks.clone(), writes);
-        let notifications = metrics.notifications.clone();
-        let (receivers, told_by) = (tasks.clone(), clock.clone());
-        let notifier =
-            Notifier::new(config, outside.clone(), told_by, limits.clone(), receivers, notifications);
-        let around = Surroundings {
+        let writer =
+            RemoteWriter::new(&config.wal, &config.remote_write, limits.clone(), tasks.clone(), writes);
+        let notifier = Notifier::new(
+            config,
+            external.clone(),
+            clock.clone(),
+            limits.clone(),
+            tasks.clone(),
+            metrics.notifications.clone(),
+        );
+        let context = GroupContext {
             clock,
-            // Each group waits for one query at a time.
+            // The queue needs no bound, because each group has at most one query outstanding.
             queue: FairQueue::new(usize::MAX, None),
             max_concurrent: config.max_concurrent,
             writer,
             notifier,
-            saver: saver.clone(),
-            tolerance: nanos(config.for_outage_tolerance),
+            state_store: state_store.clone(),
+            outage_tolerance: nanos(config.for_outage_tolerance),
             resend_delay: nanos(config.resend_delay),
-            grace: nanos(config.for_grace_period),
+            grace_period: nanos(config.for_grace_period),
         };
         Ok(Arc::new(Self {
             config: config.clone(),
             limits,
             rules,
-            saver,
+            state_store,
             tenants: Mutex::default(),
             kubernetes,
             ownership,
-            queries,
-            outside,
-            around,
+            query_client,
+            external,
+            context,
             metrics,
             evaluations: Tasks::new(),
-            changed: Mutex::default(),
+            changed_tenants: Mutex::default(),
             wake: Notify::new(),
             deletes,
         }))
     }
 
-    /// Starts the work, as tasks that end with the others.
+    /// Spawns the background tasks for rule sync, state persistence and remote write.
     pub fn start(self: &Arc<Self>, tasks: &Tasks) {
-        self.around.writer.start();
+        self.context.writer.start();
         let ruler = self.clone();
         tasks.spawn("ruler", move |token| async move {
             tokio::select! {
                 biased;
                 () = token.cancelled() => {}
-                () = ruler.follow_rules() => {}
+                () = ruler.run_sync_loop() => {}
             }
         });
         if let Some(kubernetes) = self.kubernetes.clone() {
@@ -168,81 +178,85 @@ impl Ruler {
                 tokio::select! {
                     biased;
                     () = token.cancelled() => {}
-                    () = kubernetes.follow(|tenant| ruler.rules_changed(tenant)) => {}
+                    () = kubernetes.watch_all(|tenant| ruler.notify_rules_changed(tenant)) => {}
                 }
             });
         }
         let ruler = self.clone();
-        tasks.spawn_every("ruler-state", SAVE_EVERY, move || {
+        tasks.spawn_every("ruler-state", SAVE_CHECK_INTERVAL, move || {
             let ruler = ruler.clone();
-            async move { ruler.save(false).await }
+            async move { ruler.save_state(false).await }
         });
-        let saver = self.saver.clone();
-        tasks.spawn_every("ruler-state-expiry", EXPIRE_EVERY, move || saver.clone().delete_expired());
+        let state_store = self.state_store.clone();
+        tasks
+            .spawn_every("ruler-state-expiry", EXPIRY_INTERVAL, move || state_store.clone().delete_expired());
     }
 
-    /// Returns true if clients may ask for rules and alerts.
-    pub fn serves_api(&self) -> bool {
+    /// Returns `true` if the rules and alerts API is enabled.
+    pub fn is_api_enabled(&self) -> bool {
         self.config.enable_api
     }
 
-    /// Ends the evaluations and stores their state.
+    /// Stops all evaluations and persists their state.
     pub async fn stop(&self) {
-        self.evaluations.shutdown(STOP_DEADLINE).await;
-        self.save(true).await;
+        self.evaluations.shutdown(SHUTDOWN_TIMEOUT).await;
+        self.save_state(true).await;
     }
 
-    /// Takes up the changed rules of a tenant at once, instead of at the next look.
-    pub(crate) fn rules_changed(&self, tenant: &TenantId) {
-        self.changed.lock().insert(tenant.clone());
+    /// Syncs the tenant's rules immediately instead of at the next poll.
+    pub(crate) fn notify_rules_changed(&self, tenant: &TenantId) {
+        self.changed_tenants.lock().insert(tenant.clone());
         self.wake.notify_one();
     }
 
-    async fn follow_rules(self: &Arc<Self>) {
-        let mut members = self.ownership.changes();
+    async fn run_sync_loop(self: &Arc<Self>) {
+        let mut members = self.ownership.subscribe();
         loop {
-            let pause = match self.take_up_all().await {
+            let delay = match self.sync_all().await {
                 Ok(()) => self.config.poll_interval,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to look for rules; those that are known go on");
-                    self.config.poll_interval.min(RETRY_AFTER)
+                    tracing::warn!(%error, "failed to sync rules, keeping loaded groups");
+                    self.config.poll_interval.min(SYNC_RETRY_DELAY)
                 }
             };
-            let next_look = Instant::now() + pause;
+            let next_poll = Instant::now() + delay;
             loop {
                 tokio::select! {
                     biased;
                     () = self.wake.notified() => {}
-                    () = tokio::time::sleep_until(next_look) => break,
+                    () = tokio::time::sleep_until(next_poll) => break,
                     Ok(()) = members.changed() => break,
                 }
-                let changed = std::mem::take(&mut *self.changed.lock());
-                if let Err(error) = self.take_up(changed).await {
-                    tracing::warn!(%error, "failed to take up changed rules; they are taken up at the next look");
+                let changed = std::mem::take(&mut *self.changed_tenants.lock());
+                if let Err(error) = self.sync_tenants(changed).await {
+                    tracing::warn!(%error, "failed to sync changed rules, retrying at next poll");
                 }
             }
         }
     }
 
-    /// Looks at the rules of all tenants once.
-    async fn take_up_all(self: &Arc<Self>) -> Result<()> {
+    /// Syncs every tenant that has stored rules or loaded groups.
+    async fn sync_all(self: &Arc<Self>) -> Result<()> {
         let mut tenants: BTreeSet<_> = self.rules.tenants().await?.into_iter().collect();
         tenants.extend(self.tenants.lock().keys().cloned());
-        self.take_up(tenants).await
+        self.sync_tenants(tenants).await
     }
 
-    /// Takes up the rules of some tenants, of each as far as it can.
-    async fn take_up(self: &Arc<Self>, tenants: BTreeSet<TenantId>) -> Result<()> {
+    /// Syncs each tenant, continuing after failures. Returns the first error.
+    async fn sync_tenants(self: &Arc<Self>, tenants: BTreeSet<TenantId>) -> Result<()> {
         let mut first_error = Ok(());
         for tenant in tenants {
-            let outcome = self.take_up_tenant(&tenant).await;
-            let is_good = outcome.as_ref().is_ok_and(|errors| errors.is_empty());
-            self.metrics.config_good.with_label_values(&[tenant.as_str()]).set(i64::from(is_good));
-            match outcome {
+            let result = self.sync_tenant(&tenant).await;
+            let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
+            self.metrics
+                .last_reload_successful
+                .with_label_values(&[tenant.as_str()])
+                .set(i64::from(is_success));
+            match result {
                 Ok(errors) => errors.iter().for_each(|error| {
-                    tracing::warn!(%tenant, error, "rules cannot be read; those that run in their place go on");
+                    tracing::warn!(%tenant, error, "failed to load rules, keeping previous version");
                 }),
-                // One tenant's rules may lie on a part of the store that fails.
+                // A store failure may affect only this tenant, so continue with the others.
                 Err(error) if first_error.is_ok() => first_error = Err(error),
                 Err(_) => {}
             }
@@ -250,8 +264,8 @@ impl Ruler {
         first_error
     }
 
-    /// Takes up the rules of a tenant. Returns what is wrong with some of them.
-    async fn take_up_tenant(self: &Arc<Self>, tenant: &TenantId) -> Result<Vec<String>> {
+    /// Syncs one tenant. Returns the errors of namespaces and groups that failed to load.
+    async fn sync_tenant(self: &Arc<Self>, tenant: &TenantId) -> Result<Vec<String>> {
         let mut errors = vec![];
         let mut definitions = GroupsByName::<Arc<RuleGroup>>::new();
         if self.is_enabled(tenant) {
@@ -261,41 +275,45 @@ impl Ruler {
                         .extend(groups.into_iter().map(|g| ((namespace.clone(), g.name.clone()), g))),
                     Err(error) => {
                         errors.push(error);
-                        definitions.extend(self.known_groups(tenant, &namespace));
+                        definitions.extend(self.loaded_definitions(tenant, &namespace));
                     }
                 }
             }
         }
         let groups = self.compile(tenant, definitions, &mut errors).await?;
-        let owns = |group: &Arc<Group>| self.ownership.owns(&group.name.key());
-        let is_running = |running: &GroupsByName<RunningGroup>, group: &Arc<Group>| {
-            let name = (group.name.namespace.clone(), group.name.name.clone());
-            running.get(&name).is_some_and(|known| known.stop.is_some())
+        let owns = |group: &Arc<Group>| self.ownership.owns(&group.id.key());
+        let is_running = |loaded: &GroupsByName<LoadedGroup>, group: &Arc<Group>| {
+            let name = (group.id.namespace.clone(), group.id.name.clone());
+            loaded.get(&name).is_some_and(|entry| entry.stop.is_some())
         };
-        let starts_some = {
+        let starts_new_group = {
             let tenants = self.tenants.lock();
-            let running = tenants.get(tenant);
-            groups.values().any(|g| owns(g) && !running.is_some_and(|running| is_running(running, g)))
+            let loaded = tenants.get(tenant);
+            groups.values().any(|g| owns(g) && !loaded.is_some_and(|loaded| is_running(loaded, g)))
         };
-        // Another ruler may have evaluated these groups until now.
-        let states = if starts_some { self.saver.load(tenant).await? } else { HashMap::new() };
-        let ended = self.replace(tenant, groups, states, owns);
-        if !ended.is_empty() {
-            let now = self.around.clock.now();
-            let ended = ended.into_iter().map(|labels| Sample { labels, value: STALE });
-            self.around.writer.append(tenant, &ended.collect::<Vec<_>>(), now).await;
+        // Another ruler may have owned these groups until now, so resume from the persisted state.
+        let states = if starts_new_group { self.state_store.load(tenant).await? } else { HashMap::new() };
+        let stale_series = self.reconcile(tenant, groups, states, owns);
+        if !stale_series.is_empty() {
+            let now = self.context.clock.now();
+            let stale_series = stale_series.into_iter().map(|labels| Sample { labels, value: STALE_NAN });
+            self.context.writer.append(tenant, &stale_series.collect::<Vec<_>>(), now).await;
         }
         Ok(errors)
     }
 
-    /// Returns the groups of a namespace as they run.
-    fn known_groups(&self, tenant: &TenantId, namespace: &str) -> GroupsByName<Arc<RuleGroup>> {
+    /// Returns the currently loaded group definitions of a namespace.
+    fn loaded_definitions(&self, tenant: &TenantId, namespace: &str) -> GroupsByName<Arc<RuleGroup>> {
         let tenants = self.tenants.lock();
-        let known = tenants.get(tenant).into_iter().flatten().filter(|((of, _), _)| of == namespace);
-        known.map(|(name, running)| (name.clone(), running.group.definition.clone())).collect()
+        let groups = tenants
+            .get(tenant)
+            .into_iter()
+            .flatten()
+            .filter(|((group_namespace, _), _)| group_namespace == namespace);
+        groups.map(|(name, loaded)| (name.clone(), loaded.group.definition.clone())).collect()
     }
 
-    /// Compiles the groups that are new or have changed, and returns them with the others.
+    /// Compiles new and changed groups, and reuses unchanged ones.
     async fn compile(
         &self,
         tenant: &TenantId,
@@ -304,42 +322,44 @@ impl Ruler {
     ) -> Result<GroupsByName<Arc<Group>>> {
         let defaults = GroupDefaults {
             interval: nanos(self.config.evaluation_interval),
-            query_offset: self.limits.of(tenant).ruler_evaluation_delay_duration,
+            query_offset: self.limits.for_tenant(tenant).ruler_evaluation_delay_duration,
             alert_lines: self.config.alert_lines,
         };
-        let known: GroupsByName<Arc<Group>> = {
+        let current: GroupsByName<Arc<Group>> = {
             let tenants = self.tenants.lock();
-            let known = tenants.get(tenant).into_iter().flatten();
-            known.map(|(name, running)| (name.clone(), running.group.clone())).collect()
+            let current = tenants.get(tenant).into_iter().flatten();
+            current.map(|(name, loaded)| (name.clone(), loaded.group.clone())).collect()
         };
         let tenant = tenant.clone();
         let compile = move || {
-            let (mut groups, mut errors) = (GroupsByName::new(), vec![]);
+            let mut groups = GroupsByName::new();
+            let mut errors = vec![];
             for (name, definition) in definitions {
-                let old = known.get(&name);
-                if let Some(same) = old.filter(|old| old.is(&definition, &defaults)) {
-                    groups.insert(name, same.clone());
+                let old = current.get(&name);
+                if let Some(unchanged) = old.filter(|old| old.matches(&definition, &defaults)) {
+                    groups.insert(name, unchanged.clone());
                     continue;
                 }
                 let state = old.map_or_else(GroupState::default, |old| old.state.lock().clone());
                 let (namespace, group) = name.clone();
-                let full_name = GroupName { tenant: tenant.clone(), namespace, name: group };
-                match Group::new(full_name, definition, defaults, state) {
+                let id = GroupId { tenant: tenant.clone(), namespace, name: group };
+                match Group::new(id, definition, defaults, state) {
                     Ok(group) => drop(groups.insert(name, Arc::new(group))),
-                    Err(error) => errors.push(format!("group {} of {}: {error}", name.1, name.0)),
+                    Err(error) => errors.push(format!("group {} in namespace {}: {error}", name.1, name.0)),
                 }
             }
             (groups, errors)
         };
-        let (groups, found) = skald_runtime::blocking(compile)
+        let (groups, compile_errors) = skald_runtime::blocking(compile)
             .await
-            .map_err(|e| skald_model::Error::internal(format!("rules could not be compiled: {e}")))?;
-        errors.extend(found);
+            .map_err(|e| skald_model::Error::internal(format!("failed to compile rules: {e}")))?;
+        errors.extend(compile_errors);
         Ok(groups)
     }
 
-    /// Puts the groups in the place of those that run. Returns the series that no rule writes any more.
-    fn replace(
+    /// Replaces the tenant's loaded groups with `groups`, starting and stopping evaluation tasks as needed.
+    /// Returns the series that no rule writes anymore, which need stale markers.
+    fn reconcile(
         self: &Arc<Self>,
         tenant: &TenantId,
         groups: GroupsByName<Arc<Group>>,
@@ -348,92 +368,99 @@ impl Ruler {
     ) -> Vec<skald_model::Labels> {
         let mut tenants = self.tenants.lock();
         let mut old = tenants.remove(tenant).unwrap_or_default();
-        let (mut next, mut ended) = (GroupsByName::new(), vec![]);
+        let mut next = GroupsByName::new();
+        let mut stale_series = vec![];
         for (name, group) in groups {
             let is_owned = owns(&group);
-            let running = old.remove(&name);
-            let was_running = running.as_ref().is_some_and(|running| running.stop.is_some());
-            if let Some(running) = running {
-                if Arc::ptr_eq(&running.group, &group) && is_owned == was_running {
-                    next.insert(name, running);
+            let loaded = old.remove(&name);
+            let was_running = loaded.as_ref().is_some_and(|loaded| loaded.stop.is_some());
+            if let Some(loaded) = loaded {
+                if Arc::ptr_eq(&loaded.group, &group) && is_owned == was_running {
+                    next.insert(name, loaded);
                     continue;
                 }
-                self.end(&running, is_owned);
+                self.stop_group(&loaded, is_owned);
                 if is_owned && was_running {
-                    let old = running.group.state.lock().clone();
-                    ended.extend(old.series_without(Some(&group.state.lock())));
+                    let old = loaded.group.state.lock().clone();
+                    stale_series.extend(old.stale_series(Some(&group.state.lock())));
                 }
             }
             if is_owned
                 && !was_running
                 && let Some(state) = states.remove(&name)
             {
-                *group.state.lock() = state.adopted_by(&group.rules);
+                *group.state.lock() = state.align_with(&group.rules);
             }
-            let stop = is_owned.then(|| self.evaluate(group.clone()));
-            next.insert(name, RunningGroup { group, stop });
+            let stop = is_owned.then(|| self.start_group(group.clone()));
+            next.insert(name, LoadedGroup { group, stop });
         }
-        for running in old.values().filter(|running| running.stop.is_some()) {
-            self.end(running, false);
-            ended.extend(running.group.state.lock().series_without(None));
+        for loaded in old.values().filter(|loaded| loaded.stop.is_some()) {
+            self.stop_group(loaded, false);
+            stale_series.extend(loaded.group.state.lock().stale_series(None));
         }
-        let series = |running: &RunningGroup| running.group.state.lock().series().count();
-        let owned = next.values().filter(|running| running.stop.is_some());
-        self.around.writer.set_series(tenant, owned.map(series).sum());
+        let series = |loaded: &LoadedGroup| loaded.group.state.lock().series().count();
+        let owned = next.values().filter(|loaded| loaded.stop.is_some());
+        self.context.writer.set_active_series(tenant, owned.map(series).sum());
         if !next.is_empty() {
             tenants.insert(tenant.clone(), next);
         }
-        ended
+        stale_series
     }
 
-    /// Ends the evaluation of a group, which goes on in another form if `continues`.
-    fn end(&self, running: &RunningGroup, continues: bool) {
-        let Some(stop) = &running.stop else { return };
+    /// Cancels a group's evaluation task. Its metrics are retained if `will_restart` is set.
+    fn stop_group(&self, loaded: &LoadedGroup, will_restart: bool) {
+        let Some(stop) = &loaded.stop else { return };
         stop.cancel();
-        let group = &running.group;
-        self.saver.changed(&group.name.tenant);
-        if !continues {
-            self.metrics.forget_group(&self.metric_name(&group.name), group.name.tenant.as_str());
+        let group = &loaded.group;
+        self.state_store.mark_changed(&group.id.tenant);
+        if !will_restart {
+            self.metrics.remove_group(&self.metric_label(&group.id), group.id.tenant.as_str());
         }
     }
 
-    /// Evaluates a group until the token is cancelled.
-    fn evaluate(self: &Arc<Self>, group: Arc<Group>) -> CancellationToken {
+    /// Spawns a group's evaluation task and returns its cancellation token.
+    fn start_group(self: &Arc<Self>, group: Arc<Group>) -> CancellationToken {
         let stop = CancellationToken::new();
-        let inquiry = Inquiry {
-            queries: self.queries.clone(),
-            tenant: group.name.tenant.clone(),
-            outside: self.outside.clone(),
+        let evaluator = Evaluator {
+            query_client: self.query_client.clone(),
+            tenant: group.id.tenant.clone(),
+            external: self.external.clone(),
         };
-        let seconds = group.interval as f64 / 1e9;
-        let name = self.metric_name(&group.name);
-        let metrics = self.metrics.of_group(&name, group.name.tenant.as_str(), group.rules.len(), seconds);
-        let (around, stopped) = (self.around.clone(), stop.clone());
-        self.evaluations.spawn(format!("ruler-group {}", group.name.key()), move |end| async move {
+        let interval_seconds = group.interval as f64 / 1e9;
+        let label = self.metric_label(&group.id);
+        let metrics = self.metrics.register_group(
+            &label,
+            group.id.tenant.as_str(),
+            group.rules.len(),
+            interval_seconds,
+        );
+        let (context, stopped) = (self.context.clone(), stop.clone());
+        self.evaluations.spawn(format!("ruler-group {}", group.id.key()), move |shutdown| async move {
             tokio::select! {
                 biased;
-                () = end.cancelled() => {}
+                () = shutdown.cancelled() => {}
                 () = stopped.cancelled() => {}
-                () = group.run(&inquiry, &around, &metrics) => {}
+                () = group.run(&evaluator, &context, &metrics) => {}
             }
         });
         stop
     }
 
-    /// Returns the name of a group in metrics: that of the file in which Loki would keep its rules.
-    fn metric_name(&self, name: &GroupName) -> String {
-        let namespace = percent_encoding::utf8_percent_encode(&name.namespace, PATH_PART);
-        format!("{}/{}/{namespace};{}", self.config.rule_path.display(), name.tenant, name.name)
+    /// Returns the `rule_group` label value in Loki's format: `<rule file path>;<group name>`.
+    fn metric_label(&self, id: &GroupId) -> String {
+        let namespace = percent_encoding::utf8_percent_encode(&id.namespace, PATH_SEGMENT);
+        format!("{}/{}/{namespace};{}", self.config.rule_path.display(), id.tenant, id.name)
     }
 
     fn is_enabled(&self, tenant: &TenantId) -> bool {
-        let lists = |list: &str| list.split(',').any(|name| name.trim() == tenant.as_str());
+        let contains_tenant = |list: &str| list.split(',').any(|name| name.trim() == tenant.as_str());
         let Config { enabled_tenants, disabled_tenants, .. } = &self.config;
-        (enabled_tenants.is_empty() || lists(enabled_tenants)) && !lists(disabled_tenants)
+        (enabled_tenants.is_empty() || contains_tenant(enabled_tenants)) && !contains_tenant(disabled_tenants)
     }
 
-    /// Redacts the alerts that were found before the tenant's newest delete request, or all if the requests cannot be read.
-    pub(crate) async fn redacted(
+    /// Redacts alerts last seen before the tenant's newest delete request. Redacts all alerts if the delete
+    /// requests cannot be read.
+    pub(crate) async fn redact_alerts(
         &self,
         tenant: &TenantId,
         mut groups: Vec<(Arc<Group>, GroupState)>,
@@ -441,11 +468,11 @@ impl Ruler {
         let has_alerts = groups
             .iter()
             .flat_map(|(_, state)| &state.rules)
-            .any(|rule| rule.alerts.stages().next().is_some());
+            .any(|rule| rule.alerts.state_summary().next().is_some());
         let Some(deletes) = self.deletes.as_ref().filter(|_| has_alerts) else { return groups };
-        if let Some(accepted) = deletes.newest(tenant).await.unwrap_or(Some(i64::MAX)) {
-            // A request takes effect with its commit, shortly after its timestamp.
-            let deleted_at = accepted.saturating_add(skald_model::time::SECOND);
+        if let Some(created_at) = deletes.latest_created_at(tenant).await.unwrap_or(Some(i64::MAX)) {
+            // A delete request takes effect when it is committed, shortly after its creation timestamp.
+            let deleted_at = created_at.saturating_add(skald_model::time::SECOND);
             for (group, state) in &mut groups {
                 for (rule, state) in group.rules.iter().zip(&mut state.rules) {
                     state.alerts.redact(&rule.rule.annotations, deleted_at);
@@ -455,31 +482,29 @@ impl Ruler {
         groups
     }
 
-    /// Stores the states that are due, or all that have changed.
-    async fn save(&self, all: bool) {
-        for tenant in self.saver.take_due(all) {
+    /// Persists the state of tenants that are due. With `force`, persists all unsaved state.
+    async fn save_state(&self, force: bool) {
+        for tenant in self.state_store.take_due(force) {
             let groups: Vec<_> = {
                 let tenants = self.tenants.lock();
-                let running = tenants.get(&tenant).into_iter().flatten().filter(|(_, g)| g.stop.is_some());
-                running
-                    .map(|(_, running)| (running.group.clone(), running.group.state.lock().clone()))
-                    .collect()
+                let loaded = tenants.get(&tenant).into_iter().flatten().filter(|(_, g)| g.stop.is_some());
+                loaded.map(|(_, loaded)| (loaded.group.clone(), loaded.group.state.lock().clone())).collect()
             };
             let stored = |(group, state): (Arc<Group>, GroupState)| StoredGroup {
-                namespace: group.name.namespace.clone(),
-                group: group.name.name.clone(),
+                namespace: group.id.namespace.clone(),
+                group: group.id.name.clone(),
                 state,
             };
-            let groups: Vec<_> = self.redacted(&tenant, groups).await.into_iter().map(stored).collect();
-            if let Err(error) = self.saver.save(&tenant, &groups).await {
-                tracing::warn!(%tenant, %error, "the state of alerts is not stored; it is tried again");
+            let groups: Vec<_> = self.redact_alerts(&tenant, groups).await.into_iter().map(stored).collect();
+            if let Err(error) = self.state_store.save(&tenant, &groups).await {
+                tracing::warn!(%tenant, %error, "failed to persist alert state, will retry");
             }
         }
     }
 }
 
-/// The characters that Go escapes in a part of a path.
-const PATH_PART: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
+/// The characters that Go's `url.PathEscape` escapes.
+const PATH_SEGMENT: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -491,6 +516,6 @@ const PATH_PART: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMER
     .remove(b':')
     .remove(b'@');
 
-fn nanos(period: Duration) -> i64 {
-    i64::try_from(period.as_nanos()).unwrap_or(i64::MAX)
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }

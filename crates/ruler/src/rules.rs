@@ -1,13 +1,13 @@
-//! Rules as data: groups as files and requests have them.
+//! Rule group definitions as they appear in rule files and API requests, with parsing and validation.
 
-mod check;
-mod document;
 mod manifest;
+mod validate;
+mod yaml;
 
-pub(crate) use check::parse_expression;
-pub use check::{check_group, check_groups};
-pub use document::{parse_file, parse_group, print_group, print_groups};
-pub use manifest::{RuleDocument, of_object, parse_documents};
+pub use manifest::{RuleDocument, parse_documents, parse_object};
+pub(crate) use validate::parse_expression;
+pub use validate::{validate_group, validate_groups};
+pub use yaml::{group_to_yaml, groups_to_yaml, parse_file, parse_group};
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,64 +17,65 @@ use serde::{Deserialize, Serialize};
 /// Labels or annotations of a rule.
 pub type Pairs = BTreeMap<String, String>;
 
-/// Rules that are evaluated one after the other at one interval.
+/// A Prometheus-style rule group: rules that are evaluated sequentially at a shared interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RuleGroup {
-    /// The name, unique in its namespace.
-    #[serde(deserialize_with = "document::text")]
+    /// The group's name, unique within its namespace.
+    #[serde(deserialize_with = "yaml::nullable_string")]
     pub name: String,
-    /// The time between evaluations; without it, that of the configuration.
-    #[serde(with = "document::period", skip_serializing_if = "Option::is_none")]
+    /// The evaluation interval. Defaults to `ruler.evaluation_interval`.
+    #[serde(with = "yaml::duration", skip_serializing_if = "Option::is_none")]
     pub interval: Option<Duration>,
-    /// The time by which queries look back, so that late logs count; without it, that of the tenant.
-    #[serde(with = "document::period", skip_serializing_if = "Option::is_none")]
+    /// Shifts queries into the past so that late logs are included. Defaults to the tenant's
+    /// `ruler_evaluation_delay_duration`.
+    #[serde(with = "yaml::duration", skip_serializing_if = "Option::is_none")]
     pub query_offset: Option<Duration>,
-    /// Most alerts or series of a rule; 0 is no limit.
+    /// Maximum number of alerts or series per rule; 0 means unlimited.
     #[serde(skip_serializing_if = "is_zero")]
     pub limit: i64,
-    /// Labels of all rules that do not have them themselves.
-    #[serde(deserialize_with = "document::pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    /// Default labels for all rules in the group. Rule labels take precedence.
+    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Pairs,
-    /// The rules, in the order of their evaluation.
-    #[serde(deserialize_with = "document::list")]
+    /// The rules, in evaluation order.
+    #[serde(deserialize_with = "yaml::nullable_list")]
     pub rules: Vec<Rule>,
 }
 
-/// A rule as written: an alerting rule has the name `alert`, a recording rule `record`.
+/// An alerting rule (`alert` is set) or a recording rule (`record` is set).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rule {
-    /// The name of the series that the results become.
-    #[serde(deserialize_with = "document::text", skip_serializing_if = "String::is_empty")]
+    /// The metric name that a recording rule writes.
+    #[serde(deserialize_with = "yaml::nullable_string", skip_serializing_if = "String::is_empty")]
     pub record: String,
-    /// The name of the alerts.
-    #[serde(deserialize_with = "document::text", skip_serializing_if = "String::is_empty")]
+    /// The name of an alerting rule, used as the `alertname` label.
+    #[serde(deserialize_with = "yaml::nullable_string", skip_serializing_if = "String::is_empty")]
     pub alert: String,
-    /// The query in LogQL.
-    #[serde(deserialize_with = "document::text")]
+    /// The LogQL query.
+    #[serde(deserialize_with = "yaml::nullable_string")]
     pub expr: String,
-    /// The time for which there must be a result before the alert fires.
-    #[serde(rename = "for", with = "document::period", skip_serializing_if = "is_none_or_zero")]
-    pub hold: Option<Duration>,
-    /// The time for which the alert goes on to fire without a result.
-    #[serde(with = "document::period", skip_serializing_if = "is_none_or_zero")]
+    /// How long an alert stays pending before it fires.
+    #[serde(rename = "for", with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]
+    pub hold_duration: Option<Duration>,
+    /// How long an alert keeps firing after its series disappears.
+    #[serde(with = "yaml::duration", skip_serializing_if = "is_none_or_zero")]
     pub keep_firing_for: Option<Duration>,
-    /// Labels of the alerts or series. In alerting rules they are templates.
-    #[serde(deserialize_with = "document::pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    /// Labels added to the alerts or series. In alerting rules, the values are templates.
+    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Pairs,
-    /// Texts for those who read the alert, as templates.
-    #[serde(deserialize_with = "document::pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    /// Annotations added to the alerts. The values are templates.
+    #[serde(deserialize_with = "yaml::nullable_pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: Pairs,
 }
 
 impl Rule {
-    /// Returns true if the rule finds alerts.
+    /// Returns `true` for an alerting rule and `false` for a recording rule.
     pub fn is_alerting(&self) -> bool {
         !self.alert.is_empty()
     }
 
-    /// Returns the name of the alerts or series.
+    /// Returns the rule's `alert` or `record` name.
     pub fn name(&self) -> &str {
         if self.is_alerting() { &self.alert } else { &self.record }
     }
@@ -84,6 +85,6 @@ fn is_zero(limit: &i64) -> bool {
     *limit == 0
 }
 
-fn is_none_or_zero(period: &Option<Duration>) -> bool {
-    period.is_none_or(|period| period.is_zero())
+fn is_none_or_zero(duration: &Option<Duration>) -> bool {
+    duration.is_none_or(|duration| duration.is_zero())
 }

@@ -1,4 +1,5 @@
-//! The times of a group's evaluations. They are the same for every ruler, so that another one can go on where one stopped.
+//! Evaluation schedule and backfill policy of a rule group. Every ruler computes the same timestamps, so a
+//! new owner can resume where the previous one stopped.
 
 use std::ops::Range;
 
@@ -6,10 +7,11 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Evaluations that are late by less than this, in nanoseconds, are done one after the other, however short the interval.
-const HICCUP: i64 = 10 * SECOND;
+/// Evaluations that are overdue by at most this many nanoseconds are never skipped, however short the
+/// interval.
+const MAX_CATCH_UP_LAG: i64 = 10 * SECOND;
 
-/// The times of a group: one every interval, at an offset that spreads groups over it.
+/// One evaluation per interval, at an offset hashed from the group's key to spread the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Schedule {
     interval: i64,
@@ -17,63 +19,66 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the schedule of the group with this key.
+    /// Creates the schedule for the group `key`. `interval` is in nanoseconds and is raised to at least 100
+    /// ms.
     pub(crate) fn new(interval: i64, key: &str) -> Self {
         let interval = interval.max(SECOND / 10);
-        // Series have times in milliseconds.
+        // Prometheus samples have millisecond timestamps.
         let millis = (interval / 1_000_000) as u64;
         Self { interval, offset: (xxh3_64(key.as_bytes()) % millis) as i64 * 1_000_000 }
     }
 
-    /// Returns the first time after `time`.
-    pub(crate) fn next(&self, time: Timestamp) -> Timestamp {
-        let past = (time - self.offset).rem_euclid(self.interval);
-        time - past + self.interval
+    /// Returns the first scheduled timestamp after `time`.
+    pub(crate) fn next_after(&self, time: Timestamp) -> Timestamp {
+        let elapsed = (time - self.offset).rem_euclid(self.interval);
+        time - elapsed + self.interval
     }
 
-    /// Returns the last time up to `time`.
-    fn last(&self, time: Timestamp) -> Timestamp {
-        self.next(time) - self.interval
+    fn last_at_or_before(&self, time: Timestamp) -> Timestamp {
+        self.next_after(time) - self.interval
     }
 
-    /// Returns the next time to evaluate after `evaluated`, and the number of times that are left out.
+    /// Returns the next timestamp to evaluate and the number of evaluations skipped before it.
     ///
-    /// Missed evaluations are made up for if an outage was the reason: up to `owed_until`, unless it is further back than
-    /// `tolerance`. If evaluations just take longer than the interval, the newest one counts.
-    pub(crate) fn due(&self, evaluated: Option<Timestamp>, now: Timestamp, debt: Debt) -> (Timestamp, u64) {
-        let Some(evaluated) = evaluated.filter(|evaluated| *evaluated <= now) else {
-            return (self.next(now), 0);
+    /// Evaluations missed during an outage, that is up to `backfill.until`, are backfilled unless they are
+    /// older than `backfill.tolerance`. If evaluations are merely slower than the interval, the schedule
+    /// skips to the most recent timestamp.
+    pub(crate) fn next_due(
+        &self,
+        last_evaluation: Option<Timestamp>,
+        now: Timestamp,
+        backfill: BackfillWindow,
+    ) -> (Timestamp, u64) {
+        let Some(last_evaluation) = last_evaluation.filter(|last_evaluation| *last_evaluation <= now) else {
+            return (self.next_after(now), 0);
         };
-        let next = self.next(evaluated);
-        let first = if next <= debt.owed_until {
-            self.next(now - debt.tolerance.max(self.interval) - 1)
-        } else if now - next <= HICCUP {
+        let next = self.next_after(last_evaluation);
+        let first = if next <= backfill.until {
+            self.next_after(now - backfill.tolerance.max(self.interval) - 1)
+        } else if now - next <= MAX_CATCH_UP_LAG {
             next
         } else {
-            self.last(now)
+            self.last_at_or_before(now)
         };
-        match first > next {
-            true => (first, ((first - next) / self.interval) as u64),
-            false => (next, 0),
-        }
+        if first > next { (first, ((first - next) / self.interval) as u64) } else { (next, 0) }
     }
 }
 
-/// The evaluations that are made up for.
+/// The time window in which missed evaluations are backfilled.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Debt {
+pub(crate) struct BackfillWindow {
     /// The end of the last outage.
-    pub(crate) owed_until: Timestamp,
-    /// The longest time for which they are, in nanoseconds.
+    pub(crate) until: Timestamp,
+    /// Maximum age of a backfilled evaluation, in nanoseconds.
     pub(crate) tolerance: i64,
 }
 
-impl Debt {
-    /// Adds what fell due during the evaluation of `time`, if that made up for an outage and got ahead. Otherwise the evaluations
-    /// after a long outage would be left out.
-    pub(crate) fn grow(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: i64) {
-        if time <= self.owed_until && evaluation.end - evaluation.start < interval {
-            self.owed_until = evaluation.end;
+impl BackfillWindow {
+    /// Extends the window to the end of `evaluation`, if `time` was backfilled in less than one interval.
+    /// Otherwise, evaluations that fall due while catching up after a long outage would be skipped.
+    pub(crate) fn extend(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: i64) {
+        if time <= self.until && evaluation.end - evaluation.start < interval {
+            self.until = evaluation.end;
         }
     }
 }
@@ -85,56 +90,62 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_outage_has_cost_is_made_up_for_and_nothing_else() {
+    fn backfills_only_outages() {
         let schedule = Schedule { interval: 10 * SECOND, offset: 3 * SECOND };
-        let due = |evaluated: Option<i64>, owed_until: i64| {
-            let debt = Debt { owed_until: owed_until * SECOND, tolerance: 50 * SECOND };
-            let (time, missed) = schedule.due(evaluated.map(|at| at * SECOND), 100 * SECOND, debt);
+        let due = |last_evaluation: Option<i64>, until: i64| {
+            let backfill = BackfillWindow { until: until * SECOND, tolerance: 50 * SECOND };
+            let (time, missed) =
+                schedule.next_due(last_evaluation.map(|seconds| seconds * SECOND), 100 * SECOND, backfill);
             (time / SECOND, missed)
         };
         assert_eq!(due(None, 100), (103, 0));
         assert_eq!(due(Some(93), 100), (103, 0));
         assert_eq!(due(Some(63), 100), (73, 0));
         assert_eq!(due(Some(3), 100), (53, 4));
-        // The outage has ended, and evaluations are too slow.
+        // The outage is over, but evaluations are slower than the interval.
         assert_eq!(due(Some(63), 63), (93, 2));
         assert_eq!(due(Some(83), 63), (93, 0));
-        // The clock was set back.
+        // The clock went backward.
         assert_eq!(due(Some(1000), 100), (103, 0));
     }
 
     #[test]
-    fn an_outage_is_made_up_for_unless_evaluations_are_too_slow() {
+    fn backfill_catches_up_unless_evaluations_are_slow() {
         let schedule = Schedule { interval: 10 * SECOND, offset: 0 };
-        // Returns the number of evaluations that are left out after an outage of 1,000 s.
-        let missed_if_each_takes = |seconds: i64| {
-            let (mut now, mut evaluated, mut left_out) = (1000 * SECOND, 0, 0);
-            let mut debt = Debt { owed_until: now, tolerance: 3600 * SECOND };
-            while evaluated < 5000 * SECOND {
-                let (time, missed) = schedule.due(Some(evaluated), now, debt);
+        // Returns the number of skipped evaluations after a 1,000 s outage, if each evaluation takes
+        // `seconds`.
+        let missed_with_duration = |seconds: i64| {
+            let mut now = 1000 * SECOND;
+            let mut last_evaluation = 0;
+            let mut total_missed = 0;
+            let mut backfill = BackfillWindow { until: now, tolerance: 3600 * SECOND };
+            while last_evaluation < 5000 * SECOND {
+                let (time, missed) = schedule.next_due(Some(last_evaluation), now, backfill);
                 now = now.max(time);
                 let end = now + seconds * SECOND;
-                debt.grow(time, now..end, schedule.interval);
-                (now, evaluated, left_out) = (end, time, left_out + missed);
+                backfill.extend(time, now..end, schedule.interval);
+                now = end;
+                last_evaluation = time;
+                total_missed += missed;
             }
-            left_out
+            total_missed
         };
-        assert_eq!(missed_if_each_takes(5), 0);
-        assert!(missed_if_each_takes(20) > 0);
+        assert_eq!(missed_with_duration(5), 0);
+        assert!(missed_with_duration(20) > 0);
     }
 
     proptest! {
         #[test]
-        fn times_are_an_interval_apart_and_do_not_depend_on_the_start(
+        fn timestamps_are_evenly_spaced_and_independent_of_start(
             seconds in 1i64..100_000,
             key in "[a-z]{0,9}",
             start in -1_000_000_000_000_000i64..1_000_000_000_000_000,
         ) {
             let schedule = Schedule::new(seconds * SECOND, &key);
-            let first = schedule.next(start);
+            let first = schedule.next_after(start);
             prop_assert!(first > start && first - start <= schedule.interval);
-            prop_assert_eq!(schedule.next(first), first + schedule.interval);
-            prop_assert_eq!(schedule.next(first - 1), first);
+            prop_assert_eq!(schedule.next_after(first), first + schedule.interval);
+            prop_assert_eq!(schedule.next_after(first - 1), first);
             prop_assert_eq!(first % 1_000_000, 0);
         }
     }

@@ -1,4 +1,5 @@
-//! The state of groups between evaluations. It is stored, so that a restart or a move to another ruler changes nothing.
+//! Rule group state between evaluations. It is persisted, so that it survives a restart or a handover to
+//! another ruler.
 
 use std::collections::BTreeSet;
 
@@ -7,90 +8,93 @@ use skald_model::{Labels, Timestamp};
 
 use crate::alerts::Alerts;
 use crate::compiled::CompiledRule;
-use crate::findings::Findings;
-use crate::queries::Sample;
+use crate::evaluator::RuleOutput;
+use crate::query_client::Sample;
 
-/// The value that says that a series has ended.
-pub(crate) const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
+/// Prometheus' stale marker: a special NaN that ends a series.
+pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
-/// The state of a group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct GroupState {
-    /// The last time for which all rules were evaluated. `None` before the first.
-    pub(crate) evaluated: Option<Timestamp>,
-    /// The duration of the last evaluation in seconds.
-    pub(crate) seconds: f64,
-    /// In the order of the rules.
+    /// Scheduled timestamp of the last completed evaluation; `None` before the first.
+    #[serde(rename = "evaluated")]
+    pub(crate) last_evaluation: Option<Timestamp>,
+    /// Duration of the last evaluation.
+    #[serde(rename = "seconds")]
+    pub(crate) duration_seconds: f64,
+    /// One entry per rule, in the same order as the group's rules.
     pub(crate) rules: Vec<RuleState>,
 }
 
-/// The state of a rule.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuleState {
-    /// The key of the rule.
+    /// See [`CompiledRule::key`].
     pub(crate) key: String,
     pub(crate) alerts: Alerts,
-    /// The last evaluation, as the clock showed it; `None` before the first.
+    /// Wall-clock time of the last evaluation; `None` before the first.
     pub(crate) evaluated_at: Option<Timestamp>,
-    /// The duration of the last evaluation in seconds.
-    pub(crate) seconds: f64,
-    /// The error of the last evaluation, empty if there was none.
+    /// Duration of the last evaluation.
+    #[serde(rename = "seconds")]
+    pub(crate) duration_seconds: f64,
+    /// The last evaluation's error; empty if it succeeded.
     pub(crate) error: String,
-    /// The series that the last evaluation wrote. It is not stored: `None` until somebody finds it out again.
+    /// The series written by the last evaluation. Not persisted, so `None` until it is reconstructed.
     #[serde(skip)]
     pub(crate) series: Option<BTreeSet<Labels>>,
 }
 
 impl GroupState {
-    /// Returns the state for these rules: that of `self` for each rule that it knows.
-    pub(crate) fn adopted_by(mut self, rules: &[impl AsRef<CompiledRule>]) -> Self {
-        let mut known = std::mem::take(&mut self.rules);
+    /// Rebuilds the rule states to match `rules` by key. Existing rules keep their state, and new rules start
+    /// empty.
+    pub(crate) fn align_with(mut self, rules: &[impl AsRef<CompiledRule>]) -> Self {
+        let mut previous = std::mem::take(&mut self.rules);
         for rule in rules {
             let key = &rule.as_ref().key;
-            let state = known.iter().position(|state| state.key == *key).map(|at| known.remove(at));
+            let state =
+                previous.iter().position(|state| state.key == *key).map(|index| previous.remove(index));
             self.rules.push(state.unwrap_or_else(|| RuleState { key: key.clone(), ..RuleState::default() }));
         }
         self
     }
 
-    /// Returns the series that rules of `self` wrote and rules of `next` do not have.
-    pub(crate) fn series_without(&self, next: Option<&GroupState>) -> Vec<Labels> {
-        let kept = |series: &Labels| {
+    /// Returns the series that `self` wrote and that are absent from `next`.
+    pub(crate) fn stale_series(&self, next: Option<&GroupState>) -> Vec<Labels> {
+        let is_retained = |series: &Labels| {
             next.is_some_and(|next| {
                 next.rules.iter().flat_map(|rule| &rule.series).any(|s| s.contains(series))
             })
         };
-        self.series().filter(|series| !kept(series)).cloned().collect()
+        self.series().filter(|series| !is_retained(series)).cloned().collect()
     }
 
-    /// Returns the series that the rules wrote.
+    /// Returns the series written by the last evaluation of each rule.
     pub(crate) fn series(&self) -> impl Iterator<Item = &Labels> {
         self.rules.iter().flat_map(|rule| &rule.series).flatten()
     }
 }
 
 impl RuleState {
-    /// Takes in what a rule found at `time`, and returns the samples to write.
+    /// Applies the output of the evaluation at `time`, and returns the samples to write.
     ///
     /// # Errors
-    /// Fails if the findings contradict each other or are too many.
-    pub(crate) fn take_in(
+    /// Fails if the output has duplicate label sets or exceeds `limit`.
+    pub(crate) fn update(
         &mut self,
         rule: &CompiledRule,
-        findings: Findings,
+        output: RuleOutput,
         time: Timestamp,
         limit: usize,
     ) -> Result<Vec<Sample>, String> {
-        let samples = match findings {
-            Findings::Alerts(alerts) => {
-                self.alerts.take_in(alerts, &rule.alert_bounds(limit), time)?;
+        let samples = match output {
+            RuleOutput::Alerts(alerts) => {
+                self.alerts.update(alerts, &rule.alert_options(limit), time)?;
                 self.alert_series()
             }
-            Findings::Series(series) => {
-                let names: BTreeSet<_> = series.iter().map(|sample| &sample.labels).collect();
-                if names.len() < series.len() {
+            RuleOutput::Series(series) => {
+                let label_sets: BTreeSet<_> = series.iter().map(|sample| &sample.labels).collect();
+                if label_sets.len() < series.len() {
                     return Err(
                         "vector contains metrics with the same labelset after applying rule labels".into()
                     );
@@ -101,16 +105,16 @@ impl RuleState {
                 series
             }
         };
-        Ok(self.with_ended_series(samples))
+        Ok(self.with_stale_markers(samples))
     }
 
-    /// Returns the series in which Prometheus keeps alerts.
+    /// Returns the `ALERTS` and `ALERTS_FOR_STATE` samples of the active alerts, as Prometheus writes them.
     pub(crate) fn alert_series(&self) -> Vec<Sample> {
-        let series = |labels: &Labels, name: &str, more: Option<(&str, &str)>| {
-            Labels::from_pairs(labels.iter().chain([("__name__", name)]).chain(more))
+        let series = |labels: &Labels, name: &str, extra: Option<(&str, &str)>| {
+            Labels::from_pairs(labels.iter().chain([("__name__", name)]).chain(extra))
         };
-        let of_alert = |(labels, alert): (&Labels, &crate::alerts::Alert)| {
-            let state = Some(("alertstate", alert.state.name()));
+        let alert_samples = |(labels, alert): (&Labels, &crate::alerts::Alert)| {
+            let state = Some(("alertstate", alert.state.as_str()));
             [
                 Sample { labels: series(labels, "ALERTS", state), value: 1.0 },
                 Sample {
@@ -119,16 +123,16 @@ impl RuleState {
                 },
             ]
         };
-        self.alerts.active().flat_map(of_alert).collect()
+        self.alerts.active().flat_map(alert_samples).collect()
     }
 
-    /// Remembers the series of these samples, and adds the end of those that are not there any more.
-    pub(crate) fn with_ended_series(&mut self, mut samples: Vec<Sample>) -> Vec<Sample> {
-        let now: BTreeSet<_> = samples.iter().map(|sample| sample.labels.clone()).collect();
-        let before = self.series.take().unwrap_or_default();
-        let ended = before.difference(&now).cloned();
-        samples.extend(ended.map(|labels| Sample { labels, value: STALE }));
-        self.series = Some(now);
+    /// Records the series of `samples`, and appends a stale marker for each series that has disappeared.
+    pub(crate) fn with_stale_markers(&mut self, mut samples: Vec<Sample>) -> Vec<Sample> {
+        let current: BTreeSet<_> = samples.iter().map(|sample| sample.labels.clone()).collect();
+        let previous = self.series.take().unwrap_or_default();
+        let stale = previous.difference(&current).cloned();
+        samples.extend(stale.map(|labels| Sample { labels, value: STALE_NAN }));
+        self.series = Some(current);
         samples
     }
 }
@@ -141,7 +145,7 @@ mod tests {
     fn rules(names: &[&str]) -> Vec<std::sync::Arc<CompiledRule>> {
         let rule = |name: &&str| Rule { record: (*name).into(), expr: "vector(1)".into(), ..Rule::default() };
         let group = RuleGroup { rules: names.iter().map(rule).collect(), ..RuleGroup::default() };
-        CompiledRule::of_group(&group, 0).unwrap().into_iter().map(Into::into).collect()
+        CompiledRule::compile_group(&group, 0).unwrap().into_iter().map(Into::into).collect()
     }
 
     fn series(name: &str) -> Sample {
@@ -149,32 +153,32 @@ mod tests {
     }
 
     #[test]
-    fn series_that_end_get_a_marker_once() {
+    fn emits_stale_marker_once() {
         let rule = &rules(&["r"])[0];
         let mut state = RuleState::default();
-        let mut values = |found: Vec<Sample>| -> Vec<u64> {
-            let samples = state.take_in(rule, Findings::Series(found), 0, 0).unwrap();
+        let mut values = |samples: Vec<Sample>| -> Vec<u64> {
+            let samples = state.update(rule, RuleOutput::Series(samples), 0, 0).unwrap();
             samples.iter().map(|sample| sample.value.to_bits()).collect()
         };
         assert_eq!(values(vec![series("a"), series("b")]).len(), 2);
-        assert_eq!(values(vec![series("a")]), [1f64.to_bits(), STALE.to_bits()]);
+        assert_eq!(values(vec![series("a")]), [1f64.to_bits(), STALE_NAN.to_bits()]);
         assert_eq!(values(vec![series("a")]), [1f64.to_bits()]);
     }
 
     #[test]
-    fn rules_keep_their_state_when_others_come_and_go() {
-        let mut state = GroupState::default().adopted_by(&rules(&["a", "b"]));
+    fn preserves_rule_state_across_group_changes() {
+        let mut state = GroupState::default().align_with(&rules(&["a", "b"]));
         state.rules[1].series = Some([series("b").labels].into());
-        let next = state.clone().adopted_by(&rules(&["b", "c"]));
+        let next = state.clone().align_with(&rules(&["b", "c"]));
         assert_eq!(next.rules[0], state.rules[1]);
-        assert!(state.series_without(Some(&next)).is_empty());
-        assert_eq!(state.series_without(None), [series("b").labels]);
+        assert!(state.stale_series(Some(&next)).is_empty());
+        assert_eq!(state.stale_series(None), [series("b").labels]);
     }
 
     #[test]
-    fn equal_or_too_many_series_are_errors() {
+    fn rejects_duplicate_series_and_exceeded_limit() {
         let rule = &rules(&["r"])[0];
-        let check = |found, limit| RuleState::default().take_in(rule, Findings::Series(found), 0, limit);
+        let check = |samples, limit| RuleState::default().update(rule, RuleOutput::Series(samples), 0, limit);
         assert!(check(vec![series("a"), series("a")], 0).unwrap_err().contains("same labelset"));
         let error = check(vec![series("a"), series("b")], 1).unwrap_err();
         assert_eq!(error, "exceeded limit of 1 with 2 series");

@@ -1,9 +1,9 @@
-//! Where rules are kept: in a bucket, or in files that somebody else writes.
+//! Rule stores: an object store bucket, read-only local files, or Kubernetes objects.
 
 mod bucket;
 mod files;
 mod kubernetes;
-mod message;
+mod proto;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,55 +13,54 @@ use skald_model::{Error, Kind, Result, TenantId};
 
 use crate::rules::RuleGroup;
 
-pub use bucket::BucketRules;
-pub use files::FileRules;
-pub use kubernetes::KubernetesRules;
-pub(crate) use kubernetes::WithKubernetes;
-pub use message::decode as decode_group;
+pub use bucket::BucketRuleStore;
+pub use files::LocalRuleStore;
+pub use kubernetes::KubernetesRuleWatcher;
+pub(crate) use kubernetes::MergedRuleStore;
+pub use proto::decode as decode_group;
 
-/// The groups of a namespace, or the reason why they cannot be read.
+/// The rule groups of a namespace, or the error that prevented loading them.
 pub type NamespaceRules = std::result::Result<Vec<Arc<RuleGroup>>, String>;
 
-/// Keeps the rules of tenants.
+/// Stores rule groups by tenant, namespace and name.
 #[async_trait]
 pub trait RuleStore: Send + Sync + 'static {
     /// Returns the tenants that have rules.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store is unavailable.
     async fn tenants(&self) -> Result<Vec<TenantId>>;
 
     /// Returns all groups of a tenant by namespace.
     ///
     /// # Errors
-    /// Fails if the store does. What is wrong with one namespace is told in its place.
+    /// Fails if the store is unavailable. An invalid namespace is reported in its own map entry instead.
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>>;
 
     /// Returns one group.
     ///
     /// # Errors
-    /// `NotFound` if it does not exist.
+    /// Returns `NotFound` if the group does not exist.
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>>;
 
-    /// Stores a group, in place of one of the same name.
+    /// Creates or replaces a group.
     ///
     /// # Errors
-    /// Fails if the store does, or takes no changes.
+    /// Fails if the store is unavailable or read-only.
     async fn set(&self, tenant: &TenantId, namespace: &str, group: &RuleGroup) -> Result<()>;
 
-    /// Deletes a group, or a whole namespace.
+    /// Deletes a group, or the entire namespace if `group` is `None`.
     ///
     /// # Errors
-    /// `NotFound` if it does not exist.
+    /// Returns `NotFound` if the group or namespace does not exist.
     async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()>;
 }
 
-/// Returns the error that Grafana takes for a group that does not exist.
-pub(crate) fn no_group() -> Error {
+/// Grafana matches this exact message to detect a missing group.
+pub(crate) fn group_not_found() -> Error {
     Error::new(Kind::NotFound, "group does not exist")
 }
 
-/// Returns the error about a namespace that does not exist.
-pub(crate) fn no_namespace() -> Error {
+pub(crate) fn namespace_not_found() -> Error {
     Error::new(Kind::NotFound, "group namespace does not exist")
 }

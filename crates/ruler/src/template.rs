@@ -1,56 +1,55 @@
-//! The templates in labels and annotations of alerts: Go's language with Prometheus' functions.
+//! Alert label and annotation templates: Go's `text/template` with Prometheus' functions.
 //!
-//! A template is run by a pure function. If it asks a query whose answer is not there, the caller gets the question, asks, and
-//! runs the template again ([`Expansion::run`]).
+//! Expansion does no I/O. If a template needs a query result that is missing, [`TemplateData::expand`]
+//! returns the query. The caller runs it and expands the template again.
 
 mod functions;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 
-use skald_gotext::{Arguments, Budget, Call, Host, Meter, Outcome, Record, Template, Value};
+use skald_gotext::{Arguments, Budget, Call, FunctionResult, Host, Meter, Record, Template, Value};
 use skald_model::{Labels, Timestamp};
 
 use functions::{FUNCTIONS, QUERY, SAMPLES};
 
-/// The bounds of one template.
+/// Resource limits for one template expansion.
 const BUDGET: Budget = Budget { steps: 1 << 20, depth: 50, bytes: 1 << 20 };
 
-/// Most questions of one template.
-const QUESTIONS_MAX: usize = 20;
+const MAX_QUERIES_PER_TEMPLATE: usize = 20;
 
-/// The variables that every template has.
-const VARIABLES: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := .ExternalURL}}{{$value := .Value}}";
+/// Prepended to every template to define Prometheus' standard variables.
+const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := .ExternalURL}}{{$value := .Value}}";
 
-/// A label or an annotation whose value is a template.
+/// A label or annotation whose value is a template.
 #[derive(Clone, Debug)]
 pub(crate) struct NamedTemplate {
-    /// The name of the label or the annotation.
+    /// The label or annotation name.
     pub(crate) name: String,
     text: TemplateText,
 }
 
 #[derive(Clone, Debug)]
 enum TemplateText {
-    /// The text has no actions.
+    /// A literal without template actions.
     Plain(String),
     Template(Box<Template>),
 }
 
-/// Checks a template of a rule that finds alerts called `alert`.
+/// Validates a template of the alerting rule named `alert`.
 ///
 /// # Errors
-/// Has the words of Go's package.
-pub(crate) fn check_template(alert: &str, text: &str) -> Result<(), String> {
+/// Returns the parse error, worded as in Go's `text/template`.
+pub(crate) fn validate_template(alert: &str, text: &str) -> Result<(), String> {
     NamedTemplate::parse(alert, "", text).map(drop)
 }
 
 impl NamedTemplate {
-    /// Reads the template `text` of an alert.
+    /// Parses `text`, the value of the label or annotation `name` in the rule `alert`.
     pub(crate) fn parse(alert: &str, name: &str, text: &str) -> Result<Self, String> {
         let text = if text.contains("{{") {
             let template =
-                Template::parse(&format!("__alert_{alert}"), &format!("{VARIABLES}{text}"), FUNCTIONS)?;
+                Template::parse(&format!("__alert_{alert}"), &format!("{PRELUDE}{text}"), FUNCTIONS)?;
             TemplateText::Template(Box::new(template))
         } else {
             TemplateText::Plain(text.to_owned())
@@ -59,90 +58,91 @@ impl NamedTemplate {
     }
 }
 
-/// The things about a ruler that all templates can show.
+/// The ruler's `external_labels` and `external_url`, which all templates can access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outside {
-    /// The labels that are added to alerts when they are sent.
+pub(crate) struct ExternalConfig {
+    /// Labels added to outgoing alerts.
     pub(crate) labels: BTreeMap<String, String>,
-    /// The address at which people reach Grafana, or Skald's page.
+    /// Base URL of Grafana or Skald's web UI.
     pub(crate) url: String,
 }
 
-impl Outside {
-    /// Returns the path of the address.
-    fn path(&self) -> &str {
+impl ExternalConfig {
+    /// Returns the URL's path without a trailing slash.
+    fn path_prefix(&self) -> &str {
         let rest = self.url.split_once("://").map_or("", |(_, rest)| rest);
-        rest.find('/').map_or("", |at| &rest[at..]).trim_end_matches('/')
+        rest.find('/').map_or("", |offset| &rest[offset..]).trim_end_matches('/')
     }
 }
 
-/// A question of a template.
+/// A query issued by a template function.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Question {
-    /// The result of a metric query.
-    Query(String),
-    /// So many of the newest lines behind the alert.
+pub(crate) enum TemplateQuery {
+    /// An instant metric query, from `query`.
+    Metric(String),
+    /// The given number of recent log lines that match the alert, from `samples`.
     Lines(usize),
 }
 
-/// The answer to a question.
+/// The result of a [`TemplateQuery`].
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
-    Samples(Vec<ShownSample>),
+pub(crate) enum QueryResult {
+    Samples(Vec<TemplateSample>),
     Lines(Vec<String>),
     Failed(String),
 }
 
-/// The answers to the questions of templates.
-pub(crate) type Answers = HashMap<Question, Answer>;
+/// The query results fetched so far for one alert.
+pub(crate) type QueryResults = HashMap<TemplateQuery, QueryResult>;
 
-/// The data of an alert that templates show.
+/// The data that an alert's templates are executed against.
 #[derive(Debug)]
-pub(crate) struct Expansion<'d> {
-    /// The labels of the series that the query gave.
-    pub(crate) labels: ShownLabels,
+pub(crate) struct TemplateData<'d> {
+    /// The labels of the series that triggered the alert.
+    pub(crate) labels: TemplateLabels,
     /// The value of the series.
     pub(crate) value: f64,
-    pub(crate) outside: &'d Outside,
+    pub(crate) external: &'d ExternalConfig,
     pub(crate) now: Timestamp,
 }
 
-/// The outcome of a template.
+/// The outcome of expanding a template.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Expanded {
-    /// The text, which says so if the template failed.
+pub(crate) enum Expansion {
+    /// The expanded text, or an error message if execution failed.
     Text(String),
-    /// The template has to run again with answers to these questions.
-    Asks(Vec<Question>),
+    /// The template must be expanded again with the results of these queries.
+    NeedsQueries(Vec<TemplateQuery>),
 }
 
-impl Expansion<'_> {
-    /// Runs a template with the answers that there are.
-    pub(crate) fn run(&self, template: &NamedTemplate, answers: &Answers) -> Expanded {
+impl TemplateData<'_> {
+    /// Expands `template` with the query results that are available.
+    pub(crate) fn expand(&self, template: &NamedTemplate, results: &QueryResults) -> Expansion {
         let template = match &template.text {
-            TemplateText::Plain(text) => return Expanded::Text(text.clone()),
+            TemplateText::Plain(text) => return Expansion::Text(text.clone()),
             TemplateText::Template(template) => template,
         };
-        let host = AlertHost { expansion: self, answers, open: RefCell::default() };
-        let (mut meter, mut out) = (Meter::new(BUDGET), vec![]);
+        let host = AlertHost { data: self, results, missing: RefCell::default() };
+        let mut meter = Meter::new(BUDGET);
+        let mut out = vec![];
         let result = template.execute(&Value::Record(self), &host, &mut meter, &mut out);
-        let open = host.open.into_inner();
-        if !open.is_empty() && answers.len() < QUESTIONS_MAX {
-            return Expanded::Asks(open);
+        let missing = host.missing.into_inner();
+        if !missing.is_empty() && results.len() < MAX_QUERIES_PER_TEMPLATE {
+            return Expansion::NeedsQueries(missing);
         }
-        Expanded::Text(match result {
+        Expansion::Text(match result {
             Ok(()) => String::from_utf8_lossy(&out).into_owned(),
             Err(error) => format!("<error expanding template: error executing template: {error}>"),
         })
     }
 }
 
-impl Record for Expansion<'_> {
+impl Record for TemplateData<'_> {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         match name {
             "Labels" => Some(Value::Record(&self.labels)),
-            "ExternalLabels" => Some(Value::Record(self.outside)),
-            "ExternalURL" => Some(Value::text(&self.outside.url)),
+            "ExternalLabels" => Some(Value::Record(self.external)),
+            "ExternalURL" => Some(Value::text(&self.external.url)),
             "Value" => Some(Value::Float(self.value)),
             _ => None,
         }
@@ -158,11 +158,11 @@ impl Record for Expansion<'_> {
     }
 }
 
-/// Labels as a map that answers for every name.
+/// Exposes labels to templates as a map in which a missing label is the empty string.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ShownLabels(pub(crate) Labels);
+pub(crate) struct TemplateLabels(pub(crate) Labels);
 
-impl Record for ShownLabels {
+impl Record for TemplateLabels {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         Some(Value::text(self.0.get(name).unwrap_or_default()))
     }
@@ -176,7 +176,7 @@ impl Record for ShownLabels {
     }
 }
 
-impl Record for Outside {
+impl Record for ExternalConfig {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         Some(Value::text(self.labels.get(name).map_or("", String::as_str)))
     }
@@ -190,14 +190,14 @@ impl Record for Outside {
     }
 }
 
-/// A series of an answer, as templates see it.
+/// One sample of a `query` result, as exposed to templates.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ShownSample {
-    pub(crate) labels: ShownLabels,
+pub(crate) struct TemplateSample {
+    pub(crate) labels: TemplateLabels,
     pub(crate) value: f64,
 }
 
-impl Record for ShownSample {
+impl Record for TemplateSample {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         match name {
             "Labels" => Some(Value::Record(&self.labels)),
@@ -216,37 +216,42 @@ impl Record for ShownSample {
     }
 }
 
-/// Answers the functions of a template that need more than their arguments.
+/// Implements the template functions that need ruler state or query results.
 struct AlertHost<'e> {
-    expansion: &'e Expansion<'e>,
-    answers: &'e Answers,
-    /// The questions that have no answer yet.
-    open: RefCell<Vec<Question>>,
+    data: &'e TemplateData<'e>,
+    results: &'e QueryResults,
+    /// Queries that the template issued but that have no result yet.
+    missing: RefCell<Vec<TemplateQuery>>,
 }
 
 impl Host for AlertHost<'_> {
     fn now(&self) -> i64 {
-        self.expansion.now
+        self.data.now
     }
 
-    fn call<'a>(&'a self, function: &'static str, call: &mut Call<'_>, a: Arguments<'_, 'a>) -> Outcome<'a> {
-        let question = match function {
-            QUERY => Question::Query(a.text(0).to_owned()),
-            SAMPLES => Question::Lines(usize::try_from(a.int(0)).unwrap_or_default()),
-            functions::EXTERNAL_URL => return Ok(Value::text(&self.expansion.outside.url)),
-            functions::PATH_PREFIX => return Ok(Value::text(self.expansion.outside.path())),
+    fn call<'a>(
+        &'a self,
+        function: &'static str,
+        call: &mut Call<'_>,
+        args: Arguments<'_, 'a>,
+    ) -> FunctionResult<'a> {
+        let query = match function {
+            QUERY => TemplateQuery::Metric(args.text(0).to_owned()),
+            SAMPLES => TemplateQuery::Lines(usize::try_from(args.int(0)).unwrap_or_default()),
+            functions::EXTERNAL_URL => return Ok(Value::text(&self.data.external.url)),
+            functions::PATH_PREFIX => return Ok(Value::text(self.data.external.path_prefix())),
             _ => return Err(format!("function \"{function}\" not defined")),
         };
-        match self.answers.get(&question) {
-            Some(Answer::Samples(samples)) => {
-                call.take_bytes(size_of_val(&samples[..]))?;
+        match self.results.get(&query) {
+            Some(QueryResult::Samples(samples)) => {
+                call.charge_bytes(size_of_val(&samples[..]))?;
                 Value::list(samples.iter().map(|sample| Value::Record(sample)))
             }
-            Some(Answer::Lines(lines)) => Ok(Value::text(lines.join("\n"))),
-            Some(Answer::Failed(error)) => Err(error.clone()),
+            Some(QueryResult::Lines(lines)) => Ok(Value::text(lines.join("\n"))),
+            Some(QueryResult::Failed(error)) => Err(error.clone()),
             None => {
-                self.open.borrow_mut().push(question);
-                Err(format!("the template asks more than {QUESTIONS_MAX} queries"))
+                self.missing.borrow_mut().push(query);
+                Err(format!("template exceeds the limit of {MAX_QUERIES_PER_TEMPLATE} queries"))
             }
         }
     }
@@ -257,65 +262,65 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn expand(text: &str, answers: &Answers) -> Expanded {
+    fn expand(text: &str, results: &QueryResults) -> Expansion {
         let template = NamedTemplate::parse("A", "a", text).unwrap();
-        let outside = Outside {
+        let external = ExternalConfig {
             labels: [("cluster".to_owned(), "north".to_owned())].into(),
             url: "https://grafana.example.com/sub".into(),
         };
-        let labels = ShownLabels(Labels::from_pairs([("app", "x"), ("host", "h")]));
-        let expansion = Expansion { labels, value: 1234.5, outside: &outside, now: 0 };
-        expansion.run(&template, answers)
+        let labels = TemplateLabels(Labels::from_pairs([("app", "x"), ("host", "h")]));
+        let data = TemplateData { labels, value: 1234.5, external: &external, now: 0 };
+        data.expand(&template, results)
     }
 
     #[track_caller]
-    fn check(text: &str, expected: &str) {
-        assert_eq!(expand(text, &Answers::new()), Expanded::Text(expected.into()), "{text}");
+    fn assert_expands(text: &str, expected: &str) {
+        assert_eq!(expand(text, &QueryResults::new()), Expansion::Text(expected.into()), "{text}");
     }
 
     #[test]
-    fn alerts_show_their_labels_and_value() {
-        check("plain", "plain");
-        check("{{ $value }} {{ .Value | humanize }}", "1234.5 1.234k");
-        check(
+    fn expands_labels_and_value() {
+        assert_expands("plain", "plain");
+        assert_expands("{{ $value }} {{ .Value | humanize }}", "1234.5 1.234k");
+        assert_expands(
             "{{ $labels.app }}|{{ .Labels.none }}|{{ $labels }}|{{ len $labels }}",
             "x||map[app:x host:h]|2",
         );
-        check("{{ range $k, $v := $labels }}{{ $k }}={{ $v }};{{ end }}", "app=x;host=h;");
-        check("{{ with $labels.none }}x{{ else }}none{{ end }}", "none");
-        check(
+        assert_expands("{{ range $k, $v := $labels }}{{ $k }}={{ $v }};{{ end }}", "app=x;host=h;");
+        assert_expands("{{ with $labels.none }}x{{ else }}none{{ end }}", "none");
+        assert_expands(
             "{{ externalURL }} {{ pathPrefix }} {{ $externalLabels.cluster }}",
             "https://grafana.example.com/sub /sub north",
         );
-        check(
+        assert_expands(
             "{{ if match \"^x$\" $labels.app }}{{ reReplaceAll \"(x)\" \"<$1>\" $labels.app }}{{ end }}",
             "<x>",
         );
     }
 
     #[test]
-    fn errors_become_the_text() {
+    fn renders_errors_inline() {
         for text in
             ["{{ $labels.app.x }}", "{{ .Foo }}", "{{ humanize \"x\" }}", "{{ range 9999999999 }}{{ end }}"]
         {
-            let Expanded::Text(shown) = expand(text, &Answers::new()) else { panic!("{text}") };
-            assert!(shown.starts_with("<error expanding template: "), "{shown}");
+            let Expansion::Text(output) = expand(text, &QueryResults::new()) else { panic!("{text}") };
+            assert!(output.starts_with("<error expanding template: "), "{output}");
         }
     }
 
     #[test]
-    fn a_template_runs_again_when_its_questions_are_answered() {
+    fn requests_missing_query_results() {
         let text = "{{ with query \"up\" }}{{ . | first | value }} {{ . | first | label \"app\" }}{{ end }} {{ samples 2 }}";
-        let mut answers = Answers::new();
-        let up = Question::Query("up".into());
-        assert_eq!(expand(text, &answers), Expanded::Asks(vec![up.clone()]));
-        let labels = ShownLabels(Labels::from_pairs([("app", "y")]));
-        answers.insert(up.clone(), Answer::Samples(vec![ShownSample { labels, value: 3.0 }]));
-        assert_eq!(expand(text, &answers), Expanded::Asks(vec![Question::Lines(2)]));
-        answers.insert(Question::Lines(2), Answer::Lines(vec!["a".into(), "b".into()]));
-        assert_eq!(expand(text, &answers), Expanded::Text("3 y a\nb".into()));
-        answers.insert(up, Answer::Failed("down".into()));
-        let Expanded::Text(shown) = expand(text, &answers) else { panic!() };
-        assert!(shown.contains("down"), "{shown}");
+        let mut results = QueryResults::new();
+        let up = TemplateQuery::Metric("up".into());
+        assert_eq!(expand(text, &results), Expansion::NeedsQueries(vec![up.clone()]));
+        let labels = TemplateLabels(Labels::from_pairs([("app", "y")]));
+        results.insert(up.clone(), QueryResult::Samples(vec![TemplateSample { labels, value: 3.0 }]));
+        assert_eq!(expand(text, &results), Expansion::NeedsQueries(vec![TemplateQuery::Lines(2)]));
+        results.insert(TemplateQuery::Lines(2), QueryResult::Lines(vec!["a".into(), "b".into()]));
+        assert_eq!(expand(text, &results), Expansion::Text("3 y a\nb".into()));
+        results.insert(up, QueryResult::Failed("down".into()));
+        let Expansion::Text(output) = expand(text, &results) else { panic!() };
+        assert!(output.contains("down"), "{output}");
     }
 }

@@ -1,11 +1,14 @@
-//! Rulers that are killed, query frontends that are away, receivers that fail, and lines that come late and out of order: every
-//! alert begins and ends at the times that one ruler without a break would have found, whoever tells of it, and in the end every
-//! receiver knows, and has each sample.
+//! Fault injection test for the ruler: ruler crashes, query frontend outages, failing endpoints, and late,
+//! out-of-order log lines.
 //!
-//! `SKALD_RULER_SEED=7 SKALD_RULER_SECONDS=300` lets one seed have trouble for five minutes.
+//! Every alert must start and resolve at the same timestamps as with a single uninterrupted ruler.
+//! Eventually, every Alertmanager must have the final state of each alert, and the remote write endpoint must
+//! have every sample.
+//!
+//! `SKALD_RULER_SEED=7 SKALD_RULER_SECONDS=300` runs one seed with five minutes of faults.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,51 +30,50 @@ use serde_json::Value;
 use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_ruler::rules::{RuleGroup, parse_group};
-use skald_ruler::store::{BucketRules, RuleStore as _};
-use skald_ruler::{Config, Dependencies, Queries, QueueConfig, Ruler, Sample, WriteClientConfig};
+use skald_ruler::store::{BucketRuleStore, RuleStore as _};
+use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample, WriteClientConfig};
 use skald_runtime::{Clock as _, SystemClock, Tasks};
 use tokio::runtime::Runtime;
 
 const MS: i64 = 1_000_000;
 const INTERVAL: i64 = 400 * MS;
-const HOLD: i64 = 800 * MS;
-/// The range of the rules' queries.
+const HOLD_DURATION: i64 = 800 * MS;
+/// The range of the rules' `count_over_time` queries.
 const RANGE: i64 = 500 * MS;
-/// The time between lines.
-const LINE_EVERY: i64 = 20 * MS;
-/// Evaluations are about so much earlier a time. Each line arrives within it, so later ones may come first.
-const OFFSET: i64 = 250 * MS;
-/// The least time between two posts. An alert that lasts is said to end four times this later, which is between evaluations.
-const RESEND: i64 = 1_030 * MS;
+const LINE_INTERVAL: i64 = 20 * MS;
+/// Also the maximum ingestion delay. Each line has a random delay, so lines arrive out of order.
+const QUERY_OFFSET: i64 = 250 * MS;
+/// A firing alert's `endsAt` is four times this in the future. The value is chosen so that `endsAt` falls
+/// between evaluations, which distinguishes firing from resolved notifications.
+const RESEND_DELAY: i64 = 1_030 * MS;
 const ALERTS: usize = 6;
 const RULERS: usize = 3;
-const RECEIVERS: usize = 2;
-/// How long things fail by default.
-const TROUBLE: i64 = 10_000 * MS;
-/// After the trouble every alert fires for so long, and then none has a result.
-const ALL_FIRE: i64 = 3_000 * MS;
+const ALERTMANAGERS: usize = 2;
+const DEFAULT_FAULT_DURATION: i64 = 10_000 * MS;
+/// After the faults end, all applications log for this long and then stop, so that every alert fires and
+/// resolves.
+const ALL_FIRING_DURATION: i64 = 3_000 * MS;
 
-/// The longest wait for what has to come.
-const PATIENCE: i64 = 60_000 * MS;
+const TIMEOUT: i64 = 60_000 * MS;
 
-/// The start of an alert and its end.
-type Times = (Timestamp, Timestamp);
+/// An alert's `(startsAt, endsAt)`.
+type AlertSpan = (Timestamp, Timestamp);
 
-/// The world of one seed.
-struct World {
+/// The simulated logs, fault schedule and observed output for one seed.
+struct Simulation {
     seed: u64,
-    begin: Timestamp,
-    /// The time in which things fail, counted from `begin`. It is known when the rulers have stored that they have begun.
-    trouble: OnceLock<Range<i64>>,
-    /// The times for which each alert's query was answered.
-    asked: Mutex<BTreeMap<usize, BTreeSet<Timestamp>>>,
-    /// The posts that each receiver got about each alert, in order.
-    heard: Mutex<BTreeMap<(usize, usize), Vec<Times>>>,
-    /// The samples by series and time in milliseconds.
+    start: Timestamp,
+    /// When faults are injected, relative to `start`. Set once every group's initial state is persisted.
+    fault_window: OnceLock<Range<i64>>,
+    /// The timestamps of the successful queries, per alert.
+    queried: Mutex<BTreeMap<usize, BTreeSet<Timestamp>>>,
+    /// The received notifications in order, keyed by `(Alertmanager, alert)`.
+    notifications: Mutex<BTreeMap<(usize, usize), Vec<AlertSpan>>>,
+    /// The received samples, keyed by `(alert, timestamp in milliseconds)`.
     samples: Mutex<BTreeMap<(usize, i64), f64>>,
 }
 
-/// A request of Prometheus' remote write.
+/// A Prometheus remote write request.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WriteRequest {
     #[prost(message, repeated, tag = "1")]
@@ -83,7 +85,7 @@ struct Series {
     #[prost(message, repeated, tag = "1")]
     labels: Vec<Label>,
     #[prost(message, repeated, tag = "2")]
-    samples: Vec<TimedValue>,
+    samples: Vec<ProtoSample>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -95,100 +97,105 @@ struct Label {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-struct TimedValue {
+struct ProtoSample {
     #[prost(double, tag = "1")]
     value: f64,
     #[prost(int64, tag = "2")]
     time_ms: i64,
 }
 
-impl World {
-    /// Returns a number that depends on the seed and these ones.
-    fn random(&self, what: u64, at: i64) -> u64 {
+impl Simulation {
+    /// Returns a pseudorandom number determined by the seed, `salt` and `index`.
+    fn random(&self, salt: u64, index: i64) -> u64 {
         // The finalizer of SplitMix64.
-        let mut x = (self.seed ^ (what << 48)).wrapping_add((at as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut x =
+            (self.seed ^ (salt << 48)).wrapping_add((index as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ (x >> 31)
     }
 
-    fn age(&self) -> i64 {
-        SystemClock.now() - self.begin
+    fn elapsed(&self) -> i64 {
+        SystemClock.now() - self.start
     }
 
-    fn trouble(&self) -> Range<i64> {
-        self.trouble.get().cloned().unwrap_or(i64::MAX - ALL_FIRE..i64::MAX - ALL_FIRE)
+    fn fault_window(&self) -> Range<i64> {
+        self.fault_window
+            .get()
+            .cloned()
+            .unwrap_or(i64::MAX - ALL_FIRING_DURATION..i64::MAX - ALL_FIRING_DURATION)
     }
 
-    /// Returns true now and then: for one of so many stretches of time.
-    fn fails(&self, what: u64, one_of: u64) -> bool {
-        let time = self.age();
-        self.trouble().contains(&time) && self.random(what, time / (400 * MS)).is_multiple_of(one_of)
+    /// Returns `true` for about one in `one_in` 400 ms slots of the fault window.
+    fn should_fail(&self, salt: u64, one_in: u64) -> bool {
+        let time = self.elapsed();
+        self.fault_window().contains(&time) && self.random(salt, time / (400 * MS)).is_multiple_of(one_in)
     }
 
-    /// Returns true if an alert's application writes lines at a time after the beginning.
-    fn writes(&self, alert: usize, time: i64) -> bool {
-        let trouble_ends = self.trouble().end;
-        if time >= trouble_ends {
-            return time < trouble_ends + ALL_FIRE;
+    /// Returns `true` if the alert's application emits lines at `time`, relative to `start`.
+    fn is_logging(&self, alert: usize, time: i64) -> bool {
+        let faults_end = self.fault_window().end;
+        if time >= faults_end {
+            return time < faults_end + ALL_FIRING_DURATION;
         }
         !self.random(100 + alert as u64, time / (1_400 * MS)).is_multiple_of(3)
     }
 
-    /// Counts the lines of an alert's application in the range of a query. Those that arrive after `now` do not count.
-    fn lines(&self, alert: usize, time: Timestamp, now: Timestamp) -> usize {
-        let (time, now) = (time - self.begin, now.saturating_sub(self.begin));
-        let numbers = (time - RANGE).div_euclid(LINE_EVERY) + 1..=time.div_euclid(LINE_EVERY);
-        let has_arrived = |number: &i64| {
-            let delay = self.random(200 + alert as u64, *number) % OFFSET as u64;
-            self.writes(alert, number * LINE_EVERY) && number * LINE_EVERY + delay as i64 <= now
+    /// Counts the application's lines in the query range that ends at `time`, excluding lines that arrive
+    /// after `now`.
+    fn count_lines(&self, alert: usize, time: Timestamp, now: Timestamp) -> usize {
+        let (time, now) = (time - self.start, now.saturating_sub(self.start));
+        let line_indexes = (time - RANGE).div_euclid(LINE_INTERVAL) + 1..=time.div_euclid(LINE_INTERVAL);
+        let has_arrived = |line: &i64| {
+            let delay = self.random(200 + alert as u64, *line) % QUERY_OFFSET as u64;
+            self.is_logging(alert, line * LINE_INTERVAL) && line * LINE_INTERVAL + delay as i64 <= now
         };
-        numbers.filter(has_arrived).count()
+        line_indexes.filter(has_arrived).count()
     }
 
-    /// Returns the number of lines that a query finds when all have arrived.
-    fn all_lines(&self, alert: usize, time: Timestamp) -> usize {
-        self.lines(alert, time, Timestamp::MAX)
+    /// Counts the lines in the query range once all have arrived.
+    fn count_all_lines(&self, alert: usize, time: Timestamp) -> usize {
+        self.count_lines(alert, time, Timestamp::MAX)
     }
 
-    /// Returns the times for which an alert's query should have been answered, and checks that it was.
+    /// Returns the timestamps at which the alert's query was scheduled, and asserts that none was skipped.
     fn evaluations(&self, alert: usize) -> Vec<Timestamp> {
-        let asked = self.asked.lock()[&alert].clone();
-        let (first, last) = (*asked.first().unwrap(), *asked.last().unwrap());
+        let queried = self.queried.lock()[&alert].clone();
+        let (first, last) = (*queried.first().unwrap(), *queried.last().unwrap());
         let times: Vec<_> = (first..=last).step_by(INTERVAL as usize).collect();
         for time in &times {
-            assert!(asked.contains(time), "seed {}: the evaluation at {time} is missing", self.seed);
+            assert!(queried.contains(time), "seed {}: missing evaluation at {time}", self.seed);
         }
         times
     }
 
-    /// Returns the times of an alert as a ruler finds them that nothing stops.
-    fn truth(&self, alert: usize) -> Vec<Times> {
-        let (mut active, mut episodes) = (None, vec![]);
-        for asked in self.evaluations(alert) {
-            let time = asked + OFFSET;
-            if self.all_lines(alert, asked) > 0 {
+    /// Reference model: returns the firing spans that a single uninterrupted ruler would produce.
+    fn expected_spans(&self, alert: usize) -> Vec<AlertSpan> {
+        let (mut active, mut spans) = (None, vec![]);
+        for query_time in self.evaluations(alert) {
+            let time = query_time + QUERY_OFFSET;
+            if self.count_all_lines(alert, query_time) > 0 {
                 active = active.or(Some(time));
             } else if let Some(start) = active.take()
-                && time - start > HOLD
+                && time - start > HOLD_DURATION
             {
-                episodes.push((start + HOLD, time));
+                spans.push((start + HOLD_DURATION, time));
             }
         }
-        episodes
+        spans
     }
 
-    fn receive_alerts(&self, receiver: usize, body: &[u8]) {
+    fn receive_alerts(&self, alertmanager: usize, body: &[u8]) {
         let posted: Vec<Value> = serde_json::from_slice(body).unwrap();
         let time = |alert: &Value, name: &str| {
             let text = alert[name].as_str().unwrap();
             chrono::DateTime::parse_from_rfc3339(text).unwrap().timestamp_nanos_opt().unwrap()
         };
-        let mut heard = self.heard.lock();
+        let mut notifications = self.notifications.lock();
         for alert in &posted {
-            let number = alert["labels"]["alertname"].as_str().unwrap()[1..].parse().unwrap();
-            let times = (time(alert, "startsAt"), time(alert, "endsAt"));
-            heard.entry((receiver, number)).or_default().push(times);
+            let alert_index = alert["labels"]["alertname"].as_str().unwrap()[1..].parse().unwrap();
+            let span = (time(alert, "startsAt"), time(alert, "endsAt"));
+            notifications.entry((alertmanager, alert_index)).or_default().push(span);
         }
     }
 
@@ -196,32 +203,35 @@ impl World {
         let body = snap::raw::Decoder::new().decompress_vec(body).unwrap();
         for series in WriteRequest::decode(&body[..]).unwrap().series {
             let name = series.labels.iter().find(|label| label.name == "__name__").unwrap();
-            let Some(number) = name.value.strip_prefix("lines") else { continue };
-            let number = number.parse().unwrap();
-            // A marker says that the series has ended.
+            let Some(alert_index) = name.value.strip_prefix("lines") else { continue };
+            let alert_index = alert_index.parse().unwrap();
+            // Skip stale markers.
             for sample in series.samples.iter().filter(|sample| !sample.value.is_nan()) {
-                self.samples.lock().insert((number, sample.time_ms), sample.value);
+                self.samples.lock().insert((alert_index, sample.time_ms), sample.value);
             }
         }
     }
 
-    /// Returns true if every receiver knows the last end of every alert, and has every sample.
-    fn is_over(&self) -> bool {
-        let last = |receiver, alert| self.heard.lock().get(&(receiver, alert))?.last().copied();
-        let all_fired = self.begin + self.trouble().end + ALL_FIRE;
+    /// Returns `true` once every Alertmanager has the final resolution of every alert and all samples have
+    /// arrived.
+    fn has_converged(&self) -> bool {
+        let last =
+            |alertmanager, alert| self.notifications.lock().get(&(alertmanager, alert))?.last().copied();
+        let all_fired = self.start + self.fault_window().end + ALL_FIRING_DURATION;
         (0..ALERTS).all(|alert| {
-            let end = self.truth(alert).last().copied().filter(|(_, end)| *end >= all_fired);
+            let end = self.expected_spans(alert).last().copied().filter(|(_, end)| *end >= all_fired);
             end.is_some()
-                && (0..RECEIVERS).all(|receiver| last(receiver, alert) == end)
+                && (0..ALERTMANAGERS).all(|alertmanager| last(alertmanager, alert) == end)
                 && self.missing_samples(alert).is_empty()
         })
     }
 
-    /// Returns the times of the samples that no receiver has, and checks the others.
+    /// Returns the timestamps of samples that have not arrived, and asserts that the others have the correct
+    /// value.
     fn missing_samples(&self, alert: usize) -> Vec<Timestamp> {
         let samples = self.samples.lock();
         let times = self.evaluations(alert).into_iter().filter(|time| {
-            let lines = self.all_lines(alert, *time);
+            let lines = self.count_all_lines(alert, *time);
             let sample = samples.get(&(alert, time.div_euclid(MS)));
             assert!(
                 sample.is_none_or(|value| *value == lines as f64),
@@ -234,18 +244,18 @@ impl World {
     }
 }
 
-struct Logs(Arc<World>);
+struct MockQueryClient(Arc<Simulation>);
 
 #[async_trait]
-impl Queries for Logs {
+impl QueryClient for MockQueryClient {
     async fn samples(&self, _: &TenantId, query: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
-        if self.0.fails(1, 5) {
-            return Err(Error::unavailable("no query frontend is known yet"));
+        if self.0.should_fail(1, 5) {
+            return Err(Error::unavailable("no query frontend available"));
         }
         let alert = (0..ALERTS).find(|alert| query.contains(&format!("\"a{alert}\""))).unwrap();
-        let lines = self.0.lines(alert, time, SystemClock.now());
+        let lines = self.0.count_lines(alert, time, SystemClock.now());
         tokio::time::sleep(Duration::from_millis(self.0.random(2, time) % 10)).await;
-        self.0.asked.lock().entry(alert).or_default().insert(time);
+        self.0.queried.lock().entry(alert).or_default().insert(time);
         let sample = (lines > 0).then(|| Sample { labels: Labels::empty(), value: lines as f64 });
         Ok(sample.into_iter().collect())
     }
@@ -255,22 +265,23 @@ impl Queries for Logs {
     }
 }
 
-/// Starts a receiver, which is refusing or silent at times, and returns its address. The last one takes samples.
-async fn receiver(world: Arc<World>, number: usize) -> String {
+/// Starts an endpoint that intermittently fails or hangs, and returns its URL. Index `ALERTMANAGERS` is the
+/// remote write endpoint; lower indexes are Alertmanagers.
+async fn start_endpoint(sim: Arc<Simulation>, index: usize) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new().fallback(move |body: Bytes| {
-        let world = world.clone();
+        let sim = sim.clone();
         async move {
-            if world.fails(10 + number as u64, 3) {
+            if sim.should_fail(10 + index as u64, 3) {
                 return StatusCode::SERVICE_UNAVAILABLE;
             }
-            if world.fails(20 + number as u64, 4) {
+            if sim.should_fail(20 + index as u64, 4) {
                 std::future::pending::<()>().await;
             }
-            match number {
-                RECEIVERS => world.receive_samples(&body),
-                _ => world.receive_alerts(number, &body),
+            match index {
+                ALERTMANAGERS => sim.receive_samples(&body),
+                _ => sim.receive_alerts(index, &body),
             }
             StatusCode::OK
         }
@@ -279,83 +290,82 @@ async fn receiver(world: Arc<World>, number: usize) -> String {
     format!("http://{address}")
 }
 
-/// A place for a ruler, with its disk, and with what it knows of the others.
-struct Place {
+/// A ruler's identity and disk, which survive restarts, and its current process.
+struct Node {
     name: String,
     disk: tempfile::TempDir,
     running: Option<(Runtime, Arc<Topology>)>,
-    /// The places whose rulers it knows.
-    known: Vec<usize>,
+    /// The indexes of the nodes in this ruler's cluster view.
+    members: Vec<usize>,
 }
 
-/// The rulers of a world.
-struct Rulers {
-    world: Arc<World>,
+struct Cluster {
+    sim: Arc<Simulation>,
     store: Arc<InMemory>,
     config: Config,
-    places: Vec<Place>,
+    nodes: Vec<Node>,
 }
 
-impl Rulers {
+impl Cluster {
     fn alive(&self) -> Vec<usize> {
-        (0..RULERS).filter(|number| self.places[*number].running.is_some()).collect()
+        (0..RULERS).filter(|index| self.nodes[*index].running.is_some()).collect()
     }
 
-    fn view(&self, of: &[usize]) -> View {
-        let names = of.iter().map(|number| self.places[*number].name.clone()).collect();
+    fn view(&self, members: &[usize]) -> View {
+        let names = members.iter().map(|index| self.nodes[*index].name.clone()).collect();
         View::new(vec![], vec![], 1).with_active(Role::Ruler, names)
     }
 
-    /// Starts a ruler in a runtime of its own, which can end as a killed process does.
-    fn start(&mut self, number: usize, known: Vec<usize>) {
-        let topology = Topology::new(self.view(&known));
-        let place = &mut self.places[number];
+    /// Starts a ruler on its own runtime, so that shutting down the runtime simulates a crash.
+    fn start(&mut self, index: usize, members: Vec<usize>) {
+        let topology = Topology::new(self.view(&members));
+        let node = &mut self.nodes[index];
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let parts = Dependencies {
+        let dependencies = Dependencies {
             deletes: None,
-            name: place.name.clone(),
+            name: node.name.clone(),
             clock: Arc::new(SystemClock),
             limits: Arc::new(Arc::new(Limits::default())),
-            ownership: Ownership::new(topology.clone(), Role::Ruler, place.name.clone()),
-            queries: Arc::new(Logs(self.world.clone())),
-            rules: Arc::new(BucketRules::new(self.store.clone())),
+            ownership: Ownership::new(topology.clone(), Role::Ruler, node.name.clone()),
+            query_client: Arc::new(MockQueryClient(self.sim.clone())),
+            rules: Arc::new(BucketRuleStore::new(self.store.clone())),
             kubernetes: None,
-            states: self.store.clone(),
+            state_storage: self.store.clone(),
         };
         let mut config = self.config.clone();
-        config.wal.dir = Path::new(place.disk.path()).join("log");
+        config.wal.dir = Path::new(node.disk.path()).join("log");
         let tasks = Tasks::new();
         {
-            let _inside = runtime.enter();
-            Ruler::new(&config, parts, &tasks, &Registry::new()).unwrap().start(&tasks);
+            let _guard = runtime.enter();
+            Ruler::new(&config, dependencies, &tasks, &Registry::new()).unwrap().start(&tasks);
         }
-        place.known = known;
-        place.running = Some((runtime, topology));
+        node.members = members;
+        node.running = Some((runtime, topology));
     }
 
-    fn kill(&mut self, number: usize) {
-        if let Some((runtime, _)) = self.places[number].running.take() {
-            // What has begun to write to the disk ends first: otherwise it would write beside the next process.
+    fn kill(&mut self, index: usize) {
+        if let Some((runtime, _)) = self.nodes[index].running.take() {
+            // Wait for in-flight disk writes, which would otherwise race with the restarted ruler.
             runtime.shutdown_timeout(Duration::from_secs(10));
         }
     }
 
-    /// Tells a ruler who is there.
-    fn tell(&mut self, number: usize) {
+    /// Updates a ruler's cluster view to the nodes that are alive.
+    fn publish_view(&mut self, index: usize) {
         let alive = self.alive();
         let view = self.view(&alive);
-        let place = &mut self.places[number];
-        if let Some((_, topology)) = &place.running
-            && place.known != alive
+        let node = &mut self.nodes[index];
+        if let Some((_, topology)) = &node.running
+            && node.members != alive
         {
             topology.publish(view);
-            place.known = alive;
+            node.members = alive;
         }
     }
 
-    /// Returns true if the state of each group is in the store.
-    fn have_begun(&self) -> bool {
+    /// Returns `true` if every group has persisted state.
+    fn all_states_persisted(&self) -> bool {
         let states = futures::executor::block_on(async {
             let objects: Vec<_> = self.store.list(Some(&"_skald/ruler".into())).try_collect().await.unwrap();
             let mut states = String::new();
@@ -368,49 +378,51 @@ impl Rulers {
         (0..ALERTS).all(|alert| states.contains(&format!("\"g{alert}\"")))
     }
 
-    /// Kills and starts rulers for so long. They hear of it late, and one after the other.
-    fn live(&mut self, trouble: i64) {
-        let world = self.world.clone();
-        for number in 0..RULERS {
-            self.start(number, (0..RULERS).collect());
+    /// Randomly kills and restarts rulers for `fault_duration`. Membership changes reach each ruler with a
+    /// random delay.
+    fn inject_faults(&mut self, fault_duration: i64) {
+        let sim = self.sim.clone();
+        for index in 0..RULERS {
+            self.start(index, (0..RULERS).collect());
         }
-        while !self.have_begun() {
-            assert!(world.age() < PATIENCE, "seed {}: no ruler stores that it has begun", world.seed);
+        while !self.all_states_persisted() {
+            assert!(sim.elapsed() < TIMEOUT, "seed {}: timed out waiting for initial state", sim.seed);
             std::thread::sleep(Duration::from_millis(50));
         }
-        let begin = world.age();
-        world.trouble.set(begin..begin + trouble).unwrap();
-        for moment in 0.. {
+        let start = sim.elapsed();
+        sim.fault_window.set(start..start + fault_duration).unwrap();
+        for tick in 0.. {
             std::thread::sleep(Duration::from_millis(50));
-            if world.age() >= world.trouble().end {
+            if sim.elapsed() >= sim.fault_window().end {
                 break;
             }
-            for number in 0..RULERS {
-                let dice = world.random(30 + number as u64, moment);
-                match self.places[number].running.is_some() {
-                    true if dice.is_multiple_of(25) => self.kill(number),
-                    true if dice % 25 < 6 => self.tell(number),
-                    false if dice.is_multiple_of(8) => {
-                        let mut known = self.alive();
-                        known.push(number);
-                        self.start(number, known);
+            for index in 0..RULERS {
+                let roll = sim.random(30 + index as u64, tick);
+                if self.nodes[index].running.is_some() {
+                    if roll.is_multiple_of(25) {
+                        self.kill(index);
+                    } else if roll % 25 < 6 {
+                        self.publish_view(index);
                     }
-                    _ => {}
+                } else if roll.is_multiple_of(8) {
+                    let mut members = self.alive();
+                    members.push(index);
+                    self.start(index, members);
                 }
             }
         }
-        for number in 0..RULERS {
-            if self.places[number].running.is_none() {
-                self.start(number, (0..RULERS).collect());
+        for index in 0..RULERS {
+            if self.nodes[index].running.is_none() {
+                self.start(index, (0..RULERS).collect());
             }
         }
-        (0..RULERS).for_each(|number| self.tell(number));
+        (0..RULERS).for_each(|index| self.publish_view(index));
     }
 }
 
-/// Returns a group with one alert and one series.
+/// Returns a group with one alerting rule and one recording rule.
 fn group(alert: usize) -> RuleGroup {
-    let (interval, hold, offset, range) = (INTERVAL / MS, HOLD / MS, OFFSET / MS, RANGE / MS);
+    let (interval, hold, offset, range) = (INTERVAL / MS, HOLD_DURATION / MS, QUERY_OFFSET / MS, RANGE / MS);
     let query = format!("count_over_time({{app=\"a{alert}\"}}[{range}ms])");
     parse_group(&format!(
         "name: g{alert}\ninterval: {interval}ms\nquery_offset: {offset}ms\nrules:\n\
@@ -419,14 +431,14 @@ fn group(alert: usize) -> RuleGroup {
     .unwrap()
 }
 
-fn config(alertmanagers: String, samples: String) -> Config {
-    let mut config = Config { resend_delay: Duration::from_nanos(RESEND as u64), ..Config::default() };
-    config.alertmanager.alertmanager_url = alertmanagers;
+fn config(alertmanager_urls: String, remote_write_url: String) -> Config {
+    let mut config = Config { resend_delay: Duration::from_nanos(RESEND_DELAY as u64), ..Config::default() };
+    config.alertmanager.alertmanager_url = alertmanager_urls;
     config.alertmanager.notification_timeout = Duration::from_millis(300);
     let queue_config =
         QueueConfig { batch_send_deadline: Duration::from_millis(100), ..QueueConfig::default() };
     let client = WriteClientConfig {
-        url: samples,
+        url: remote_write_url,
         remote_timeout: Duration::from_secs(1),
         queue_config,
         ..WriteClientConfig::default()
@@ -436,66 +448,71 @@ fn config(alertmanagers: String, samples: String) -> Config {
     config
 }
 
-fn live_through(seed: u64, trouble: i64) {
-    let outside = Runtime::new().unwrap();
-    let world = Arc::new(World {
+fn run_simulation(seed: u64, fault_duration: i64) {
+    let runtime = Runtime::new().unwrap();
+    let sim = Arc::new(Simulation {
         seed,
-        begin: SystemClock.now(),
-        trouble: OnceLock::new(),
-        asked: Mutex::default(),
-        heard: Mutex::default(),
+        start: SystemClock.now(),
+        fault_window: OnceLock::new(),
+        queried: Mutex::default(),
+        notifications: Mutex::default(),
         samples: Mutex::default(),
     });
     let store = Arc::new(InMemory::new());
-    let config = outside.block_on(async {
+    let config = runtime.block_on(async {
         let tenant = TenantId::new("t").unwrap();
         for alert in 0..ALERTS {
-            BucketRules::new(store.clone()).set(&tenant, "ns", &group(alert)).await.unwrap();
+            BucketRuleStore::new(store.clone()).set(&tenant, "ns", &group(alert)).await.unwrap();
         }
-        let alertmanagers = [receiver(world.clone(), 0).await, receiver(world.clone(), 1).await];
-        config(alertmanagers.join(","), receiver(world.clone(), RECEIVERS).await)
+        let alertmanager_urls = [start_endpoint(sim.clone(), 0).await, start_endpoint(sim.clone(), 1).await];
+        config(alertmanager_urls.join(","), start_endpoint(sim.clone(), ALERTMANAGERS).await)
     });
-    let place = |number| Place {
-        name: format!("r{number}"),
+    let node = |index| Node {
+        name: format!("r{index}"),
         disk: tempfile::tempdir().unwrap(),
         running: None,
-        known: vec![],
+        members: vec![],
     };
-    let mut rulers = Rulers { world: world.clone(), store, config, places: (0..RULERS).map(place).collect() };
-    rulers.live(trouble);
-    while !world.is_over() {
+    let mut cluster = Cluster { sim: sim.clone(), store, config, nodes: (0..RULERS).map(node).collect() };
+    cluster.inject_faults(fault_duration);
+    while !sim.has_converged() {
         assert!(
-            world.age() <= world.trouble().end + PATIENCE,
-            "seed {seed}: a receiver does not know the end: {:?}, or lacks {:?}",
-            world.heard,
-            (0..ALERTS).map(|alert| world.missing_samples(alert)).collect::<Vec<_>>()
+            sim.elapsed() <= sim.fault_window().end + TIMEOUT,
+            "seed {seed}: timed out waiting for convergence; notifications: {:?}, missing samples: {:?}",
+            sim.notifications,
+            (0..ALERTS).map(|alert| sim.missing_samples(alert)).collect::<Vec<_>>()
         );
         std::thread::sleep(Duration::from_millis(100));
     }
-    (0..RULERS).for_each(|number| rulers.kill(number));
+    (0..RULERS).for_each(|index| cluster.kill(index));
 
-    for ((_, alert), heard) in &*world.heard.lock() {
-        let truth = world.truth(*alert);
-        for (start, end) in heard {
-            let true_end = truth.iter().find(|(true_start, _)| true_start == start).map(|(_, end)| end);
-            assert!(true_end.is_some(), "seed {seed}, alert {alert}: {start} is no start of {truth:?}");
-            let has_ended = (end - start) % INTERVAL == 0;
+    for ((_, alert), notifications) in &*sim.notifications.lock() {
+        let expected_spans = sim.expected_spans(*alert);
+        for (start, end) in notifications {
+            let expected_end =
+                expected_spans.iter().find(|(expected_start, _)| expected_start == start).map(|(_, end)| end);
             assert!(
-                !has_ended || Some(end) == true_end,
-                "seed {seed}, alert {alert}: {end} is no end of {truth:?}"
+                expected_end.is_some(),
+                "seed {seed}, alert {alert}: start {start} not in {expected_spans:?}"
+            );
+            let is_resolved = (end - start) % INTERVAL == 0;
+            assert!(
+                !is_resolved || Some(end) == expected_end,
+                "seed {seed}, alert {alert}: end {end} not in {expected_spans:?}"
             );
         }
     }
 }
 
 #[test]
-fn whatever_fails_alerts_begin_once_and_arrive() {
-    let setting = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let trouble = setting("SKALD_RULER_SECONDS").map_or(TROUBLE, |seconds| seconds as i64 * 1000 * MS);
-    let seeds = setting("SKALD_RULER_SEED").map_or(1..=4, |seed| seed..=seed);
+fn delivers_alerts_and_samples_under_faults() {
+    let env_var = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let fault_duration =
+        env_var("SKALD_RULER_SECONDS").map_or(DEFAULT_FAULT_DURATION, |seconds| seconds as i64 * 1000 * MS);
+    let seeds = env_var("SKALD_RULER_SEED").map_or(1..=4, |seed| seed..=seed);
     std::thread::scope(|scope| {
         for seed in seeds {
-            scope.spawn(move || live_through(seed, trouble));
+            scope.spawn(move || run_simulation(seed, fault_duration));
         }
     });
 }

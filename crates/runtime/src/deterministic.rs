@@ -1,8 +1,8 @@
-//! Blocking work and random numbers, and how a simulation takes both over.
+//! Hooks for deterministic simulation: blocking work and random numbers.
 //!
-//! Services do their blocking work by [`blocking`] and draw what must differ between processes by [`random`]. On a thread
-//! that holds a [`Deterministic`], work runs at once on that thread and numbers come from a seed, so that the same seed
-//! gives the same run.
+//! Services run blocking work through [`blocking`] and get random numbers from [`random`]. While a thread
+//! holds a [`Deterministic`] guard, blocking work runs inline and random numbers come from a seeded RNG, so
+//! the same seed reproduces the same run.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -15,64 +15,68 @@ use fastrand::Rng;
 use tokio::task::{JoinError, JoinHandle};
 
 thread_local! {
-    /// The source of random numbers of a deterministic thread.
-    static SEEDED: RefCell<Option<Rng>> = const { RefCell::new(None) };
+    /// Set while this thread is in deterministic mode.
+    static SEEDED_RNG: RefCell<Option<Rng>> = const { RefCell::new(None) };
 }
 
-/// Makes this thread deterministic as long as it lives.
+/// A guard that keeps the current thread in deterministic mode until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Deterministic {
-    before: Option<Rng>,
-    _of_one_thread: PhantomData<*const ()>,
+    previous_rng: Option<Rng>,
+    _not_send: PhantomData<*const ()>,
 }
 
 impl Deterministic {
-    /// Makes this thread deterministic: its random numbers come from `seed` from now on.
+    /// Enters deterministic mode and seeds this thread's RNG with `seed`.
     pub fn enter(seed: u64) -> Self {
-        Self { before: SEEDED.replace(Some(Rng::with_seed(seed))), _of_one_thread: PhantomData }
+        Self { previous_rng: SEEDED_RNG.replace(Some(Rng::with_seed(seed))), _not_send: PhantomData }
     }
 
-    /// Returns true if this thread is deterministic. It must not hand work to other threads then.
-    pub fn is_on() -> bool {
-        SEEDED.with_borrow(Option::is_some)
+    /// Returns `true` if this thread is in deterministic mode. It must then not offload work to other
+    /// threads.
+    pub fn is_enabled() -> bool {
+        SEEDED_RNG.with_borrow(Option::is_some)
     }
 }
 
 impl Drop for Deterministic {
     fn drop(&mut self) {
-        SEEDED.set(self.before.take());
+        SEEDED_RNG.set(self.previous_rng.take());
     }
 }
 
-/// Returns a number that differs from process to process and from call to call. It is no secret.
-#[expect(clippy::disallowed_methods, reason = "this is where random numbers come from")]
+/// Returns a random number that is not cryptographically secure.
+#[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
 pub fn random() -> u64 {
-    let seeded = SEEDED.with_borrow_mut(|rng| rng.as_mut().map(|rng| rng.u64(..)));
-    // The standard library seeds its hash maps with keys from the system. They differ between machines that start at the same
-    // moment; the seeds of `fastrand` need not.
+    let seeded = SEEDED_RNG.with_borrow_mut(|rng| rng.as_mut().map(|rng| rng.u64(..)));
+    // `RandomState` is seeded by the operating system, so it differs between machines that start at the same
+    // moment. `fastrand` does not guarantee that for its default seed.
     seeded.unwrap_or_else(|| RandomState::new().build_hasher().finish())
 }
 
-/// Runs `work`, which may block, on a thread for such work. The work begins at once and goes on when the future is
-/// dropped. The future fails if the work panics or the runtime ends.
-#[expect(clippy::disallowed_methods, reason = "this is where blocking work goes to its threads")]
+/// Runs `work` on Tokio's blocking thread pool, or inline in deterministic mode.
+///
+/// The work starts immediately and is not cancelled when the future is dropped. The future fails if the work
+/// panics or the runtime shuts down.
+#[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
-    match Deterministic::is_on() {
-        true => Blocking(Place::Here { result: Some(work()), has_yielded: false }),
-        false => Blocking(Place::Thread(tokio::task::spawn_blocking(work))),
+    if Deterministic::is_enabled() {
+        Blocking(Execution::Inline { result: Some(work()), has_yielded: false })
+    } else {
+        Blocking(Execution::Spawned(tokio::task::spawn_blocking(work)))
     }
 }
 
-/// Blocking work under way.
+/// The future returned by [`blocking`].
 #[derive(Debug)]
 #[must_use]
-pub struct Blocking<T>(Place<T>);
+pub struct Blocking<T>(Execution<T>);
 
 #[derive(Debug)]
-enum Place<T> {
-    Thread(JoinHandle<T>),
-    Here { result: Option<T>, has_yielded: bool },
+enum Execution<T> {
+    Spawned(JoinHandle<T>),
+    Inline { result: Option<T>, has_yielded: bool },
 }
 
 impl<T> Unpin for Blocking<T> {}
@@ -82,14 +86,14 @@ impl<T> Future for Blocking<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            Place::Thread(handle) => Pin::new(handle).poll(context),
-            // Others get their turn here, as they do while a thread works.
-            Place::Here { has_yielded, .. } if !*has_yielded => {
+            Execution::Spawned(handle) => Pin::new(handle).poll(context),
+            // Yield once, so that other tasks run as they would while waiting for a blocking thread.
+            Execution::Inline { has_yielded, .. } if !*has_yielded => {
                 *has_yielded = true;
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
-            Place::Here { result, .. } => match result.take() {
+            Execution::Inline { result, .. } => match result.take() {
                 Some(result) => Poll::Ready(Ok(result)),
                 None => Poll::Pending,
             },
@@ -102,18 +106,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_goes_to_another_thread_unless_this_one_is_deterministic() {
-        let here = std::thread::current().id();
-        let thread = || std::thread::current().id();
-        assert_ne!(blocking(thread).await.unwrap(), here);
+    async fn blocking_runs_inline_only_in_deterministic_mode() {
+        let test_thread = std::thread::current().id();
+        let current_thread = || std::thread::current().id();
+        assert_ne!(blocking(current_thread).await.unwrap(), test_thread);
         let guard = Deterministic::enter(1);
-        assert_eq!(blocking(thread).await.unwrap(), here);
+        assert_eq!(blocking(current_thread).await.unwrap(), test_thread);
         drop(guard);
-        assert!(!Deterministic::is_on());
+        assert!(!Deterministic::is_enabled());
     }
 
     #[test]
-    fn one_seed_gives_one_sequence() {
+    fn same_seed_yields_same_sequence() {
         let numbers = |seed| {
             let _guard = Deterministic::enter(seed);
             [random(), random()]

@@ -4,15 +4,16 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// Replaces the file at `path` durably. A crash leaves the old content or the new one. Blocks on the file system.
+/// Atomically and durably replaces the file at `path`: after a crash it has either the old or the new
+/// content. Performs blocking I/O.
 ///
 /// # Errors
-/// Fails if the file system fails.
+/// Returns any I/O error from writing, syncing or renaming.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(new, path)?;
+    fs::rename(temp_path, path)?;
     File::open(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
 }

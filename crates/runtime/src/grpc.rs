@@ -1,4 +1,4 @@
-//! gRPC on the server shell of [`crate::http`].
+//! Serves gRPC on the HTTP server in [`crate::http`].
 
 use axum::Router;
 use axum::extract::Request;
@@ -7,35 +7,36 @@ use axum::response::Response;
 use tonic::service::Routes;
 use tracing::Instrument as _;
 
-/// Loki's port for gRPC.
+/// Loki's default gRPC port.
 pub const DEFAULT_PORT: u16 = 9095;
 
-/// Most bytes of headers and trailers of one message, both ways. An error travels in them, so they get more room than
-/// HTTP/2 usually gives.
+/// Maximum size of the headers or trailers of a call, in both directions. Larger than the usual HTTP/2 limit
+/// because they carry error messages.
 pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 
-/// The largest messages that a server or a client takes and sends.
+/// Message size limits of a gRPC server or client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageLimits {
-    /// Largest message that is accepted, in bytes.
+    /// Maximum size of a received message, in bytes.
     pub receive: usize,
-    /// Largest message that is sent, in bytes.
+    /// Maximum size of a sent message, in bytes.
     pub send: usize,
 }
 
 impl Default for MessageLimits {
-    /// 100 MiB both ways. (Large installations of Loki soon raise its 4 MiB.)
+    /// 100 MiB in both directions. Loki defaults to 4 MiB, which large installations usually raise.
     fn default() -> Self {
         Self { receive: 100 << 20, send: 100 << 20 }
     }
 }
 
-/// Returns the services of `routes` as a router for [`crate::http::Server::serve`]. Each call gets a span.
+/// Converts `routes` into a router for [`crate::http::Server::serve`]. Each call runs in its own tracing
+/// span.
 pub fn router(routes: Routes) -> Router {
-    routes.prepare().into_axum_router().layer(from_fn(in_span))
+    routes.prepare().into_axum_router().layer(from_fn(trace_call))
 }
 
-async fn in_span(request: Request, next: Next) -> Response {
+async fn trace_call(request: Request, next: Next) -> Response {
     let span = tracing::info_span!("call", method = request.uri().path());
     next.run(request).instrument(span).await
 }

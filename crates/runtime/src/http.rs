@@ -1,10 +1,12 @@
-//! The server shell: listens, limits connections, serves a router, and drains.
+//! HTTP server with connection limits, slow-client eviction and graceful shutdown.
 //!
-//! The same shell serves HTTP and gRPC (see [`crate::grpc`]); it knows nothing of what it serves.
+//! It serves any axum [`Router`], including gRPC services (see [`crate::grpc`]).
 //!
-//! A connection has a place as long as its socket is open. If no place is free, the connection that has been idle for longest
-//! ends, or the one whose client is latest with a body or with taking an answer ([`crate::patience`]). If all clients do their
-//! part, there are some places more, where only requests for vital paths are answered at once.
+//! A connection holds a permit while its socket is open. When no permit is free, the server evicts the
+//! connection that has been idle longest, or whose client is furthest behind in sending a request or reading
+//! a response (see [`crate::slow_clients`]). If no connection can be evicted, a public port accepts a few
+//! overflow connections. These serve priority paths immediately; other requests must wait for a regular
+//! permit.
 
 mod exchange;
 mod socket;
@@ -36,123 +38,124 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use self::exchange::{Answers, Delays, Exchange, NoRoom, Peer};
-use self::socket::{Place, Socket};
-use crate::Instruments;
+use self::exchange::{BudgetExhausted, Exchange, LagLimits, Peer, ResponseBudget};
+use self::socket::{ConnectionPermit, Socket};
+use crate::MetricFactory;
 use crate::memory::{MemoryBudget, Reservation};
-use crate::patience::Patience;
+use crate::slow_clients::SlowClients;
 use crate::telemetry::propagation::remote_parent;
 use crate::tls::ServerTls;
 
-pub use self::exchange::AnswerBytes;
+pub use self::exchange::UncompressedSize;
 
-/// The places for vital requests when all others are taken.
-const SPARE_PLACES: usize = 64;
-/// The time after which a new connection gets one of these places.
-const SPARE_AFTER: Duration = Duration::from_millis(50);
-/// The longest time for which the client of such a connection may be late.
-const SPARE_LATE: Duration = Duration::from_millis(500);
-/// The longest time that another request on such a connection waits for a place.
-const PLACE_WAIT: Duration = Duration::from_secs(2);
-/// The time between two connections that have to end for a new one.
-const END_EVERY: Duration = Duration::from_millis(10);
-/// The time between two lines in the log about connections that cannot be accepted.
-const SAY_EVERY: Duration = Duration::from_secs(60);
-/// Up to this number of open connections, each HTTP/2 connection of an open port may send much before it is read.
-const ROOMY_CONNECTIONS: i64 = 64;
-/// Most bytes of the head of a request at an open port.
-const HEAD_BYTES_MAX: u32 = 80 << 10;
+/// Number of overflow connections, which keep priority paths reachable at the connection limit.
+const OVERFLOW_PERMITS: usize = 64;
+/// How long a new connection waits for a regular permit before it takes an overflow permit.
+const OVERFLOW_DELAY: Duration = Duration::from_millis(50);
+/// Lag limit for the client of an overflow connection.
+const OVERFLOW_MAX_LAG: Duration = Duration::from_millis(500);
+/// How long a request waits for a regular permit, or for header memory, before it is rejected.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between evictions on behalf of one new connection.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
+/// Minimum interval between log messages about `accept` errors.
+const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// On a public port, new HTTP/2 connections get large flow-control windows while at most this many
+/// connections are open.
+const MAX_LARGE_WINDOW_CONNECTIONS: i64 = 64;
+/// Maximum size of a request's headers on a public port.
+const MAX_PUBLIC_HEADER_BYTES: u32 = 80 << 10;
 
-/// Bounds on the connections of a server: their number, and how long they may be silent.
+/// Connection limits and timeouts of a server.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Most connections at a time. For a further one an idle connection ends; if there is none, it waits. 0 is no limit.
-    pub connections: usize,
-    /// The longest time that a new connection may be silent.
-    pub first_byte: Duration,
-    /// The longest time for the handshake of TLS.
-    pub handshake: Duration,
-    /// The longest time from the end of one request to the end of the next one's head. An idle connection is closed after
-    /// it.
-    pub head: Duration,
-    /// Most concurrent streams of one HTTP/2 connection; 0 is no limit.
-    pub streams: u32,
-    /// Further bounds if strangers may reach the port.
-    pub open_port: Option<OpenPort>,
+    /// Maximum number of open connections; 0 is unlimited. At the limit, a new connection evicts an idle one
+    /// or waits.
+    pub max_connections: usize,
+    /// Timeout for the first byte on a new connection.
+    pub first_byte_timeout: Duration,
+    /// Timeout for the TLS handshake.
+    pub handshake_timeout: Duration,
+    /// Timeout from the end of one request to the end of the next request's headers. It closes idle
+    /// connections.
+    pub idle_timeout: Duration,
+    /// Maximum number of concurrent streams per HTTP/2 connection; 0 is unlimited.
+    pub max_concurrent_streams: u32,
+    /// Additional limits for a port that untrusted clients can reach.
+    pub public_port: Option<PublicPortLimits>,
 }
 
-/// Bounds on clients that nobody knows.
+/// Limits for a port that untrusted clients can reach.
 #[derive(Clone, Debug)]
-pub struct OpenPort {
-    /// The longest time for which a client may be late with sending a request or taking an answer.
-    pub stall: Duration,
-    /// Most memory of answers that clients have not taken yet, in bytes.
-    pub answer_bytes_max: usize,
-    /// Knows the clients that have to take answers. Others may send them away, too, if these answers take their memory.
-    pub answer_clients: Patience,
-    /// Most memory of the heads of open requests, in bytes.
-    pub head_bytes_max: usize,
-    /// The paths that are answered even if there are too many connections.
-    pub vital: &'static [&'static str],
-    /// The settings of `connections`, `answer_bytes_max` and `head_bytes_max`, for refusals.
-    pub settings: [&'static str; 3],
+pub struct PublicPortLimits {
+    /// How far a client may fall behind the minimum transfer rate while sending a request or reading a
+    /// response.
+    pub max_lag: Duration,
+    /// Memory budget for responses that clients have not yet read, in bytes.
+    pub max_response_bytes: usize,
+    /// Tracks clients that are reading responses. Other components can share it to evict clients whose
+    /// responses hold their memory.
+    pub slow_readers: SlowClients,
+    /// Memory budget for the headers of in-flight requests, in bytes.
+    pub max_inflight_header_bytes: usize,
+    /// Paths that are served even at the connection limit.
+    pub priority_paths: &'static [&'static str],
+    /// Names of the settings for `max_connections`, `max_response_bytes` and `max_inflight_header_bytes`, in
+    /// this order. Rejections cite them.
+    pub setting_names: [&'static str; 3],
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
         Self {
-            connections: 10_000,
-            first_byte: Duration::from_secs(30),
-            handshake: Duration::from_secs(10),
-            head: Duration::from_secs(120),
-            streams: 1_000,
-            open_port: None,
+            max_connections: 10_000,
+            first_byte_timeout: Duration::from_secs(30),
+            handshake_timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(120),
+            max_concurrent_streams: 1_000,
+            public_port: None,
         }
     }
 }
 
-/// The address that a request came from. Servers add it to the extensions of each request.
+/// The client's IP address. The server adds it to the extensions of each request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PeerAddress(pub std::net::IpAddr);
 
-/// Instruments that all servers of a process share.
+/// Metrics shared by all servers of a process.
 #[derive(Clone)]
 pub struct ServerMetrics {
     panics: IntCounter,
     connections: IntGaugeVec,
-    connections_max: IntGaugeVec,
+    max_connections: IntGaugeVec,
     handshakes_failed: IntCounterVec,
 }
 
 impl ServerMetrics {
-    /// Creates and registers the instruments.
+    /// Creates and registers the metrics.
     ///
     /// # Errors
-    /// Fails if metrics of these names are registered already.
+    /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let (r, label) = (Instruments(registry), &["protocol"]);
+        let (factory, label) = (MetricFactory(registry), &["protocol"]);
         Ok(Self {
-            panics: r.counter("loki_panic_total", "Panics of request handlers.")?,
-            connections: r.gauges(
-                "loki_tcp_connections",
-                "Accepted TCP connections that are open.",
-                label,
-            )?,
-            connections_max: r.gauges(
+            panics: factory.counter("loki_panic_total", "Panics in request handlers.")?,
+            connections: factory.gauge_vec("loki_tcp_connections", "Open TCP connections.", label)?,
+            max_connections: factory.gauge_vec(
                 "loki_tcp_connections_limit",
-                "Most TCP connections that may be open; 0 is no limit.",
+                "Maximum number of open TCP connections; 0 is unlimited.",
                 label,
             )?,
-            handshakes_failed: r.counters(
+            handshakes_failed: factory.counter_vec(
                 "skald_tls_handshakes_failed_total",
-                "Connections that did not get through TLS.",
+                "Failed TLS handshakes.",
                 label,
             )?,
         })
     }
 }
 
-/// The reason why a server cannot listen.
+/// A failure to bind the listen address. The message names the setting to change.
 #[derive(Debug)]
 pub struct BindError {
     address: String,
@@ -167,23 +170,23 @@ impl fmt::Display for BindError {
             io::ErrorKind::AddrInUse => {
                 write!(
                     f,
-                    "cannot listen on {address}: the port is in use by another process; choose another with {setting}"
+                    "failed to listen on {address}: port is in use by another process; choose another with {setting}"
                 )
             }
             io::ErrorKind::PermissionDenied => {
                 write!(
                     f,
-                    "cannot listen on {address}: permission denied; choose a port above 1023 with {setting}"
+                    "failed to listen on {address}: permission denied; choose a port above 1023 with {setting}"
                 )
             }
-            _ => write!(f, "cannot listen on {address} ({setting}): {source}"),
+            _ => write!(f, "failed to listen on {address} ({setting}): {source}"),
         }
     }
 }
 
 impl std::error::Error for BindError {}
 
-/// A bound listener, not yet serving.
+/// A bound listener that is not yet serving.
 pub struct Server {
     listener: TcpListener,
     address: SocketAddr,
@@ -192,11 +195,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `host:port`; port 0 takes a free one. An empty host is every interface. `protocol` labels metrics
-    /// and logs, `setting` names what to change when the address cannot be had.
+    /// Binds `host:port`. Port 0 selects an ephemeral port, and an empty host means all interfaces.
+    /// `protocol` labels metrics and logs. `setting` is the name that errors tell the operator to change.
     ///
     /// # Errors
-    /// Fails if the host cannot be resolved or the port not be bound.
+    /// Fails if the host cannot be resolved or the port cannot be bound.
     pub async fn bind(
         protocol: &'static str,
         host: &str,
@@ -209,194 +212,200 @@ impl Server {
         Ok(Self { listener, address, protocol, tls: None })
     }
 
-    /// Makes the server speak TLS only, if `tls` is given.
+    /// Requires TLS on all connections if `tls` is `Some`.
     pub fn with_tls(self, tls: Option<ServerTls>) -> Self {
         Self { tls, ..self }
     }
 
-    /// Returns true if the server speaks TLS.
+    /// Returns `true` if TLS is enabled.
     pub fn has_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Returns the address that the server listens on.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns the protocol as logs and metrics name it.
+    /// Returns the `protocol` label used in logs and metrics.
     pub fn protocol(&self) -> &'static str {
         self.protocol
     }
 
-    /// Serves `router` until `token` is cancelled, then stops accepting and waits up to `drain` for open requests.
-    /// Returns whether all of them ended in time.
+    /// Serves `router` until `shutdown` is cancelled. Then stops accepting connections and waits up to
+    /// `drain_timeout` for in-flight requests. Returns `false` if any had to be aborted.
     pub async fn serve(
         self,
         router: Router,
         limits: ConnectionLimits,
         metrics: ServerMetrics,
-        token: CancellationToken,
-        drain: Duration,
+        shutdown: CancellationToken,
+        drain_timeout: Duration,
     ) -> bool {
         let Self { listener, address, protocol, tls } = self;
-        let limit = if limits.connections == 0 { Semaphore::MAX_PERMITS } else { limits.connections };
-        metrics.connections_max.with_label_values(&[protocol]).set(limits.connections as i64);
-        let (tasks, port) = (TaskTracker::new(), limits.open_port.as_ref());
-        let shared = Arc::new(Connections {
-            places: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
-            spare_places: Arc::new(Semaphore::new(SPARE_PLACES)),
-            patience: Patience::default(),
-            builder: connection_builder(&limits, Windows::Roomy),
-            tight_builder: connection_builder(&limits, Windows::Tight),
-            answers: port.map(|port| Answers::new(port.answer_bytes_max, port.answer_clients.clone())),
-            heads: port.map(|port| MemoryBudget::new(port.head_bytes_max)),
+        let limit = if limits.max_connections == 0 { Semaphore::MAX_PERMITS } else { limits.max_connections };
+        metrics.max_connections.with_label_values(&[protocol]).set(limits.max_connections as i64);
+        let tasks = TaskTracker::new();
+        let port = limits.public_port.as_ref();
+        let state = Arc::new(ServerState {
+            permits: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
+            overflow_permits: Arc::new(Semaphore::new(OVERFLOW_PERMITS)),
+            slow_clients: SlowClients::default(),
+            large_window_builder: connection_builder(&limits, WindowSize::Large),
+            small_window_builder: connection_builder(&limits, WindowSize::Small),
+            response_budget: port
+                .map(|port| ResponseBudget::new(port.max_response_bytes, port.slow_readers.clone())),
+            header_budget: port.map(|port| MemoryBudget::new(port.max_inflight_header_bytes)),
             limits,
             router,
-            open: metrics.connections.with_label_values(&[protocol]),
+            open_connections: metrics.connections.with_label_values(&[protocol]),
             panics: metrics.panics,
             handshakes_failed: metrics.handshakes_failed.with_label_values(&[protocol]),
             tls,
-            stop: token,
-            kill: CancellationToken::new(),
+            shutdown,
+            abort: CancellationToken::new(),
         });
-        let mut said: Option<Instant> = None;
-        while let Some(accepted) = shared.unless_stopped(listener.accept()).await {
+        let mut last_logged: Option<Instant> = None;
+        while let Some(accepted) = state.until_shutdown(listener.accept()).await {
             match accepted {
                 Ok((stream, _)) => {
-                    let Some(place) = shared.unless_stopped(shared.place()).await else { break };
-                    let shared = shared.clone();
-                    tasks.spawn(async move { shared.serve(stream, place).await });
+                    let Some(permit) = state.until_shutdown(state.acquire_permit()).await else { break };
+                    let state = state.clone();
+                    tasks.spawn(async move { state.serve(stream, permit).await });
                 }
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    if said.is_none_or(|said| said.elapsed() > SAY_EVERY) {
-                        tracing::error!(%error, protocol, "cannot accept connections");
-                        said = Some(Instant::now());
+                    if last_logged.is_none_or(|at| at.elapsed() > ACCEPT_ERROR_LOG_INTERVAL) {
+                        tracing::error!(%error, protocol, "failed to accept connection");
+                        last_logged = Some(Instant::now());
                     }
-                    // Mostly there are no file descriptors left. Trying again at once would not help.
-                    shared.patience.send_latest_away();
-                    tokio::time::sleep(SPARE_AFTER).await;
+                    // The usual cause is file descriptor exhaustion, so evict a client and back off.
+                    state.slow_clients.evict_slowest();
+                    tokio::time::sleep(OVERFLOW_DELAY).await;
                 }
             }
         }
         drop(listener);
         tasks.close();
-        let in_time = tokio::time::timeout(drain, tasks.wait()).await.is_ok();
-        if !in_time {
+        let drained = tokio::time::timeout(drain_timeout, tasks.wait()).await.is_ok();
+        if !drained {
             let open = tasks.len();
-            tracing::warn!(protocol, %address, open, ?drain, "connections were still busy at the end of the grace period");
-            shared.kill.cancel();
+            tracing::warn!(protocol, %address, open, ?drain_timeout, "drain timed out, aborting open connections");
+            state.abort.cancel();
             tasks.wait().await;
         }
-        in_time
+        drained
     }
 }
 
-/// The state that the tasks of all connections share.
-struct Connections {
+/// State shared by all connection tasks.
+struct ServerState {
     limits: ConnectionLimits,
-    places: Arc<Semaphore>,
-    spare_places: Arc<Semaphore>,
-    /// Knows the clients of all connections.
-    patience: Patience,
-    builder: auto::Builder<TokioExecutor>,
-    tight_builder: auto::Builder<TokioExecutor>,
-    /// `None` if answers may take as much memory as they need.
-    answers: Option<Answers>,
-    /// The memory of the heads of open requests; `None` as above.
-    heads: Option<MemoryBudget>,
+    permits: Arc<Semaphore>,
+    overflow_permits: Arc<Semaphore>,
+    /// Tracks the client of every connection.
+    slow_clients: SlowClients,
+    large_window_builder: auto::Builder<TokioExecutor>,
+    small_window_builder: auto::Builder<TokioExecutor>,
+    /// `None` if response memory is unlimited.
+    response_budget: Option<ResponseBudget>,
+    /// Memory for the headers of in-flight requests; `None` if unlimited.
+    header_budget: Option<MemoryBudget>,
     router: Router,
-    open: prometheus::IntGauge,
+    open_connections: prometheus::IntGauge,
     panics: IntCounter,
     handshakes_failed: IntCounter,
     tls: Option<ServerTls>,
-    /// Cancelled when open requests shall be finished and no new ones taken.
-    stop: CancellationToken,
-    /// Cancelled when open requests shall be dropped.
-    kill: CancellationToken,
+    /// Cancelled to start a graceful shutdown.
+    shutdown: CancellationToken,
+    /// Cancelled to abort in-flight requests.
+    abort: CancellationToken,
 }
 
-impl Connections {
-    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+impl ServerState {
+    async fn until_shutdown<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => None,
-            done = work => Some(done),
+            () = self.shutdown.cancelled() => None,
+            result = work => Some(result),
         }
     }
 
-    /// Returns a place as soon as one is free. While there is none, other connections end: idle ones, and those whose clients
-    /// are late.
-    async fn free_place(&self) -> OwnedSemaphorePermit {
-        let mut free = pin!(self.places.clone().acquire_owned());
-        let mut again = interval(END_EVERY);
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    /// Acquires a regular permit, evicting idle and slow clients until one is free.
+    async fn acquire_with_eviction(&self) -> OwnedSemaphorePermit {
+        let mut acquire = pin!(self.permits.clone().acquire_owned());
+        let mut ticker = interval(EVICTION_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                permit = &mut free => return permit.expect("nobody closes the semaphore"),
-                _ = again.tick() => self.patience.send_latest_away(),
+                permit = &mut acquire => return permit.expect("semaphore is never closed"),
+                _ = ticker.tick() => self.slow_clients.evict_slowest(),
             };
         }
     }
 
-    /// Returns a place for a new connection: a spare one if no other becomes free soon.
-    async fn place(&self) -> Place {
-        let spare = async {
-            match self.limits.open_port {
+    /// Acquires a permit for a new connection. A public port falls back to an overflow permit after
+    /// [`OVERFLOW_DELAY`].
+    async fn acquire_permit(&self) -> ConnectionPermit {
+        let overflow = async {
+            match self.limits.public_port {
                 None => std::future::pending().await,
                 Some(_) => {
-                    tokio::time::sleep(SPARE_AFTER).await;
-                    self.spare_places.clone().acquire_owned().await.expect("nobody closes the semaphore")
+                    tokio::time::sleep(OVERFLOW_DELAY).await;
+                    self.overflow_permits.clone().acquire_owned().await.expect("semaphore is never closed")
                 }
             }
         };
-        let (permit, is_spare) = tokio::select! {
+        let (permit, is_overflow) = tokio::select! {
             biased;
-            permit = self.free_place() => (permit, false),
-            permit = spare => (permit, true),
+            permit = self.acquire_with_eviction() => (permit, false),
+            permit = overflow => (permit, true),
         };
-        Place::new(permit, is_spare, self.open.clone())
+        ConnectionPermit::new(permit, is_overflow, self.open_connections.clone())
     }
 
-    async fn serve(self: &Arc<Self>, stream: TcpStream, place: Place) {
+    async fn serve(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit) {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
+            tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
         let peer =
-            Peer::new(&self.patience, stream.peer_addr().ok().map(|address| PeerAddress(address.ip())));
-        let delays = self.delays(place.is_spare());
+            Peer::new(&self.slow_clients, stream.peer_addr().ok().map(|address| PeerAddress(address.ip())));
+        let lag_limits = self.lag_limits(permit.is_overflow());
         tokio::select! {
             biased;
-            () = self.greet(stream, place, &peer) => {}
-            ended = peer.ended(delays) => tracing::debug!(?ended, "connection closed, its client was late"),
+            () = self.establish(stream, permit, &peer) => {}
+            reason = peer.disconnected(lag_limits) => tracing::debug!(?reason, "disconnected slow client"),
         }
     }
 
-    /// Returns the longest times for which the client of a connection may be late.
-    fn delays(&self, is_spare: bool) -> Delays {
+    fn lag_limits(&self, is_overflow: bool) -> LagLimits {
         const NEVER: Duration = Duration::from_secs(365 * 86_400);
-        let first = self.limits.first_byte;
-        match &self.limits.open_port {
-            None => Delays { first: NEVER, open: NEVER, idle: NEVER },
-            Some(_) if is_spare => Delays { first: SPARE_LATE, open: SPARE_LATE, idle: SPARE_LATE },
-            Some(port) => Delays { first, open: port.stall, idle: self.limits.head },
+        let first_request = self.limits.first_byte_timeout;
+        match &self.limits.public_port {
+            None => LagLimits { first_request: NEVER, active: NEVER, idle: NEVER },
+            Some(_) if is_overflow => LagLimits {
+                first_request: OVERFLOW_MAX_LAG,
+                active: OVERFLOW_MAX_LAG,
+                idle: OVERFLOW_MAX_LAG,
+            },
+            Some(port) => LagLimits { first_request, active: port.max_lag, idle: self.limits.idle_timeout },
         }
     }
 
-    /// Waits until the client speaks, makes the handshake of TLS, and serves the connection.
-    async fn greet(self: &Arc<Self>, stream: TcpStream, place: Place, peer: &Arc<Peer>) {
-        // Peek rather than wait for readiness, which may be announced without a byte to read.
-        let mut first = [0];
-        let first_byte = self.limits.first_byte;
-        let spoke = self.unless_stopped(tokio::time::timeout(first_byte, stream.peek(&mut first))).await;
-        if !matches!(spoke, Some(Ok(Ok(1)))) {
+    /// Waits for the first byte, performs the TLS handshake if enabled, and serves the connection.
+    async fn establish(self: &Arc<Self>, stream: TcpStream, permit: ConnectionPermit, peer: &Arc<Peer>) {
+        // Peek instead of waiting for readiness, which can be spurious.
+        let mut first_byte = [0];
+        let first_byte_timeout = self.limits.first_byte_timeout;
+        let first_read =
+            self.until_shutdown(tokio::time::timeout(first_byte_timeout, stream.peek(&mut first_byte))).await;
+        if !matches!(first_read, Some(Ok(Ok(1)))) {
             return;
         }
         match &self.tls {
-            None => self.speak(stream, place, peer).await,
-            Some(tls) => Box::pin(self.serve_tls(tls, stream, first[0], place, peer)).await,
+            None => self.serve_http(stream, permit, peer).await,
+            Some(tls) => Box::pin(self.serve_tls(tls, stream, first_byte[0], permit, peer)).await,
         }
     }
 
@@ -404,147 +413,147 @@ impl Connections {
         self: &Arc<Self>,
         tls: &ServerTls,
         stream: TcpStream,
-        first: u8,
-        place: Place,
+        first_byte: u8,
+        permit: ConnectionPermit,
         peer: &Arc<Peer>,
     ) {
-        let handshake = tokio::time::timeout(self.limits.handshake, tls.accept(stream, first));
-        let Some(done) = self.unless_stopped(handshake).await else { return };
-        let mut stream = match done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        let handshake = tokio::time::timeout(self.limits.handshake_timeout, tls.accept(stream, first_byte));
+        let Some(result) = self.until_shutdown(handshake).await else { return };
+        let mut stream = match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(stream) => stream,
             Err(error) => {
                 self.handshakes_failed.inc();
                 let address = peer.address().map(|address| tracing::field::display(address.0));
-                tracing::debug!(%error, peer = address, "the handshake of TLS failed");
+                tracing::debug!(%error, peer = address, "TLS handshake failed");
                 return;
             }
         };
-        // A client may also fall silent after the handshake.
-        let spoke = tokio::time::timeout(self.limits.first_byte, stream.fill_buf());
-        if matches!(self.unless_stopped(spoke).await, Some(Ok(Ok(bytes))) if !bytes.is_empty()) {
-            self.speak(stream, place, peer).await;
+        // The client may also stall after the handshake.
+        let first_read = tokio::time::timeout(self.limits.first_byte_timeout, stream.fill_buf());
+        if matches!(self.until_shutdown(first_read).await, Some(Ok(Ok(bytes))) if !bytes.is_empty()) {
+            self.serve_http(stream, permit, peer).await;
         }
     }
 
-    /// Serves HTTP over a connection on which the client has begun to speak.
-    async fn speak<S>(self: &Arc<Self>, stream: S, place: Place, peer: &Arc<Peer>)
+    /// Serves HTTP on a connection whose first bytes have arrived.
+    async fn serve_http<S>(self: &Arc<Self>, stream: S, permit: ConnectionPermit, peer: &Arc<Peer>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let is_spare = place.is_spare();
+        let is_overflow = permit.is_overflow();
         let service = hyper::service::service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-            self.clone().answer(request, Exchange::begin(peer), is_spare)
+            self.clone().serve_request(request, Exchange::start(peer), is_overflow)
         });
-        let is_roomy = self.open.get() <= ROOMY_CONNECTIONS;
-        let builder = if is_roomy { &self.builder } else { &self.tight_builder };
-        let stream = TokioIo::new(Socket::new(stream, place));
+        let use_large_windows = self.open_connections.get() <= MAX_LARGE_WINDOW_CONNECTIONS;
+        let builder = if use_large_windows { &self.large_window_builder } else { &self.small_window_builder };
+        let stream = TokioIo::new(Socket::new(stream, permit));
         let connection = builder.serve_connection_with_upgrades(stream, service);
         let mut connection = pin!(connection);
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            ended = connection.as_mut() => ended,
-            () = self.stop.cancelled() => {
+            result = connection.as_mut() => result,
+            () = self.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {
-                    ended = connection => ended,
-                    () = self.kill.cancelled() => return,
+                    result = connection => result,
+                    () = self.abort.cancelled() => return,
                 }
             }
         };
-        if let Err(error) = ended {
-            tracing::debug!(%error, "connection ended with an error");
+        if let Err(error) = result {
+            tracing::debug!(%error, "connection closed with error");
         }
     }
 
-    /// Answers a request, or refuses it if there is no room for it or for its answer.
-    async fn answer(
+    /// Serves a request, or rejects it if there is no capacity for the request or its response.
+    async fn serve_request(
         self: Arc<Self>,
         request: hyper::Request<hyper::body::Incoming>,
         exchange: Arc<Exchange>,
-        is_spare: bool,
+        is_overflow: bool,
     ) -> Result<Response, Infallible> {
-        let mut request = request.map(|body| exchange.incoming(body));
+        let mut request = request.map(|body| exchange.wrap_request_body(body));
         if let Some(address) = exchange.peer().address() {
             request.extensions_mut().insert(address);
         }
-        let (is_vital, head_bytes) = (self.is_vital(request.uri().path()), head_bytes(&request));
-        let mut response = match self.admit(is_vital, is_spare, head_bytes).await {
-            Ok(_admission) => handle(self.router.clone(), self.panics.clone(), request).await?,
-            Err(refusal) => refusal,
+        let is_priority = self.is_priority(request.uri().path());
+        let header_bytes = estimate_request_bytes(&request);
+        let mut response = match self.admit(is_priority, is_overflow, header_bytes).await {
+            Ok(_admission) => call_router(self.router.clone(), self.panics.clone(), request).await?,
+            Err(rejection) => rejection,
         };
-        if is_spare {
+        if is_overflow {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        let Some(answers) = self.answers.as_ref().filter(|_| !is_vital) else {
-            return Ok(exchange.outgoing(response, None));
+        let Some(response_budget) = self.response_budget.as_ref().filter(|_| !is_priority) else {
+            return Ok(exchange.wrap_response(response, None));
         };
-        let size = exchange::size_of_answer(&response);
-        Ok(match answers.hold(size, &exchange).await {
-            Ok(held) => exchange.outgoing(response, held),
-            Err(NoRoom) => {
-                exchange.outgoing(self.refusal(1, "too many bytes of answers wait for slow clients"), None)
-            }
+        let size = exchange::response_size(&response);
+        Ok(match response_budget.reserve(size, &exchange).await {
+            Ok(reservation) => exchange.wrap_response(response, reservation),
+            Err(BudgetExhausted) => exchange
+                .wrap_response(self.reject(1, "too many response bytes are buffered for slow clients"), None),
         })
     }
 
-    /// Takes what a request needs until it is answered: a place, if its connection has only a spare one, and memory for its
-    /// head. Vital requests need nothing.
+    /// Admission control. Acquires memory for the headers, and a regular permit if the request arrived on an
+    /// overflow connection. Priority requests bypass both.
     async fn admit(
         &self,
-        is_vital: bool,
-        is_spare: bool,
-        head_bytes: usize,
+        is_priority: bool,
+        is_overflow: bool,
+        header_bytes: usize,
     ) -> Result<(Option<OwnedSemaphorePermit>, Option<Reservation>), Response> {
-        let Some(heads) = self.heads.as_ref().filter(|_| !is_vital) else { return Ok((None, None)) };
-        let place = match is_spare {
-            true => Some(
-                tokio::time::timeout(PLACE_WAIT, self.free_place())
-                    .await
-                    .map_err(|_| self.refusal(0, "too many connections are busy"))?,
-            ),
-            false => None,
+        let Some(header_budget) = self.header_budget.as_ref().filter(|_| !is_priority) else {
+            return Ok((None, None));
         };
-        let mut head = heads.reserve_none();
-        if !self.patience.make_room(&mut head, head_bytes, PLACE_WAIT).await {
-            return Err(self.refusal(2, "too many requests are open"));
+        let permit = if is_overflow {
+            let permit = tokio::time::timeout(ADMISSION_TIMEOUT, self.acquire_with_eviction()).await;
+            Some(permit.map_err(|_| self.reject(0, "too many active connections"))?)
+        } else {
+            None
+        };
+        let mut reservation = header_budget.empty_reservation();
+        if !self.slow_clients.grow_with_eviction(&mut reservation, header_bytes, ADMISSION_TIMEOUT).await {
+            return Err(self.reject(2, "too many in-flight requests"));
         }
-        Ok((place, Some(head)))
+        Ok((permit, Some(reservation)))
     }
 
-    fn is_vital(&self, path: &str) -> bool {
-        // A prefix may stand before the path.
-        let vital = self.limits.open_port.as_ref().map_or(&[][..], |port| port.vital);
-        vital.iter().any(|vital| path.ends_with(vital))
+    fn is_priority(&self, path: &str) -> bool {
+        // Match by suffix, because routes may be mounted under a prefix.
+        let paths = self.limits.public_port.as_ref().map_or(&[][..], |port| port.priority_paths);
+        paths.iter().any(|suffix| path.ends_with(suffix))
     }
 
-    /// Returns a refusal that names one of the settings of an open port.
-    fn refusal(&self, setting: usize, reason: &str) -> Response {
-        let setting = self.limits.open_port.as_ref().map_or("", |port| port.settings[setting]);
+    /// Builds a 503 response that cites an element of [`PublicPortLimits::setting_names`].
+    fn reject(&self, setting_index: usize, reason: &str) -> Response {
+        let setting = self.limits.public_port.as_ref().map_or("", |port| port.setting_names[setting_index]);
         let text = format!("{reason}; try again (setting {setting})\n");
         (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response()
     }
 }
 
-/// Returns the memory that the head of a request takes, and what is needed to work on it, in bytes.
-fn head_bytes(request: &Request) -> usize {
-    const REQUEST_BYTES: usize = 4 << 10;
+/// Estimates the memory used by a request's headers and by the state needed to handle it.
+fn estimate_request_bytes(request: &Request) -> usize {
+    const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     let header = |(name, value): (&http::HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 64;
-    REQUEST_BYTES + path + request.headers().iter().map(header).sum::<usize>()
+    REQUEST_OVERHEAD_BYTES + path + request.headers().iter().map(header).sum::<usize>()
 }
 
-/// Runs the router; a panic becomes the answer 500 (or gRPC's `internal`).
-async fn handle(router: Router, panics: IntCounter, request: Request) -> Result<Response, Infallible> {
-    let grpc = request
+/// Calls the router and converts a panic into a 500 response, or the gRPC status `INTERNAL`.
+async fn call_router(router: Router, panics: IntCounter, request: Request) -> Result<Response, Infallible> {
+    let is_grpc = request
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
     let parent = remote_parent(request.headers());
-    let mut answer = pin!(router.oneshot(request));
+    let mut future = pin!(router.oneshot(request));
     let caught = poll_fn(|cx| {
-        // Spans that begin in here continue the caller's trace.
+        // Spans created while polling continue the caller's trace.
         let _attached = parent.clone().map(opentelemetry::Context::attach);
-        match catch_unwind(AssertUnwindSafe(|| answer.as_mut().poll(cx))) {
+        match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(response)) => Poll::Ready(Some(response)),
             Err(_) => Poll::Ready(None),
@@ -555,54 +564,58 @@ async fn handle(router: Router, panics: IntCounter, request: Request) -> Result<
         Some(response) => response,
         None => {
             panics.inc();
-            Ok(after_panic(grpc))
+            Ok(panic_response(is_grpc))
         }
     }
 }
 
-fn after_panic(grpc: bool) -> Response {
-    const TEXT: &str = "internal error: the request handler panicked; the log says where";
-    if !grpc {
-        return (StatusCode::INTERNAL_SERVER_ERROR, TEXT).into_response();
+fn panic_response(is_grpc: bool) -> Response {
+    const MESSAGE: &str = "internal error: request handler panicked; see the server log for details";
+    if !is_grpc {
+        return (StatusCode::INTERNAL_SERVER_ERROR, MESSAGE).into_response();
     }
     let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert("grpc-status", HeaderValue::from_static("13"));
-    headers.insert("grpc-message", HeaderValue::from_static(TEXT));
+    headers.insert("grpc-message", HeaderValue::from_static(MESSAGE));
     response
 }
 
-/// The bytes that a client may send before they are read.
+/// Size of the HTTP/2 flow-control windows, which bound how much unread data a client can send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Windows {
-    Roomy,
-    Tight,
+enum WindowSize {
+    Large,
+    Small,
 }
 
-fn connection_builder(limits: &ConnectionLimits, windows: Windows) -> auto::Builder<TokioExecutor> {
-    let is_open = limits.open_port.is_some();
-    let (stream, connection) = match windows {
-        // A batch of some megabytes should not wait for round trips.
-        _ if !is_open => (4 << 20, 16 << 20),
-        Windows::Roomy => (512 << 10, 1 << 20),
-        // HTTP/2 knows no smaller one.
-        Windows::Tight => (u16::MAX.into(), u16::MAX.into()),
+fn connection_builder(limits: &ConnectionLimits, window_size: WindowSize) -> auto::Builder<TokioExecutor> {
+    let is_public = limits.public_port.is_some();
+    let (stream, connection) = match window_size {
+        // A batch of several megabytes should not stall on window updates.
+        _ if !is_public => (4 << 20, 16 << 20),
+        WindowSize::Large => (512 << 10, 1 << 20),
+        // The protocol's initial window size. The connection window cannot be smaller.
+        WindowSize::Small => (u16::MAX.into(), u16::MAX.into()),
     };
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.head);
-    if is_open {
-        builder.http1().max_buf_size(HEAD_BYTES_MAX as usize);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(limits.idle_timeout);
+    if is_public {
+        builder.http1().max_buf_size(MAX_PUBLIC_HEADER_BYTES as usize);
     }
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(20))
-        .max_concurrent_streams((limits.streams > 0).then_some(limits.streams))
+        .max_concurrent_streams((limits.max_concurrent_streams > 0).then_some(limits.max_concurrent_streams))
         .initial_stream_window_size(stream)
         .initial_connection_window_size(connection)
-        .max_header_list_size(if is_open { HEAD_BYTES_MAX } else { crate::grpc::MAX_HEADER_BYTES });
+        .max_header_list_size(if is_public {
+            MAX_PUBLIC_HEADER_BYTES
+        } else {
+            crate::grpc::MAX_HEADER_BYTES
+        });
     builder
 }
 
@@ -613,18 +626,18 @@ async fn listen(host: &str, port: u16) -> io::Result<TcpListener> {
         crate::blocking(move || (host.as_str(), port).to_socket_addrs().map(Iterator::collect))
             .await
             .map_err(io::Error::other)??;
-    let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the host has no address");
+    let mut last_error = io::Error::new(io::ErrorKind::AddrNotAvailable, "host resolved to no addresses");
     for address in addresses {
         match TcpListener::bind(address).await {
             Ok(listener) => return Ok(listener),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Returns true if a connection could not be accepted for a reason that the next one need not have.
-fn is_of_one_connection(error: &io::Error) -> bool {
+/// Returns `true` if an `accept` error affects only one connection rather than the listener.
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionRefused | ConnectionAborted | ConnectionReset)
 }
@@ -637,155 +650,159 @@ mod tests {
     use tokio::sync::Notify;
     use tokio::task::JoinHandle;
 
-    struct Running {
+    struct TestServer {
         address: SocketAddr,
         stop: CancellationToken,
-        served: JoinHandle<bool>,
+        handle: JoinHandle<bool>,
         metrics: ServerMetrics,
     }
 
-    async fn start(router: Router, limits: ConnectionLimits, drain: Duration) -> Running {
+    async fn start(router: Router, limits: ConnectionLimits, drain_timeout: Duration) -> TestServer {
         let server = Server::bind("http", "127.0.0.1", 0, "--listen").await.unwrap();
-        let (address, stop) = (server.address(), CancellationToken::new());
+        let address = server.address();
+        let stop = CancellationToken::new();
         let metrics = ServerMetrics::new(&Registry::new()).unwrap();
-        let served = tokio::spawn(server.serve(router, limits, metrics.clone(), stop.clone(), drain));
-        Running { address, stop, served, metrics }
+        let handle = tokio::spawn(server.serve(router, limits, metrics.clone(), stop.clone(), drain_timeout));
+        TestServer { address, stop, handle, metrics }
     }
 
-    async fn ask(address: SocketAddr, path: &str) -> String {
+    async fn http_get(address: SocketAddr, path: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
-    async fn a_panic_is_a_500_and_is_counted() {
-        async fn broken() {
+    async fn handler_panic_returns_500_and_is_counted() {
+        async fn panicking() {
             panic!("on purpose")
         }
-        let router = Router::new().route("/broken", get(broken)).route("/fine", get(|| async { "fine" }));
-        let running = start(router, ConnectionLimits::default(), Duration::from_secs(5)).await;
-        assert!(ask(running.address, "/broken").await.starts_with("HTTP/1.1 500"));
-        assert!(ask(running.address, "/fine").await.ends_with("fine"));
-        assert_eq!(running.metrics.panics.get(), 1);
-        running.stop.cancel();
-        assert!(running.served.await.unwrap());
+        let router = Router::new().route("/broken", get(panicking)).route("/fine", get(|| async { "fine" }));
+        let server = start(router, ConnectionLimits::default(), Duration::from_secs(5)).await;
+        assert!(http_get(server.address, "/broken").await.starts_with("HTTP/1.1 500"));
+        assert!(http_get(server.address, "/fine").await.ends_with("fine"));
+        assert_eq!(server.metrics.panics.get(), 1);
+        server.stop.cancel();
+        assert!(server.handle.await.unwrap());
     }
 
     #[tokio::test]
-    async fn open_requests_are_answered_before_the_end() {
-        let (entered, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (e, g) = (entered.clone(), go.clone());
+    async fn shutdown_drains_inflight_requests() {
+        let (entered, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (entered_signal, release_signal) = (entered.clone(), release.clone());
         let handler = move || async move {
-            e.notify_one();
-            g.notified().await;
+            entered_signal.notify_one();
+            release_signal.notified().await;
             "late but complete"
         };
-        let running = start(
+        let server = start(
             Router::new().route("/", get(handler)),
             ConnectionLimits::default(),
             Duration::from_secs(30),
         )
         .await;
-        let answer = tokio::spawn(async move { ask(running.address, "/").await });
+        let response = tokio::spawn(async move { http_get(server.address, "/").await });
         entered.notified().await;
-        running.stop.cancel();
-        // The server drains as soon as it no longer listens.
-        while TcpStream::connect(running.address).await.is_ok() {
+        server.stop.cancel();
+        // Draining has started once the listener is closed.
+        while TcpStream::connect(server.address).await.is_ok() {
             tokio::task::yield_now().await;
         }
-        go.notify_one();
-        assert!(answer.await.unwrap().ends_with("late but complete"));
-        assert!(running.served.await.unwrap());
+        release.notify_one();
+        assert!(response.await.unwrap().ends_with("late but complete"));
+        assert!(server.handle.await.unwrap());
     }
 
     #[tokio::test]
-    async fn the_grace_period_ends() {
+    async fn aborts_requests_after_drain_timeout() {
         let entered = Arc::new(Notify::new());
-        let e = entered.clone();
+        let entered_signal = entered.clone();
         let handler = move || async move {
-            e.notify_one();
+            entered_signal.notify_one();
             std::future::pending::<()>().await;
         };
         let router = Router::new().route("/", get(handler));
-        let running = start(router, ConnectionLimits::default(), Duration::from_millis(20)).await;
-        let asking = tokio::spawn(async move { ask(running.address, "/").await });
+        let server = start(router, ConnectionLimits::default(), Duration::from_millis(20)).await;
+        let request = tokio::spawn(async move { http_get(server.address, "/").await });
         entered.notified().await;
-        running.stop.cancel();
-        assert!(!running.served.await.unwrap());
-        assert_eq!(asking.await.unwrap(), "");
+        server.stop.cancel();
+        assert!(!server.handle.await.unwrap());
+        assert_eq!(request.await.unwrap(), "");
     }
 
     #[tokio::test]
-    async fn silent_connections_are_closed_and_free_their_slot() {
+    async fn silent_connection_releases_permit() {
         let limits = ConnectionLimits {
-            connections: 1,
-            first_byte: Duration::from_millis(20),
+            max_connections: 1,
+            first_byte_timeout: Duration::from_millis(20),
             ..ConnectionLimits::default()
         };
         let router = Router::new().route("/", get(|| async { "fine" }));
-        let running = start(router, limits, Duration::from_secs(5)).await;
-        let mut silent = TcpStream::connect(running.address).await.unwrap();
-        assert!(ask(running.address, "/").await.ends_with("fine"));
+        let server = start(router, limits, Duration::from_secs(5)).await;
+        let mut silent = TcpStream::connect(server.address).await.unwrap();
+        assert!(http_get(server.address, "/").await.ends_with("fine"));
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
     }
 
-    fn open_port(connections: usize) -> ConnectionLimits {
-        let port = OpenPort {
-            stall: Duration::from_secs(30),
-            answer_bytes_max: 1 << 20,
-            answer_clients: Patience::default(),
-            head_bytes_max: 1 << 20,
-            vital: &["/ready"],
-            settings: ["connections", "answers", "heads"],
+    fn public_port_limits(max_connections: usize) -> ConnectionLimits {
+        let port = PublicPortLimits {
+            max_lag: Duration::from_secs(30),
+            max_response_bytes: 1 << 20,
+            slow_readers: SlowClients::default(),
+            max_inflight_header_bytes: 1 << 20,
+            priority_paths: &["/ready"],
+            setting_names: ["connections", "responses", "headers"],
         };
-        ConnectionLimits { connections, open_port: Some(port), ..ConnectionLimits::default() }
+        ConnectionLimits { max_connections, public_port: Some(port), ..ConnectionLimits::default() }
     }
 
     #[tokio::test]
-    async fn an_idle_connection_ends_when_a_new_one_needs_its_place() {
+    async fn evicts_idle_connection_at_limit() {
         let router = Router::new().route("/", get(|| async { "fine" }));
-        let running = start(router, open_port(1), Duration::from_secs(5)).await;
-        let mut idle = TcpStream::connect(running.address).await.unwrap();
+        let server = start(router, public_port_limits(1), Duration::from_secs(5)).await;
+        let mut idle = TcpStream::connect(server.address).await.unwrap();
         idle.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-        let mut answer = vec![0; 4096];
-        let read = idle.read(&mut answer).await.unwrap();
-        assert!(answer[..read].ends_with(b"fine"));
-        assert!(ask(running.address, "/").await.ends_with("fine"));
-        assert_eq!(idle.read(&mut answer).await.unwrap(), 0);
+        let mut response = vec![0; 4096];
+        let read = idle.read(&mut response).await.unwrap();
+        assert!(response[..read].ends_with(b"fine"));
+        assert!(http_get(server.address, "/").await.ends_with("fine"));
+        assert_eq!(idle.read(&mut response).await.unwrap(), 0);
     }
 
     #[tokio::test]
-    async fn vital_requests_are_answered_while_all_places_are_busy() {
+    async fn serves_priority_paths_at_connection_limit() {
         let entered = Arc::new(Notify::new());
-        let e = entered.clone();
+        let entered_signal = entered.clone();
         let busy = move || async move {
-            e.notify_one();
+            entered_signal.notify_one();
             std::future::pending::<()>().await;
         };
         let router = Router::new().route("/busy", get(busy)).route("/ready", get(|| async { "ready" }));
-        let running = start(router, open_port(1), Duration::from_secs(5)).await;
-        let address = running.address;
-        let asking = tokio::spawn(async move { ask(address, "/busy").await });
+        let server = start(router, public_port_limits(1), Duration::from_secs(5)).await;
+        let address = server.address;
+        let request = tokio::spawn(async move { http_get(address, "/busy").await });
         entered.notified().await;
-        assert!(ask(address, "/ready").await.ends_with("ready"));
-        let refusal = ask(address, "/busy").await;
-        assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("setting connections"), "{refusal}");
-        asking.abort();
+        assert!(http_get(address, "/ready").await.ends_with("ready"));
+        let rejection = http_get(address, "/busy").await;
+        assert!(
+            rejection.starts_with("HTTP/1.1 503") && rejection.contains("setting connections"),
+            "{rejection}"
+        );
+        request.abort();
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_named_with_its_setting() {
+    async fn bind_error_names_setting() {
         let first = Server::bind("http", "127.0.0.1", 0, "--listen").await.unwrap();
         let port = first.address().port();
         let error = Server::bind("http", "127.0.0.1", port, "--listen").await.err().unwrap();
         assert_eq!(
             error.to_string(),
             format!(
-                "cannot listen on 127.0.0.1:{port}: the port is in use by another process; choose another with --listen"
+                "failed to listen on 127.0.0.1:{port}: port is in use by another process; choose another with --listen"
             )
         );
     }

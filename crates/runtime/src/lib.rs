@@ -1,46 +1,68 @@
-//! The ground that every process of Skald stands on: clock, tasks, heavy work, fair queues, random numbers, budgets of
-//! memory, backoff, telemetry, TLS, and the servers for HTTP and gRPC.
+//! Shared runtime infrastructure for all Skald processes.
 //!
-//! Services take these as arguments. Global state is only the tracing subscriber, the panic hook, and whether a thread is
-//! deterministic. This crate knows no route, no service and no setting of a service: it runs what it is given.
+//! - Time and retries: [`Clock`], [`Backoff`].
+//! - Concurrency: [`Tasks`] for background tasks, [`pool::WorkPool`] for CPU-bound work, and [`FairQueue`]
+//!   for fair scheduling between tenants.
+//! - Backpressure: [`memory::MemoryBudget`], and slow-client eviction in [`slow_clients`].
+//! - Networking: [`http::Server`] for HTTP and gRPC, and [`tls`].
+//! - Observability: [`telemetry`] for logs and traces, [`MetricFactory`] and [`metrics`] for Prometheus
+//!   metrics.
+//! - Deterministic simulation: [`deterministic`].
+//!
+//! Services receive these as arguments. The only global state is the tracing subscriber, the panic hook and
+//! the thread-local deterministic mode. This crate defines no routes, services or service settings.
+//!
+//! # Example
+//! ```
+//! use std::time::Duration;
+//!
+//! use skald_runtime::Tasks;
+//!
+//! async fn run() {
+//!     let tasks = Tasks::new();
+//!     tasks.spawn("worker", |token| async move { token.cancelled().await });
+//!     let aborted = tasks.shutdown(Duration::from_secs(5)).await;
+//!     assert!(aborted.is_empty());
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
 pub mod backoff;
-mod causes;
 pub mod clock;
 pub mod deterministic;
+mod error_chain;
+mod fair_queue;
 mod file;
 pub mod grpc;
 pub mod http;
-mod instruments;
+mod log_throttle;
 pub mod memory;
+mod metric_factory;
 pub mod metrics;
-pub mod patience;
 pub mod pool;
 pub mod reload;
-mod repeats;
+pub mod slow_clients;
 pub mod tasks;
 pub mod telemetry;
 pub mod tls;
-mod turns;
 pub mod units;
 
 pub use backoff::Backoff;
-pub use causes::with_causes;
 pub use clock::{Clock, SystemClock};
 pub use deterministic::{Deterministic, blocking, random};
+pub use error_chain::format_error_chain;
+pub use fair_queue::{FairQueue, Permit};
 pub use file::replace_file;
-pub use instruments::Instruments;
-pub use repeats::Repeats;
+pub use log_throttle::LogThrottle;
+pub use metric_factory::MetricFactory;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;
-pub use turns::{FairQueue, Slot};
 
-/// Returns the name of this machine, as `uname -n` prints it.
+/// Returns the host name, as printed by `uname -n`.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

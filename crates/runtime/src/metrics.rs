@@ -1,4 +1,4 @@
-//! Metrics of the process itself, under the names that every Prometheus dashboard knows.
+//! Standard Prometheus process metrics, read from `/proc`, and build information.
 
 use std::fs;
 
@@ -8,48 +8,49 @@ use prometheus::{Counter, Gauge, IntGauge, IntGaugeVec, Opts, Registry};
 
 use crate::clock::{Clock as _, SystemClock};
 
-/// Registers `process_…` metrics and `loki_build_info`.
+/// Registers the `process_*` metrics and `loki_build_info`.
 ///
 /// # Errors
-/// Fails if metrics of these names are registered already.
+/// Fails if the metrics are already registered.
 pub fn register(registry: &Registry, build: &BuildInfo) -> prometheus::Result<()> {
     register_process(registry)?;
     let info = IntGaugeVec::new(
-        Opts::new("loki_build_info", "What this process was built from; always 1."),
+        Opts::new("loki_build_info", "Build information in labels; the value is always 1."),
         &["version", "revision", "branch", "builddate", "product"],
     )?;
     info.with_label_values(&[build.version, build.revision, build.branch, build.date, "skald"]).set(1);
     registry.register(Box::new(info))
 }
 
-/// Registers `process_…` metrics.
+/// Registers the `process_*` metrics.
 ///
 /// # Errors
-/// Fails if metrics of these names are registered already.
+/// Fails if the metrics are already registered.
 pub fn register_process(registry: &Registry) -> prometheus::Result<()> {
-    registry.register(Box::new(Process::new()?))
+    registry.register(Box::new(ProcessCollector::new()?))
 }
 
-/// The source that this binary was built from.
+/// Version information about this binary.
 #[derive(Clone, Copy, Debug)]
 pub struct BuildInfo {
     /// Skald's version.
     pub version: &'static str,
-    /// The commit, or `unknown`.
+    /// The Git commit, or `unknown`.
     pub revision: &'static str,
-    /// The branch, or `unknown`.
+    /// The Git branch, or `unknown`.
     pub branch: &'static str,
-    /// The date of the build, or `unknown`.
+    /// The build date, or `unknown`.
     pub date: &'static str,
 }
 
-/// Ticks per second of the times in `/proc`; 100 on every Linux since 2.6, whatever the kernel's own tick is.
+/// `USER_HZ`, the unit of CPU times in `/proc`. It is 100 on Linux since 2.6, regardless of the kernel's tick
+/// rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-struct Process {
+struct ProcessCollector {
     cpu_seconds: Counter,
     resident_bytes: IntGauge,
-    resident_bytes_max: IntGauge,
+    max_resident_bytes: IntGauge,
     virtual_bytes: IntGauge,
     open_fds: IntGauge,
     max_fds: IntGauge,
@@ -57,64 +58,65 @@ struct Process {
     start_seconds: Gauge,
 }
 
-impl Process {
+impl ProcessCollector {
     fn new() -> prometheus::Result<Self> {
-        let this = Self {
+        let collector = Self {
             cpu_seconds: Counter::new(
                 "process_cpu_seconds_total",
-                "CPU time used, user and system, in seconds.",
+                "Total user and system CPU time in seconds.",
             )?,
-            resident_bytes: IntGauge::new("process_resident_memory_bytes", "Memory in RAM, in bytes.")?,
-            resident_bytes_max: IntGauge::new(
+            resident_bytes: IntGauge::new("process_resident_memory_bytes", "Resident memory size in bytes.")?,
+            max_resident_bytes: IntGauge::new(
                 "process_resident_memory_max_bytes",
-                "Most memory in RAM since the start, in bytes.",
+                "Peak resident memory size in bytes.",
             )?,
-            virtual_bytes: IntGauge::new("process_virtual_memory_bytes", "Address space in use, in bytes.")?,
-            open_fds: IntGauge::new("process_open_fds", "Open file descriptors.")?,
-            max_fds: IntGauge::new("process_max_fds", "Most file descriptors that may be open.")?,
-            threads: IntGauge::new("process_threads", "Threads of the process.")?,
+            virtual_bytes: IntGauge::new("process_virtual_memory_bytes", "Virtual memory size in bytes.")?,
+            open_fds: IntGauge::new("process_open_fds", "Number of open file descriptors.")?,
+            max_fds: IntGauge::new("process_max_fds", "Maximum number of open file descriptors.")?,
+            threads: IntGauge::new("process_threads", "Number of OS threads in the process.")?,
             start_seconds: Gauge::new(
                 "process_start_time_seconds",
-                "When the process started, in seconds since the Unix epoch.",
+                "Start time of the process in seconds since the Unix epoch.",
             )?,
         };
-        this.start_seconds.set(start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor()));
-        Ok(this)
+        collector.start_seconds.set(start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor()));
+        Ok(collector)
     }
 
-    /// Reads the values anew. One that cannot be read stays as it is: a metric must never fail a scrape.
-    fn read(&self) {
+    /// Updates the metrics. An unreadable value is left unchanged, so that a scrape never fails.
+    fn refresh(&self) {
         if let Some(seconds) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(cpu_seconds) {
             self.cpu_seconds.inc_by((seconds - self.cpu_seconds.get()).max(0.0));
         }
         if let Ok(status) = fs::read_to_string("/proc/self/status") {
             for (gauge, key, scale) in [
                 (&self.resident_bytes, "VmRSS:", 1024),
-                (&self.resident_bytes_max, "VmHWM:", 1024),
+                (&self.max_resident_bytes, "VmHWM:", 1024),
                 (&self.virtual_bytes, "VmSize:", 1024),
                 (&self.threads, "Threads:", 1),
             ] {
-                if let Some(value) = first_number(&status, key) {
+                if let Some(value) = parse_keyed_number(&status, key) {
                     gauge.set(value * scale);
                 }
             }
         }
         if let Ok(fds) = fs::read_dir("/proc/self/fd") {
-            // One of them is the directory just opened.
+            // Exclude the descriptor that `read_dir` itself holds.
             self.open_fds.set(fds.count() as i64 - 1);
         }
-        if let Some(max) =
-            fs::read_to_string("/proc/self/limits").ok().and_then(|l| first_number(&l, "Max open files"))
+        if let Some(max) = fs::read_to_string("/proc/self/limits")
+            .ok()
+            .and_then(|l| parse_keyed_number(&l, "Max open files"))
         {
             self.max_fds.set(max);
         }
     }
 
-    fn parts(&self) -> [&dyn Collector; 8] {
+    fn collectors(&self) -> [&dyn Collector; 8] {
         [
             &self.cpu_seconds,
             &self.resident_bytes,
-            &self.resident_bytes_max,
+            &self.max_resident_bytes,
             &self.virtual_bytes,
             &self.open_fds,
             &self.max_fds,
@@ -124,24 +126,25 @@ impl Process {
     }
 }
 
-impl Collector for Process {
+impl Collector for ProcessCollector {
     fn desc(&self) -> Vec<&Desc> {
-        self.parts().into_iter().flat_map(Collector::desc).collect()
+        self.collectors().into_iter().flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        self.read();
-        self.parts().into_iter().flat_map(Collector::collect).collect()
+        self.refresh();
+        self.collectors().into_iter().flat_map(Collector::collect).collect()
     }
 }
 
-/// The first number after the line that begins with `key`.
-fn first_number(text: &str, key: &str) -> Option<i64> {
+/// Parses the number that follows `key` on the first line starting with `key`.
+fn parse_keyed_number(text: &str, key: &str) -> Option<i64> {
     let rest = text.lines().find_map(|l| l.strip_prefix(key))?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// The fields of `/proc/<pid>/stat` after the command, which may itself hold spaces and brackets; the first is the state.
+/// Returns the fields of `/proc/<pid>/stat` after the command name, starting with the state. The name may
+/// contain spaces and parentheses.
 fn stat_fields(stat: &str) -> Option<Vec<&str>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace().collect())
 }
@@ -156,7 +159,7 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let since_boot: f64 = stat_fields(&stat)?.get(19)?.parse().ok()?;
-    let boot = first_number(&fs::read_to_string("/proc/stat").ok()?, "btime ")?;
+    let boot = parse_keyed_number(&fs::read_to_string("/proc/stat").ok()?, "btime ")?;
     Some(boot as f64 + since_boot / TICKS_PER_SECOND)
 }
 
@@ -165,22 +168,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_with_brackets_does_not_shift_the_fields() {
+    fn parses_stat_with_parentheses_in_command() {
         let stat = "7 (a) b) c) S 1 1 1 0 -1 4194304 1 2 3 4 150 50 0 0 20 0 9 0 4242 1 1";
         assert_eq!(cpu_seconds(stat), Some(2.0));
     }
 
     #[test]
-    fn the_process_has_a_size_an_age_and_open_files() {
+    fn exports_process_metrics() {
         let registry = Registry::new();
         let build = BuildInfo { version: "1.2.3", revision: "abc", branch: "main", date: "unknown" };
         register(&registry, &build).unwrap();
         let families = registry.gather();
         let value = |name: &str| {
-            let m =
+            let metric =
                 &families.iter().find(|f| f.name() == name).unwrap_or_else(|| panic!("{name}")).get_metric()
                     [0];
-            m.get_gauge().get_value() + m.get_counter().get_value()
+            metric.get_gauge().get_value() + metric.get_counter().get_value()
         };
         if cfg!(target_os = "linux") {
             let now = SystemClock.now() as f64 / 1e9;

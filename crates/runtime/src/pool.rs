@@ -1,24 +1,26 @@
-//! Heavy work on blocking threads: a bounded number at a time, and with a sign when nobody waits for the result any more.
+//! Pool for CPU-bound work, with bounded concurrency, fair queuing between tenants, and cancellation.
 
 pub use skald_model::Cancellation;
 use skald_model::{Error, Result, TenantId};
 
-use crate::turns::FairQueue;
+use crate::fair_queue::FairQueue;
 
-/// Work on no more bytes than this may run where it is, because handing it over would take about as long.
-pub const INLINE_BYTES_MAX: usize = 512 << 10;
+/// Work on at most this many bytes may run inline, because offloading it would take about as long.
+pub const MAX_INLINE_BYTES: usize = 512 << 10;
 
-/// Runs heavy work on blocking threads, so that the async runtime stays free. At most [`Self::places`] pieces of work run at
-/// a time; the others wait in line. A tenant without a place gets one beyond that if others hold them all; see [`FairQueue::with_guests`].
+/// Runs CPU-bound work on blocking threads, so that it does not stall the async runtime.
+///
+/// Up to [`Self::concurrency`] jobs run at a time, and the rest wait in a fair queue. A tenant with no
+/// running job may exceed the limit; see [`FairQueue::with_overcommit`].
 #[derive(Debug)]
 pub struct WorkPool {
     queue: FairQueue<TenantId>,
-    places: usize,
-    /// Stands for work of no tenant.
-    nobody: TenantId,
+    concurrency: usize,
+    /// The queue key for work that belongs to no tenant.
+    default_tenant: TenantId,
 }
 
-/// Cancels when the future that waits for the work is dropped.
+/// Cancels the work when the awaiting future is dropped.
 struct CancelOnDrop(Cancellation);
 
 impl Drop for CancelOnDrop {
@@ -28,67 +30,69 @@ impl Drop for CancelOnDrop {
 }
 
 impl WorkPool {
-    /// Creates a pool with so many places; 0 means one per core.
-    pub fn new(places: usize) -> Self {
-        let places = match places {
+    /// Creates a pool that runs `concurrency` jobs at a time; 0 means one per core.
+    pub fn new(concurrency: usize) -> Self {
+        let concurrency = match concurrency {
             0 => std::thread::available_parallelism().map_or(2, usize::from),
-            _ => places,
+            _ => concurrency,
         };
-        let nobody = TenantId::new("nobody").expect("the name is valid");
-        Self { queue: FairQueue::new(usize::MAX, None).with_guests(), places, nobody }
+        let default_tenant = TenantId::new("nobody").expect("tenant ID is valid");
+        Self { queue: FairQueue::new(usize::MAX, None).with_overcommit(), concurrency, default_tenant }
     }
 
-    /// Returns how many pieces of work may run at a time.
-    pub fn places(&self) -> usize {
-        self.places
+    /// Returns the concurrency limit, excluding overcommit.
+    pub fn concurrency(&self) -> usize {
+        self.concurrency
     }
 
     /// Runs `work` that belongs to no tenant; see [`WorkPool::run_for`].
     ///
     /// # Errors
-    /// Fails as [`WorkPool::run_for`] does.
+    /// See [`WorkPool::run_for`].
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<(T, f64)> {
-        self.run_for(&self.nobody, work).await
+        self.run_for(&self.default_tenant, work).await
     }
 
-    /// Runs `work` where it is if it `is_short`, that is some tenths of a millisecond at most: handing it over would cost as much.
-    /// Else see [`WorkPool::run_for`].
+    /// Runs `work` inline if `is_short`, and otherwise calls [`WorkPool::run_for`]. Short means a few hundred
+    /// microseconds at most, which is about the cost of offloading.
     ///
     /// # Errors
-    /// Fails as `work` does, or as [`WorkPool::run_for`].
-    pub async fn run_here_if<T: Send + 'static>(
+    /// See [`WorkPool::run_for`].
+    pub async fn run_inline_if<T: Send + 'static>(
         &self,
         is_short: bool,
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<(T, f64)> {
-        match is_short {
-            true => work(&Cancellation::default()).map(|result| (result, 0.0)),
-            false => self.run_for(tenant, work).await,
+        if is_short {
+            work(&Cancellation::default()).map(|result| (result, 0.0))
+        } else {
+            self.run_for(tenant, work).await
         }
     }
 
-    /// Runs `work` of a tenant when its turn comes, and returns its result and the seconds that it had to wait.
+    /// Queues and runs `work` for `tenant`. Returns its result and the queue time in seconds.
     ///
-    /// If the returned future is dropped, work that has not begun never does, and running work can see it by its
-    /// [`Cancellation`].
+    /// Dropping the future cancels the work: queued work never starts, and running work is signaled through
+    /// its [`Cancellation`].
     ///
     /// # Errors
-    /// Fails as `work` does, with `Internal` if it panics, and with `Unavailable` if the process ends.
+    /// Returns the error from `work`, `Internal` if it panics, or `Unavailable` if the process is shutting
+    /// down.
     pub async fn run_for<T: Send + 'static>(
         &self,
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<(T, f64)> {
-        let (place, waited) = self.queue.enter(tenant, self.places).await?;
+        let (permit, waited) = self.queue.acquire(tenant, self.concurrency).await?;
         let cancellation = Cancellation::default();
         let guard = CancelOnDrop(cancellation.clone());
         let span = tracing::Span::current();
         let outcome = crate::blocking(move || {
-            let _place = place;
+            let _permit = permit;
             span.in_scope(|| cancellation.scope(|| work(&cancellation)))
         })
         .await;
@@ -96,7 +100,7 @@ impl WorkPool {
         match outcome {
             Ok(result) => result.map(|result| (result, waited.as_secs_f64())),
             Err(e) if e.is_panic() => {
-                Err(Error::internal("work on a thread of its own panicked; the log has the details"))
+                Err(Error::internal("blocking task panicked; see the server log for details"))
             }
             Err(_) => Err(Error::unavailable("the process is shutting down")),
         }
@@ -111,32 +115,32 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn no_more_run_at_once_than_there_are_places() {
+    async fn limits_concurrency() {
         let pool = Arc::new(WorkPool::new(2));
         let running = Arc::new(AtomicUsize::new(0));
         let tasks = (0..8).map(|_| {
             let (pool, running) = (pool.clone(), running.clone());
             tokio::spawn(async move {
                 pool.run(move |_| {
-                    let now = running.fetch_add(1, Ordering::SeqCst) + 1;
+                    let concurrent = running.fetch_add(1, Ordering::SeqCst) + 1;
                     std::thread::yield_now();
                     running.fetch_sub(1, Ordering::SeqCst);
-                    Ok(now)
+                    Ok(concurrent)
                 })
                 .await
             })
         });
-        for t in tasks.collect::<Vec<_>>() {
-            assert!(t.await.unwrap().unwrap().0 <= 2);
+        for task in tasks.collect::<Vec<_>>() {
+            assert!(task.await.unwrap().unwrap().0 <= 2);
         }
     }
 
     #[tokio::test]
-    async fn work_sees_that_its_caller_has_gone_and_gives_its_place_back() {
+    async fn dropping_future_cancels_work_and_releases_permit() {
         let pool = Arc::new(WorkPool::new(1));
         let (started, on_start) = tokio::sync::oneshot::channel();
         let (ended, on_end) = tokio::sync::oneshot::channel();
-        let of_caller = pool.clone();
+        let caller_pool = pool.clone();
         let caller = tokio::spawn(async move {
             let work = move |cancellation: &Cancellation| {
                 let _ = started.send(());
@@ -146,7 +150,7 @@ mod tests {
                 let _ = ended.send(());
                 Ok(())
             };
-            of_caller.run(work).await
+            caller_pool.run(work).await
         });
         on_start.await.unwrap();
         caller.abort();
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_is_an_error_of_its_caller_alone() {
+    async fn panic_fails_only_its_caller() {
         let pool = WorkPool::new(1);
         let error = pool.run(|_| -> Result<()> { panic!("on purpose") }).await.unwrap_err();
         assert_eq!(error.kind, Kind::Internal);

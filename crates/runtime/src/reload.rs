@@ -1,4 +1,4 @@
-//! Values that are read from files, and read again when the files change.
+//! Hot reloading of values that are built from files.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,73 +8,73 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::Tasks;
 
-/// Some files, and how a value is made from them.
+/// A set of files and the logic that builds a value from them.
 pub trait FileSource: Send + Sync + 'static {
-    /// The content of the files.
+    /// The contents of the files.
     type Files: PartialEq + Send + Sync;
-    /// The value that is made from the files.
+    /// The value built from the contents.
     type Value: Send + Sync;
-    /// The reason why the files cannot be used. It names the file.
+    /// A read or validation error. It should name the file.
     type Error: Display;
 
-    /// Returns the setting that names the files, or its section.
+    /// Returns the name of the setting or section that configures the files.
     fn setting(&self) -> &str;
 
     /// Reads the files.
     ///
     /// # Errors
-    /// Fails if one of them cannot be read.
+    /// Fails if a file cannot be read.
     fn read(&self) -> Result<Self::Files, Self::Error>;
 
-    /// Makes the value.
+    /// Builds the value from the file contents.
     ///
     /// # Errors
-    /// Fails if the files are not valid.
-    fn make(&self, files: &Self::Files) -> Result<Self::Value, Self::Error>;
+    /// Fails if the contents are invalid.
+    fn build(&self, files: &Self::Files) -> Result<Self::Value, Self::Error>;
 
-    /// Makes the first value, when there is no earlier one to go on with. By default it is as any other.
+    /// Builds the initial value, when there is no previous one to fall back on. Defaults to
+    /// [`FileSource::build`].
     ///
     /// # Errors
-    /// Fails if nothing can be made of the files.
-    fn make_first(&self, files: &Self::Files) -> Result<Self::Value, Self::Error> {
-        self.make(files)
+    /// Fails if no value can be built from the contents.
+    fn build_initial(&self, files: &Self::Files) -> Result<Self::Value, Self::Error> {
+        self.build(files)
     }
 
-    /// Describes a new value in a few words for the log.
+    /// Returns a short description of a reloaded value for the log.
     fn summary(&self, value: &Self::Value) -> String;
 
-    /// Called after each look at the files: `_usable` tells whether a value could be made from them.
-    fn checked(&self, _usable: bool) {}
+    /// Called after the initial load and after each poll, with `false` if reading or building failed.
+    fn on_poll(&self, _is_valid: bool) {}
 }
 
-/// Keeps the value of a source current. While its files cannot be used, the last good value stays.
+/// Polls a [`FileSource`] and reloads its value. Retains the last valid value while the files are invalid.
 ///
-/// A change counts when two looks in a row find the same content: a file is often written in place, and one that is empty or
-/// ends early may well be valid.
+/// Changes are debounced: two consecutive polls must read the same contents. Files are often rewritten in
+/// place, and an empty or truncated file may well be valid.
 pub struct FileWatcher<S: FileSource> {
     source: S,
     value: RwLock<Arc<S::Value>>,
-    seen: Mutex<Observation<S::Files>>,
+    state: Mutex<WatchState<S::Files>>,
 }
 
-/// The content of the files as the last looks found it.
-struct Observation<F> {
-    /// The files that the current value was made from.
-    files: F,
-    /// The content that the last look found, if it was another one.
-    changed: Option<F>,
+struct WatchState<F> {
+    /// The contents that the current value was built from.
+    applied: F,
+    /// The contents at the last poll, if they differed from `applied`.
+    pending: Option<F>,
 }
 
 impl<S: FileSource> FileWatcher<S> {
-    /// Reads the files for the first time.
+    /// Reads the files and builds the initial value.
     ///
     /// # Errors
-    /// Fails if they cannot be used, because there is no earlier value to go on with.
+    /// Fails if the files are unreadable or invalid.
     pub fn load(source: S) -> Result<Self, S::Error> {
         let files = source.read()?;
-        let value = RwLock::new(Arc::new(source.make_first(&files)?));
-        source.checked(true);
-        Ok(Self { source, value, seen: Mutex::new(Observation { files, changed: None }) })
+        let value = RwLock::new(Arc::new(source.build_initial(&files)?));
+        source.on_poll(true);
+        Ok(Self { source, value, state: Mutex::new(WatchState { applied: files, pending: None }) })
     }
 
     /// Returns the current value.
@@ -87,29 +87,29 @@ impl<S: FileSource> FileWatcher<S> {
         &self.source
     }
 
-    /// Looks at the files as long as `tasks` live, so often that a change counts within `period`.
+    /// Spawns a task that polls twice per `period`, so that a change takes effect within `period`.
     ///
-    /// It compares the content of the files, not their times: Kubernetes swaps links, and other tools copy files with their
-    /// times.
+    /// It compares contents rather than modification times, because Kubernetes swaps symlinks and other tools
+    /// preserve timestamps when copying.
     pub fn watch(self: Arc<Self>, tasks: &Tasks, period: Duration) {
         let mut last_error = String::new();
-        let name = format!("files of {}", self.source.setting());
+        let name = format!("reload {}", self.source.setting());
         tasks.spawn_every(name, (period / 2).max(Duration::from_millis(5)), move || {
             let setting = self.source.setting();
-            match self.look() {
+            match self.poll() {
                 Ok(None) => last_error.clear(),
                 Ok(Some(value)) => {
                     last_error.clear();
-                    tracing::info!(setting, now = self.source.summary(&value), "took up changed files");
+                    tracing::info!(setting, now = self.source.summary(&value), "reloaded changed files");
                 }
                 Err(error) => {
                     let error = error.to_string();
-                    // The log gets each error once, not once per look.
+                    // Log each error once, not on every poll.
                     if error != last_error {
                         tracing::error!(
                             error,
                             setting,
-                            "changed files are not usable, the last good ones count"
+                            "failed to reload files, keeping the last valid version"
                         );
                         last_error = error;
                     }
@@ -119,35 +119,35 @@ impl<S: FileSource> FileWatcher<S> {
         });
     }
 
-    /// Looks at the files once. Returns a value if they have changed and two looks in a row found them alike.
+    /// Polls the files once. Returns the new value if they changed and have been stable for two polls.
     ///
     /// # Errors
-    /// Fails if the changed files cannot be used. The current value stays.
-    pub fn look(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
-        let outcome = self.compare();
-        self.source.checked(outcome.is_ok());
-        outcome
+    /// Fails if the files are unreadable or invalid. The current value is retained.
+    pub fn poll(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
+        let result = self.reload_if_changed();
+        self.source.on_poll(result.is_ok());
+        result
     }
 
-    fn compare(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
-        let mut seen = self.seen.lock();
-        let last = seen.changed.take();
+    fn reload_if_changed(&self) -> Result<Option<Arc<S::Value>>, S::Error> {
+        let mut state = self.state.lock();
+        let previous = state.pending.take();
         let files = self.source.read()?;
-        if files == seen.files {
+        if files == state.applied {
             return Ok(None);
         }
-        if last.as_ref() != Some(&files) {
-            seen.changed = Some(files);
+        if previous.as_ref() != Some(&files) {
+            state.pending = Some(files);
             return Ok(None);
         }
-        let value = match self.source.make(&files) {
+        let value = match self.source.build(&files) {
             Ok(value) => Arc::new(value),
             Err(error) => {
-                seen.changed = Some(files);
+                state.pending = Some(files);
                 return Err(error);
             }
         };
-        seen.files = files;
+        state.applied = files;
         *self.value.write() = value.clone();
         Ok(Some(value))
     }
@@ -160,13 +160,13 @@ mod tests {
 
     use super::*;
 
-    /// A file with a number; an empty one is 0.
-    struct Number {
+    /// A file that contains a number. An empty file means 0.
+    struct NumberFile {
         file: PathBuf,
-        usable: AtomicBool,
+        is_valid: AtomicBool,
     }
 
-    impl FileSource for Number {
+    impl FileSource for NumberFile {
         type Files = String;
         type Value = u32;
         type Error = String;
@@ -179,52 +179,52 @@ mod tests {
             std::fs::read_to_string(&self.file).map_err(|e| e.to_string())
         }
 
-        fn make(&self, text: &String) -> Result<u32, String> {
-            if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| format!("{text} is no number")) }
+        fn build(&self, text: &String) -> Result<u32, String> {
+            if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| format!("invalid number: {text}")) }
         }
 
         fn summary(&self, value: &u32) -> String {
             value.to_string()
         }
 
-        fn checked(&self, usable: bool) {
-            self.usable.store(usable, Ordering::Relaxed);
+        fn on_poll(&self, is_valid: bool) {
+            self.is_valid.store(is_valid, Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn a_change_counts_when_the_files_stand_still_and_wrong_ones_never_do() {
+    fn applies_only_stable_valid_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("number");
         let write = |text: &str| std::fs::write(&file, text).unwrap();
         write("x");
-        let source = || Number { file: file.clone(), usable: AtomicBool::new(false) };
+        let source = || NumberFile { file: file.clone(), is_valid: AtomicBool::new(false) };
         assert!(FileWatcher::load(source()).is_err());
         write("1");
-        let number = FileWatcher::load(source()).unwrap();
-        let look = || number.look().map(|value| value.map(|m| *m));
-        let usable = || number.source().usable.load(Ordering::Relaxed);
-        assert_eq!((look(), usable(), *number.current()), (Ok(None), true, 1));
+        let watcher = FileWatcher::load(source()).unwrap();
+        let poll = || watcher.poll().map(|value| value.map(|number| *number));
+        let is_valid = || watcher.source().is_valid.load(Ordering::Relaxed);
+        assert_eq!((poll(), is_valid(), *watcher.current()), (Ok(None), true, 1));
 
-        // The writer has truncated the file and not written the text yet.
+        // The writer has truncated the file but not yet written to it.
         write("");
-        assert_eq!((look(), *number.current()), (Ok(None), 1));
+        assert_eq!((poll(), *watcher.current()), (Ok(None), 1));
         write("2");
-        assert_eq!((look(), *number.current()), (Ok(None), 1));
-        assert_eq!((look(), *number.current()), (Ok(Some(2)), 2));
-        assert_eq!(look(), Ok(None));
+        assert_eq!((poll(), *watcher.current()), (Ok(None), 1));
+        assert_eq!((poll(), *watcher.current()), (Ok(Some(2)), 2));
+        assert_eq!(poll(), Ok(None));
         // The file stays empty.
         write("");
-        assert_eq!((look(), look(), *number.current()), (Ok(None), Ok(Some(0)), 0));
+        assert_eq!((poll(), poll(), *watcher.current()), (Ok(None), Ok(Some(0)), 0));
 
         write("y");
-        let wrong = Err("y is no number".to_owned());
-        assert_eq!((look(), look(), look(), usable()), (Ok(None), wrong.clone(), wrong, false));
-        assert_eq!(*number.current(), 0);
+        let invalid = Err("invalid number: y".to_owned());
+        assert_eq!((poll(), poll(), poll(), is_valid()), (Ok(None), invalid.clone(), invalid, false));
+        assert_eq!(*watcher.current(), 0);
         write("");
-        assert_eq!((look(), usable()), (Ok(None), true));
+        assert_eq!((poll(), is_valid()), (Ok(None), true));
         std::fs::remove_file(&file).unwrap();
-        assert!(look().is_err() && !usable());
-        assert_eq!(*number.current(), 0);
+        assert!(poll().is_err() && !is_valid());
+        assert_eq!(*watcher.current(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Background work. Each task has a name, an owner that waits for it, and a token that cancels it.
+//! Named background tasks with cancellation and ordered shutdown.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-/// Owns background tasks. At shutdown it cancels them and waits for them, the last started first.
+/// Owns background tasks. On shutdown it cancels and joins them in reverse spawn order.
 ///
-/// Clones share the same tasks. A task that panics is logged with its name; the others go on.
+/// Clones share the same tasks. A panic is logged with the task's name and does not affect other tasks.
 #[derive(Clone, Default)]
 pub struct Tasks(Arc<Inner>);
 
@@ -25,33 +25,33 @@ struct Inner {
 
 #[derive(Default)]
 struct RunningTasks {
-    next: u64,
-    /// In the order of their start. A task takes itself out when it ends.
+    next_id: u64,
+    /// In spawn order. A task removes itself when it finishes.
     tasks: BTreeMap<u64, Task>,
 }
 
 struct Task {
     name: Cow<'static, str>,
     token: CancellationToken,
-    /// Absent for the moment between registration and start.
+    /// `None` between registration and spawning.
     handle: Option<JoinHandle<()>>,
 }
 
 impl Tasks {
-    /// Creates an owner without tasks.
+    /// Creates an empty task set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns a token that is cancelled when all tasks shall end.
+    /// Returns a token that is cancelled at the end of [`Tasks::shutdown`].
     pub fn token(&self) -> CancellationToken {
         self.0.token.child_token()
     }
 
-    /// Starts a task. It should end soon after its token is cancelled; it may end earlier by itself.
+    /// Spawns a task, which should finish promptly once its token is cancelled.
     ///
-    /// The future is not dropped at shutdown before the deadline, so it may finish what it does. After
-    /// [`Tasks::shutdown`] nothing starts any more.
+    /// The future is not aborted before the shutdown timeout, so it can complete its current work. Does
+    /// nothing after [`Tasks::shutdown`].
     pub fn spawn<F, Fut>(&self, name: impl Into<Cow<'static, str>>, task: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
@@ -60,17 +60,17 @@ impl Tasks {
         let name = name.into();
         let token = self.0.token.child_token();
         if token.is_cancelled() {
-            tracing::debug!(task = %name, "not started, the process is shutting down");
+            tracing::debug!(task = %name, "shutting down, task not started");
             return;
         }
         let future = task(token.clone());
         let mut running = self.0.running.lock();
-        let id = running.next;
-        running.next += 1;
+        let id = running.next_id;
+        running.next_id += 1;
         running.tasks.insert(id, Task { name: name.clone(), token, handle: None });
         drop(running);
-        let guard = EndOfTask { tasks: self.clone(), id, name };
-        #[expect(clippy::disallowed_methods, reason = "this is where tasks get their owner")]
+        let guard = TaskGuard { tasks: self.clone(), id, name };
+        #[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
         let handle = tokio::spawn(async move {
             let _guard = guard;
             future.await;
@@ -80,7 +80,7 @@ impl Tasks {
         }
     }
 
-    /// Starts a task whose future is dropped on shutdown, wherever it is.
+    /// Spawns a task whose future is dropped on shutdown, at any await point.
     pub fn spawn_cancellable(
         &self,
         name: impl Into<Cow<'static, str>>,
@@ -91,8 +91,8 @@ impl Tasks {
         });
     }
 
-    /// Starts a task that calls `tick` every `period`, for the first time after one period. A tick that takes longer delays
-    /// the next one. Ticks are not interrupted; the task ends between them.
+    /// Spawns a task that calls `tick` every `period`, starting after one period. A slow tick delays the next
+    /// one. Cancellation takes effect between ticks.
     pub fn spawn_every<F, Fut>(&self, name: impl Into<Cow<'static, str>>, period: Duration, mut tick: F)
     where
         F: FnMut() -> Fut + Send + 'static,
@@ -111,44 +111,44 @@ impl Tasks {
         });
     }
 
-    /// Returns the names of the running tasks, in the order of their start.
+    /// Returns the names of the running tasks in spawn order.
     pub fn names(&self) -> Vec<String> {
-        self.0.running.lock().tasks.values().map(|t| t.name.to_string()).collect()
+        self.0.running.lock().tasks.values().map(|task| task.name.to_string()).collect()
     }
 
-    /// Cancels the tasks one by one, the last started first, and waits for each. Tasks that still run at the deadline are
-    /// logged by name, aborted, and returned.
-    pub async fn shutdown(&self, deadline: Duration) -> Vec<String> {
-        let end = Instant::now() + deadline;
-        let mut late = Vec::new();
+    /// Cancels and joins the tasks one at a time, in reverse spawn order. Aborts tasks that are still running
+    /// after `timeout`, and logs and returns their names.
+    pub async fn shutdown(&self, timeout: Duration) -> Vec<String> {
+        let deadline = Instant::now() + timeout;
+        let mut aborted = Vec::new();
         loop {
             let Some((_, mut task)) = self.0.running.lock().tasks.pop_last() else { break };
             task.token.cancel();
             let Some(mut handle) = task.handle.take() else { continue };
-            // A task that comes after a late one still gets a moment to notice its token.
-            let until = end.max(Instant::now() + Duration::from_millis(100));
+            // Even past the deadline, give each task a moment to observe its cancellation.
+            let until = deadline.max(Instant::now() + Duration::from_millis(100));
             if tokio::time::timeout_at(until, &mut handle).await.is_err() {
                 handle.abort();
-                tracing::warn!(task = %task.name, deadline = ?deadline, "task did not end in time");
-                late.push(task.name.into_owned());
+                tracing::warn!(task = %task.name, ?timeout, "task did not stop in time, aborted it");
+                aborted.push(task.name.into_owned());
             }
         }
         self.0.token.cancel();
-        late
+        aborted
     }
 }
 
-/// Takes a task out of the list when its future ends, is aborted, or panics.
-struct EndOfTask {
+/// Deregisters a task when it finishes, is aborted or panics.
+struct TaskGuard {
     tasks: Tasks,
     id: u64,
     name: Cow<'static, str>,
 }
 
-impl Drop for EndOfTask {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!(task = %self.name, "background task panicked and has ended");
+            tracing::error!(task = %self.name, "background task panicked");
         }
         self.tasks.0.running.lock().tasks.remove(&self.id);
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn names_those_who_are_late() {
+    async fn shutdown_reports_aborted_tasks() {
         let tasks = Tasks::new();
         tasks.spawn("good", |token| async move { token.cancelled().await });
         tasks.spawn("stuck", |_| std::future::pending());
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn forgets_what_has_ended_or_panicked() {
+    async fn removes_finished_and_panicked_tasks() {
         let tasks = Tasks::new();
         let (done, wait) = oneshot::channel::<()>();
         tasks.spawn("short", |_| async move { drop(done) });
@@ -202,10 +202,10 @@ mod tests {
     async fn ticks_until_cancelled() {
         let tasks = Tasks::new();
         let (ticked, count) = (Arc::new(Notify::new()), Arc::new(Mutex::new(0)));
-        let (t, c) = (ticked.clone(), count.clone());
+        let (ticked_signal, counter) = (ticked.clone(), count.clone());
         tasks.spawn_every("tick", Duration::from_secs(60), move || {
-            *c.lock() += 1;
-            t.notify_one();
+            *counter.lock() += 1;
+            ticked_signal.notify_one();
             std::future::ready(())
         });
         ticked.notified().await;

@@ -1,9 +1,10 @@
-//! Logs, their level, and traces.
+//! Logging and distributed tracing.
 //!
-//! Log lines go to standard error as logfmt (`ts=… level=… msg="…" key=value`) or JSON; fields of the spans around an
-//! event (tenant, query) and the trace id follow its own. Traces go out over OTLP when an endpoint is configured.
+//! Logs go to standard error as logfmt (`ts=… level=… msg="…" key=value`) or JSON. An event's own fields are
+//! followed by those of its enclosing spans, such as tenant and query, and by the trace ID. Traces are
+//! exported over OTLP if an endpoint is configured.
 
-mod gate;
+mod level;
 mod line;
 mod otlp;
 pub mod propagation;
@@ -17,18 +18,18 @@ use serde::{Deserialize, Serialize};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, util::SubscriberInitExt as _};
 
-pub use gate::LogLevel;
+pub use level::LogLevel;
 pub use line::{Format, Sink};
 pub use otlp::Config as TracingConfig;
 
-use crate::Instruments;
+use crate::MetricFactory;
 
-/// The settings of the log.
+/// Logging configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConfig {
-    /// The lowest level that is written: `debug`, `info`, `warn` or `error`.
+    /// The minimum level to log: `debug`, `info`, `warn` or `error`.
     pub level: String,
-    /// The form of a line.
+    /// The output format.
     pub format: Format,
 }
 
@@ -38,69 +39,75 @@ impl Default for LogConfig {
     }
 }
 
-/// The reason why telemetry could not start.
+/// A failure to configure telemetry.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The level is none of the four.
+    /// The log level is not recognized.
     #[error("unknown log level {0:?}; expected debug, info, warn or error")]
-    Level(String),
+    InvalidLevel(String),
     /// The OTLP exporter could not be created.
-    #[error("cannot export traces to {endpoint} (tracing.endpoint): {reason}")]
+    #[error("failed to create trace exporter for {endpoint} (tracing.endpoint): {reason}")]
     Otlp {
-        /// The address that the exporter should send to.
+        /// The configured endpoint.
         endpoint: String,
-        /// The reason that the exporter gave.
+        /// The exporter's error message.
         reason: String,
     },
-    /// Metrics of the same name exist, or another subscriber is installed.
-    #[error("telemetry is already running: {0}")]
-    Twice(String),
+    /// The metrics are already registered, or another subscriber is installed.
+    #[error("telemetry is already initialized: {0}")]
+    AlreadyInitialized(String),
 }
 
-/// The telemetry of the process. Logging goes on when it is dropped; [`Telemetry::shutdown`] sends the last traces.
+/// Handle to the process-wide telemetry. Dropping it does not stop logging. Call [`Telemetry::shutdown`] to
+/// flush traces.
 pub struct Telemetry {
     level: LogLevel,
-    traces: Option<SdkTracerProvider>,
+    tracer_provider: Option<SdkTracerProvider>,
 }
 
 impl Telemetry {
-    /// Installs logging and, if configured, tracing for the whole process. Call it once, inside the async runtime.
+    /// Installs the global subscriber and panic hook, and the trace exporter if configured. Call this once,
+    /// inside the Tokio runtime.
     ///
     /// # Errors
-    /// Fails if the level is unknown, if the endpoint is no address, or at a second call.
+    /// Fails if the level or the endpoint is invalid, or if telemetry is already initialized.
     pub fn start(log: &LogConfig, tracing: &TracingConfig, registry: &Registry) -> Result<Self, Error> {
         let level = LogLevel::new(&log.level)?;
-        let messages = Instruments(registry)
-            .counters("loki_internal_log_messages_total", "Log lines that this process wrote.", &["level"])
-            .map_err(|e| Error::Twice(e.to_string()))?;
-        let traces = otlp::provider(tracing)?;
-        let lines = line::LineLayer::new(log.format, line::stderr(), &messages).with_filter(level.gate());
+        let messages = MetricFactory(registry)
+            .counter_vec(
+                "loki_internal_log_messages_total",
+                "Log messages written by this process.",
+                &["level"],
+            )
+            .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
+        let tracer_provider = otlp::provider(tracing)?;
+        let lines = line::LineLayer::new(log.format, line::stderr(), &messages).with_filter(level.filter());
         tracing_subscriber::registry()
-            .with(traces.as_ref().map(otlp::layer))
+            .with(tracer_provider.as_ref().map(otlp::layer))
             .with(lines)
             .try_init()
-            .map_err(|e| Error::Twice(e.to_string()))?;
-        log_panics();
-        Ok(Self { level, traces })
+            .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
+        install_panic_hook();
+        Ok(Self { level, tracer_provider })
     }
 
-    /// Returns the level of the log, which can be changed while the process runs.
+    /// Returns a handle for changing the log level at run time.
     pub fn level(&self) -> LogLevel {
         self.level.clone()
     }
 
-    /// Sends the traces that are left, for at most `deadline`.
-    pub async fn shutdown(self, deadline: Duration) {
-        let Some(traces) = self.traces else { return };
-        let flushed = crate::blocking(move || traces.shutdown_with_timeout(deadline)).await;
+    /// Flushes pending spans, waiting up to `timeout`.
+    pub async fn shutdown(self, timeout: Duration) {
+        let Some(tracer_provider) = self.tracer_provider else { return };
+        let flushed = crate::blocking(move || tracer_provider.shutdown_with_timeout(timeout)).await;
         if let Ok(Err(error)) = flushed {
-            tracing::warn!(%error, "the last traces were not sent");
+            tracing::warn!(%error, "failed to flush traces");
         }
     }
 }
 
-/// Writes panics as log lines, with their place, instead of the default text.
-fn log_panics() {
+/// Replaces the default panic output with a log event that includes the source location.
+fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         let message = info.payload_as_str().unwrap_or("no message");
         let location = info.location().map(ToString::to_string).unwrap_or_default();
@@ -108,19 +115,19 @@ fn log_panics() {
     }));
 }
 
-/// Creates a dispatcher that writes lines to `sink`, for tests of log lines.
+/// Creates a dispatcher that logs to `sink`, for testing log output.
 ///
 /// # Errors
 /// Fails if the level is unknown.
-pub fn lines_to(sink: Sink, log: &LogConfig) -> Result<(tracing::Dispatch, LogLevel), Error> {
+pub fn dispatch_to_sink(sink: Sink, log: &LogConfig) -> Result<(tracing::Dispatch, LogLevel), Error> {
     let level = LogLevel::new(&log.level)?;
     let messages = IntCounterVec::new(Opts::new("messages", "messages"), &["level"])
-        .map_err(|e| Error::Twice(e.to_string()))?;
-    let lines = line::LineLayer::new(log.format, sink, &messages).with_filter(level.gate());
+        .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
+    let lines = line::LineLayer::new(log.format, sink, &messages).with_filter(level.filter());
     Ok((tracing::Dispatch::new(tracing_subscriber::registry().with(lines)), level))
 }
 
-/// Creates a sink that collects lines in memory, and returns it with these lines.
+/// Returns an in-memory sink and the buffer that it appends to.
 pub fn memory_sink() -> (Sink, Arc<parking_lot::Mutex<String>>) {
     let lines = Arc::new(parking_lot::Mutex::new(String::new()));
     let sink = lines.clone();

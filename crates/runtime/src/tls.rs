@@ -1,8 +1,8 @@
-//! TLS by rustls for servers and clients. It is set up from files that a section of the configuration names, and again when
-//! these files change.
+//! TLS for servers and clients, based on rustls, with hot reloading of certificates.
 //!
-//! A section that cannot be used is an error at start, which names the key and the file. Later a wrong file is logged, and
-//! the last good files count. Open connections keep the certificates that they began with.
+//! An invalid configuration fails at startup with an error that names the setting and the file. A failed
+//! reload is logged, and the last valid certificates stay in use. Reloading does not affect established
+//! connections.
 
 #[cfg(test)]
 mod authority;
@@ -22,12 +22,12 @@ pub use pem::{Pem, system_roots};
 pub use policy::{MinVersion, TlsPolicy};
 pub use server::{ClientAuth, ServerTls, ServerTlsConfig};
 
-/// The reason why TLS cannot be set up. It names the setting and the file.
+/// An invalid TLS configuration. The message names the setting and the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TlsError(String);
 
-/// Returns the cryptography that the whole process uses.
+/// Returns the crypto provider for all TLS connections.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }

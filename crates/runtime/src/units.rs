@@ -1,12 +1,13 @@
-//! Durations and byte sizes as people write them: `1h30m`, `7d`, `256KB`, `1.5MB`, plain numbers.
+//! Parsing and formatting of human-readable durations and byte sizes, such as `1h30m`, `7d`, `256KB` and
+//! `1.5MB`.
 //!
-//! Modules for `#[serde(with = "…")]` turn them into [`Duration`] or integers and back, so that a printed
-//! configuration can be read again.
+//! The submodules are adapters for `#[serde(with = "…")]`. They round-trip, so a printed configuration can be
+//! loaded again.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-const NANOS: [(&str, u64); 9] = [
+const UNIT_NANOS: [(&str, u64); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -19,67 +20,68 @@ const NANOS: [(&str, u64); 9] = [
 ];
 const YEAR_NANOS: u64 = 365 * 86_400_000_000_000;
 
-/// Reads a duration in nanoseconds: Go's text (`1h30m`, `1.5s`), Prometheus' (`7d`, `1w`, `1y`), or `0` without a unit.
+/// Parses a duration into nanoseconds. Accepts Go syntax (`1h30m`, `1.5s`), Prometheus syntax (`7d`, `1w`,
+/// `1y`) and a bare `0`.
 ///
 /// # Errors
-/// Fails if `text` is no duration, has no unit, is negative, or is over 292 years. The error says what was expected.
+/// Fails if `text` is malformed, has no unit, is negative or exceeds 292 years.
 pub fn parse_nanos(text: &str) -> Result<i64, String> {
-    let wrong = || format!("{text:?} is not a duration; expected for example 30s, 5m, 1h30m or 7d");
-    let text_trimmed = text.trim();
-    if text_trimmed == "0" {
+    let invalid = || format!("invalid duration {text:?}: expected for example 30s, 5m, 1h30m or 7d");
+    let trimmed = text.trim();
+    if trimmed == "0" {
         return Ok(0);
     }
-    let mut rest = text_trimmed;
-    let mut total = 0f64;
+    let mut rest = trimmed;
+    let mut fractional = 0f64;
     let mut exact = 0u128;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(wrong)?;
+        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(invalid)?;
         let (number, after) = rest.split_at(digits);
         let unit_len = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_len);
         let scale = match unit {
             "y" => YEAR_NANOS,
-            _ => NANOS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?.1,
+            _ => UNIT_NANOS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?.1,
         };
         match number.parse::<u64>() {
-            Ok(whole) => exact += u128::from(whole) * u128::from(scale),
-            Err(_) => total += number.parse::<f64>().map_err(|_| wrong())? * scale as f64,
+            Ok(integer) => exact += u128::from(integer) * u128::from(scale),
+            Err(_) => fractional += number.parse::<f64>().map_err(|_| invalid())? * scale as f64,
         }
         rest = after;
     }
-    if text_trimmed.is_empty() {
-        return Err(wrong());
+    if trimmed.is_empty() {
+        return Err(invalid());
     }
-    let nanos = exact + total.round() as u128;
-    i64::try_from(nanos).map_err(|_| format!("{text:?} is too long; the longest duration is 292 years"))
+    let nanos = exact + fractional.round() as u128;
+    i64::try_from(nanos).map_err(|_| format!("duration {text:?} exceeds the maximum of 292 years"))
 }
 
-/// Reads a duration; see [`parse_nanos`].
+/// Parses a [`Duration`]; see [`parse_nanos`].
 ///
 /// # Errors
-/// Fails as [`parse_nanos`] does.
+/// See [`parse_nanos`].
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_nanos(text).map(|n| Duration::from_nanos(n.unsigned_abs()))
 }
 
-/// Writes nanoseconds in the form that [`parse_nanos`] reads, in as few parts as it takes: `1h30m`, `0s`.
+/// Formats nanoseconds in the syntax of [`parse_nanos`], omitting zero components: `1h30m`, `0s`.
 pub fn format_nanos(nanos: i64) -> String {
-    let mut left = nanos.unsigned_abs();
+    let mut remaining = nanos.unsigned_abs();
     let mut out = String::new();
     if nanos < 0 {
         out.push('-');
     }
     for (unit, scale) in [
-        ("h", NANOS[6].1),
-        ("m", NANOS[5].1),
-        ("s", NANOS[4].1),
-        ("ms", NANOS[3].1),
+        ("h", UNIT_NANOS[6].1),
+        ("m", UNIT_NANOS[5].1),
+        ("s", UNIT_NANOS[4].1),
+        ("ms", UNIT_NANOS[3].1),
         ("us", 1_000),
         ("ns", 1),
     ] {
-        if left >= scale {
-            let _ = write!(out, "{}{unit}", left / scale);
-            left %= scale;
+        if remaining >= scale {
+            let _ = write!(out, "{}{unit}", remaining / scale);
+            remaining %= scale;
         }
     }
     if nanos == 0 {
@@ -88,34 +90,35 @@ pub fn format_nanos(nanos: i64) -> String {
     out
 }
 
-/// Reads a size in bytes: a plain number, or one with a unit. As in Loki, `KB`, `MB`, `GB` and `TB` are powers of
-/// 1024; `KiB` and so on mean the same.
+/// Parses a size in bytes, with an optional unit. As in Loki, `KB`, `MB`, `GB` and `TB` are powers of 1024,
+/// the same as `KiB` and so on.
 ///
 /// # Errors
-/// Fails if `text` is no size. The error says what was expected.
+/// Fails if `text` is malformed or overflows `u64`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size; expected for example 1048576, 256KB, 1.5MB or 2GB");
-    let t = text.trim();
-    let digits = t.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(t.len());
-    let (number, unit) = t.split_at(digits);
+    let invalid = || format!("invalid size {text:?}: expected for example 1048576, 256KB, 1.5MB or 2GB");
+    let trimmed = text.trim();
+    let digits = trimmed.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(trimmed.len());
+    let (number, unit) = trimmed.split_at(digits);
     let shift = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 0,
         "k" | "kb" | "kib" => 10,
         "m" | "mb" | "mib" => 20,
         "g" | "gb" | "gib" => 30,
         "t" | "tb" | "tib" => 40,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     match number.parse::<u64>() {
-        Ok(whole) => whole.checked_mul(1 << shift).ok_or_else(wrong),
+        Ok(integer) => integer.checked_mul(1 << shift).ok_or_else(invalid),
         Err(_) => {
-            let value = number.parse::<f64>().map_err(|_| wrong())? * (1u64 << shift) as f64;
-            if value.is_finite() && value < u64::MAX as f64 { Ok(value as u64) } else { Err(wrong()) }
+            let value = number.parse::<f64>().map_err(|_| invalid())? * (1u64 << shift) as f64;
+            if value.is_finite() && value < u64::MAX as f64 { Ok(value as u64) } else { Err(invalid()) }
         }
     }
 }
 
-/// Writes a size in the form that [`parse_bytes`] reads: `256KB`, `100MB`, or a plain number.
+/// Formats a size in the syntax of [`parse_bytes`], using the largest unit that divides it: `256KB`, `100MB`,
+/// `1025`.
 pub fn format_bytes(bytes: u64) -> String {
     for (unit, shift) in [("TB", 40), ("GB", 30), ("MB", 20), ("KB", 10)] {
         if bytes != 0 && bytes.trailing_zeros() >= shift {
@@ -130,62 +133,65 @@ pub mod duration {
     use super::{Duration, parse_duration};
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Writes the duration as text.
+    /// Serializes the duration as a string.
     ///
     /// # Errors
     /// Fails if the serializer does.
-    pub fn serialize<S: Serializer>(value: &Duration, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_str(&super::format_nanos(i64::try_from(value.as_nanos()).unwrap_or(i64::MAX)))
+    pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&super::format_nanos(i64::try_from(value.as_nanos()).unwrap_or(i64::MAX)))
     }
 
-    /// Reads the duration from text.
+    /// Deserializes a duration from a string.
     ///
     /// # Errors
-    /// Fails if the text is no duration.
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
-        parse_duration(&String::deserialize(d)?).map_err(serde::de::Error::custom)
+    /// Fails if the string is not a valid duration.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
-/// `#[serde(with = "skald_runtime::units::nanos")]` for a duration kept as `i64` nanoseconds.
+/// `#[serde(with = "skald_runtime::units::nanos")]` for a duration stored as `i64` nanoseconds.
 pub mod nanos {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Writes the duration as text.
+    /// Serializes the duration as a string.
     ///
     /// # Errors
     /// Fails if the serializer does.
-    pub fn serialize<S: Serializer>(value: &i64, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_str(&super::format_nanos(*value))
+    pub fn serialize<S: Serializer>(value: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&super::format_nanos(*value))
     }
 
-    /// Reads the duration from text.
+    /// Deserializes a duration from a string.
     ///
     /// # Errors
-    /// Fails if the text is no duration.
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<i64, D::Error> {
-        super::parse_nanos(&String::deserialize(d)?).map_err(serde::de::Error::custom)
+    /// Fails if the string is not a valid duration.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+        super::parse_nanos(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
-/// `#[serde(with = "skald_runtime::units::bytes")]` for a size kept as `u64`, `usize` or `u32` bytes.
+/// `#[serde(with = "skald_runtime::units::bytes")]` for a size stored as `u64`, `usize` or `u32` bytes.
 pub mod bytes {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Writes the size as text.
+    /// Serializes the size as a string.
     ///
     /// # Errors
     /// Fails if the serializer does.
-    pub fn serialize<T: Copy + TryInto<u64>, S: Serializer>(value: &T, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_str(&super::format_bytes((*value).try_into().unwrap_or(u64::MAX)))
+    pub fn serialize<T: Copy + TryInto<u64>, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&super::format_bytes((*value).try_into().unwrap_or(u64::MAX)))
     }
 
-    /// Reads the size from text.
+    /// Deserializes a size from a string.
     ///
     /// # Errors
-    /// Fails if the text is no size, or one too large for the type.
-    pub fn deserialize<'de, T: TryFrom<u64>, D: Deserializer<'de>>(d: D) -> Result<T, D::Error> {
-        let text = String::deserialize(d)?;
+    /// Fails if the string is not a valid size or the size overflows `T`.
+    pub fn deserialize<'de, T: TryFrom<u64>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+        let text = String::deserialize(deserializer)?;
         let bytes = super::parse_bytes(&text).map_err(serde::de::Error::custom)?;
         T::try_from(bytes)
             .map_err(|_| serde::de::Error::custom(format!("{text} is too large for this setting")))
@@ -197,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_durations_of_go_and_prometheus() {
+    fn parses_go_and_prometheus_durations() {
         for (text, nanos) in [
             ("0", 0),
             ("0s", 0),
@@ -218,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_sizes_as_powers_of_1024() {
+    fn parses_sizes_as_powers_of_1024() {
         for (text, bytes) in [
             ("0", 0),
             ("17", 17),
@@ -235,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn format_and_parse_round_trip() {
         for n in [0, 1, 999, 1_000_000, 5_400_000_000_000, 604_800_000_000_001, i64::MAX] {
             assert_eq!(parse_nanos(&format_nanos(n)), Ok(n));
         }

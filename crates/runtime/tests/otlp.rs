@@ -1,7 +1,7 @@
-//! Goal: spans reach a collector over OTLP, with their parent, and the log names their trace. Method: a real collector
-//! service on a loopback socket. Telemetry is one per process, so this file has one test.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+//! Tests that spans are exported over OTLP with their remote parent, using a real collector service on a
+//! loopback socket. Telemetry is process-wide, so this file has only one test.
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl TraceService for Collector {
     }
 }
 
-/// Serves `router` as long as the process lives.
+/// Serves `router` in the background and returns its address.
 async fn serve(router: Router) -> std::net::SocketAddr {
     let server = Server::bind("http", "127.0.0.1", 0, "x").await.unwrap();
     let address = server.address();
@@ -55,7 +55,7 @@ async fn handler() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spans_reach_a_collector_with_their_parent() {
+async fn exports_spans_with_remote_parent() {
     let collector = Collector::default();
     let routes = tonic::service::Routes::new(TraceServiceServer::new(collector.clone()));
     let endpoint = format!("http://{}", serve(skald_runtime::grpc::router(routes)).await);
@@ -67,9 +67,9 @@ async fn spans_reach_a_collector_with_their_parent() {
     let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let request = format!("GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\ntraceparent: {parent}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains("00-0af7651916cd43dd8448eb211c80319c-"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("00-0af7651916cd43dd8448eb211c80319c-"), "{response}");
     telemetry.shutdown(Duration::from_secs(30)).await;
 
     let received = collector.0.lock();

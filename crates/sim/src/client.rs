@@ -1,91 +1,108 @@
-//! The actions of clients, and the checks of the answers that they get.
+//! Client operations on the simulated cluster. Pushes and deletes are recorded in the history, and query
+//! results are checked against it.
 
 use std::collections::BTreeMap;
 
 use skald_model::{Direction, Kind, Result, TimeRange, Timestamp};
 use skald_rpc::DeleteRequests as _;
-use skald_rpc::deletes::NewDelete;
+use skald_rpc::deletes::NewDeleteRequest;
 use skald_rpc::frontend::{InstantQuery, MetadataRequest, QueryData, RangeQuery};
 use skald_rpc::{Distributor as _, QueryFrontend as _};
 
 use crate::cluster::Cluster;
-use crate::dice;
-use crate::history::{APPS, Entry, number_of, push_of};
-use crate::promises::{LogQueryCheck, Verdict, promise_2_counted_exactly_once, promise_2_seen_exactly_once};
+use crate::history::{APPS, Entry, build_push, parse_entry_id};
+use crate::invariants::{CheckResult, LogQueryExpectation, check_count_query, check_log_query};
+use crate::rng;
 use crate::table;
-use crate::trace::note;
+use crate::trace::trace_event;
 
 const SECOND: i64 = 1_000_000_000;
-/// The time that queries look back, which is longer than a run.
-const LOOK_BACK: i64 = 3600 * SECOND;
-/// More entries than any query finds.
+/// Query lookback, which exceeds the duration of a run.
+const LOOKBACK: i64 = 3600 * SECOND;
+/// A query limit that no result reaches.
 pub const NO_LIMIT: usize = 100_000;
 
+/// Numbers of queries by result.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueryCounts {
+    /// Queries that returned a result.
+    pub succeeded: u64,
+    /// Queries that returned an error.
+    pub failed: u64,
+}
+
 impl Cluster {
-    /// Creates entries of `app` with times of the last seconds.
+    /// Creates `count` entries for `app`, with random timestamps in the last 5 seconds.
     pub fn new_entries(&self, app: usize, count: usize) -> Vec<Entry> {
         let now = self.now();
         let mut history = self.0.history.lock();
-        (0..count).map(|_| history.add(app, now - dice::below(5 * SECOND as u64) as i64)).collect()
+        (0..count).map(|_| history.new_entry(app, now - rng::below(5 * SECOND as u64) as i64)).collect()
     }
 
     /// Creates an entry at `timestamp`.
     pub fn new_entry_at(&self, app: usize, timestamp: Timestamp) -> Entry {
-        self.0.history.lock().add(app, timestamp)
+        self.0.history.lock().new_entry(app, timestamp)
     }
 
-    /// Creates one entry for each stream.
-    pub fn one_for_each(&self) -> Vec<Entry> {
+    /// Creates one entry for each of [`APPS`].
+    pub fn entry_per_app(&self) -> Vec<Entry> {
         (0..APPS.len()).flat_map(|app| self.new_entries(app, 1)).collect()
     }
 
-    /// Pushes entries through a distributor, and records the outcome in the history.
+    /// Pushes entries through the distributor with the given index, and records the result in the history.
     pub async fn push(&self, distributor: usize, entries: &[Entry]) -> Result<()> {
-        let push = self.0.history.lock().begin(entries, self.now());
-        let outcome = self.0.distributors[distributor].push(&self.0.tenant, push_of(entries)).await;
-        let numbers: Vec<u64> = entries.iter().map(|e| e.number).collect();
-        match &outcome {
+        let pending = self.0.history.lock().begin_push(entries, self.now());
+        let result = self.0.distributors[distributor].push(&self.0.tenant, build_push(entries)).await;
+        let ids: Vec<u64> = entries.iter().map(|e| e.id).collect();
+        match &result {
             Ok(()) => {
-                self.0.history.lock().acknowledge(entries, &push);
-                note!(self.0.trace, "acknowledged {numbers:?}");
+                self.0.history.lock().acknowledge(entries, &pending);
+                trace_event!(self.0.trace, "acknowledged {ids:?}");
             }
-            Err(error) => note!(self.0.trace, "not acknowledged {numbers:?}: {error}"),
+            Err(error) => trace_event!(self.0.trace, "not acknowledged {ids:?}: {error}"),
         }
-        outcome
+        result
     }
 
-    /// Asks to delete everything that `query` selects up to now. Returns the name of the request.
+    /// Submits a delete request for everything that `query` matches up to now, without recording it in the
+    /// history. Returns the request ID.
     pub async fn delete(&self, query: &str) -> Result<String> {
         let (tenant, query, end) = (self.0.tenant.clone(), query.to_owned(), self.now());
-        let outcome = self.0.deletes.add(NewDelete { tenant, query: query.clone(), start: 0, end }).await;
-        note!(self.0.trace, "delete {query}: {}", if outcome.is_ok() { "accepted" } else { "refused" });
-        outcome
+        let result =
+            self.0.deletes.add(NewDeleteRequest { tenant, query: query.clone(), start: 0, end }).await;
+        trace_event!(
+            self.0.trace,
+            "delete {query}: {}",
+            if result.is_ok() { "accepted" } else { "rejected" }
+        );
+        result
     }
 
-    /// Asks to delete one of [`APPS`], and records which entries must be gone from then on. Returns them.
+    /// Deletes the stream of `app` and records the request in the history. Returns the entries that are
+    /// definitely deleted.
     pub async fn delete_app(&self, app: usize) -> Result<Vec<Entry>> {
-        let certain = self.0.history.lock().begin_delete(app, self.now());
-        let outcome = self.delete(&format!("{{app=\"{}\"}}", APPS[app])).await;
-        let gone = if outcome.is_ok() { &certain[..] } else { &[] };
+        let affected = self.0.history.lock().begin_delete(app, self.now());
+        let result = self.delete(&format!("{{app=\"{}\"}}", APPS[app])).await;
+        let deleted = if result.is_ok() { &affected[..] } else { &[] };
         let mut history = self.0.history.lock();
-        history.end_delete(app, gone, self.now());
-        outcome.map(|_| gone.iter().map(|number| history.entries()[*number as usize].entry).collect())
+        history.end_delete(app, deleted, self.now());
+        result.map(|_| deleted.iter().map(|id| history.entries()[*id as usize].entry).collect())
     }
 
     /// Cancels a delete request.
     pub async fn cancel_delete(&self, id: &str) -> Result<()> {
-        note!(self.0.trace, "cancel delete {id}");
+        trace_event!(self.0.trace, "cancel delete {id}");
         self.0.deletes.cancel(&self.0.tenant, id, false).await
     }
 
-    /// Queries all entries, and checks the answer.
+    /// Runs a log query over all streams, and checks the result against the history.
     pub async fn query(&self, direction: Direction, limit: usize) -> Result<Vec<Entry>> {
-        let (before, gone) = self.known();
+        let (visible, deleted) = self.expected_ids();
         let now = self.now();
         let query = RangeQuery {
             tenant: self.0.tenant.clone(),
             query: "{app=~\".+\"}".to_owned(),
-            start: now - LOOK_BACK,
+            start: now - LOOKBACK,
             end: now + 60 * SECOND,
             step: SECOND,
             interval: 0,
@@ -94,32 +111,36 @@ impl Cluster {
             with_ties: false,
             tags: String::new(),
         };
-        note!(self.0.trace, "query begins");
+        trace_event!(self.0.trace, "query started");
         let response = match self.0.frontend.query_range(query).await {
-            Ok(response) => self.answered(response),
-            Err(error) => return Err(self.failed(error)),
+            Ok(response) => self.record_success(response),
+            Err(error) => return Err(self.record_failure(error)),
         };
-        let mut answer = Vec::new();
+        let mut returned = Vec::new();
         if let QueryData::Streams(entries) = response.data {
             for e in entries {
                 let app = APPS.iter().position(|a| e.labels.stream.get("app") == Some(*a));
-                let entry = number_of(&e.line).zip(app);
+                let entry = parse_entry_id(&e.line).zip(app);
                 match entry {
-                    Some((number, app)) => answer.push(Entry { number, app, timestamp: e.timestamp }),
-                    None => self.check(Err(format!("promise_2_seen_exactly_once: nobody pushed {e:?}"))),
+                    Some((id, app)) => returned.push(Entry { id, app, timestamp: e.timestamp }),
+                    None => self.check(Err(format!("exactly-once reads: {e:?} was never pushed"))),
                 }
             }
         }
-        note!(self.0.trace, "query of {direction:?} {limit} has {} entries", answer.len());
-        let asked = LogQueryCheck { before, gone, direction, limit };
-        let verdict = promise_2_seen_exactly_once(&self.0.history.lock(), &asked, &answer);
-        self.check(verdict);
-        Ok(answer)
+        trace_event!(
+            self.0.trace,
+            "{direction:?} query with limit {limit} returned {} entries",
+            returned.len()
+        );
+        let expected = LogQueryExpectation { visible, deleted, direction, limit };
+        let result = check_log_query(&self.0.history.lock(), &expected, &returned);
+        self.check(result);
+        Ok(returned)
     }
 
-    /// Counts all entries by stream, and checks the answer.
+    /// Counts the entries per stream with a metric query, and checks the result against the history.
     pub async fn count(&self) -> Result<BTreeMap<String, u64>> {
-        let (before, gone) = self.known();
+        let (visible, deleted) = self.expected_ids();
         let time = self.now() + 60 * SECOND;
         let query = InstantQuery {
             tenant: self.0.tenant.clone(),
@@ -129,10 +150,10 @@ impl Cluster {
             direction: Direction::Backward,
             tags: String::new(),
         };
-        note!(self.0.trace, "count begins");
+        trace_event!(self.0.trace, "count started");
         let response = match self.0.frontend.query(query).await {
-            Ok(response) => self.answered(response),
-            Err(error) => return Err(self.failed(error)),
+            Ok(response) => self.record_success(response),
+            Err(error) => return Err(self.record_failure(error)),
         };
         let mut counts = BTreeMap::new();
         if let QueryData::Vector(series) = response.data {
@@ -141,21 +162,20 @@ impl Cluster {
                 counts.insert(app, s.samples.first().map_or(0, |(_, value)| *value as u64));
             }
         }
-        note!(self.0.trace, "count has {counts:?}");
-        // A range of `count_over_time` does not include its begin.
-        let range = (time - LOOK_BACK + 1, time);
-        let verdict =
-            promise_2_counted_exactly_once(&self.0.history.lock(), (&before, &gone), range, &counts);
-        self.check(verdict);
+        trace_event!(self.0.trace, "count returned {counts:?}");
+        // The range of `count_over_time` excludes its start.
+        let range = time - LOOKBACK + 1..=time;
+        let result = check_count_query(&self.0.history.lock(), &visible, &deleted, &range, &counts);
+        self.check(result);
         Ok(counts)
     }
 
-    /// Asks which of [`APPS`] have entries.
+    /// Returns the [`APPS`] that have entries, according to a series request.
     pub async fn apps(&self) -> Result<Vec<String>> {
         let request = MetadataRequest {
             tenant: self.0.tenant.clone(),
-            // The range is always the same, so that an answer may be remembered.
-            range: TimeRange::new(self.0.setup.start - LOOK_BACK, self.0.setup.start + 24 * LOOK_BACK),
+            // A fixed range lets the request hit the frontend's cache.
+            range: TimeRange::new(self.0.config.start - LOOKBACK, self.0.config.start + 24 * LOOKBACK),
             selectors: Vec::new(),
         };
         let streams = self.0.frontend.series(request).await?;
@@ -163,61 +183,63 @@ impl Cluster {
             streams.iter().filter_map(|s| s.labels.get("app").map(str::to_owned)).collect();
         apps.sort_unstable();
         apps.dedup();
-        note!(self.0.trace, "apps are {apps:?}");
+        trace_event!(self.0.trace, "series returned {apps:?}");
         Ok(apps)
     }
 
-    /// Returns the numbers of the entries that queries must show, and of those that are gone.
-    fn known(&self) -> (Vec<u64>, Vec<u64>) {
+    /// Returns the IDs of the entries that a query starting now must return, and of those that it must not
+    /// return.
+    fn expected_ids(&self) -> (Vec<u64>, Vec<u64>) {
         let history = self.0.history.lock();
-        (history.visible(), history.gone())
+        (history.visible(), history.deleted())
     }
 
-    fn answered<T>(&self, response: T) -> T {
-        self.0.queries.lock().0 += 1;
+    fn record_success<T>(&self, response: T) -> T {
+        self.0.query_counts.lock().succeeded += 1;
         response
     }
 
-    /// Returns the numbers of queries that were answered, and that failed.
-    pub fn queries(&self) -> (u64, u64) {
-        *self.0.queries.lock()
+    /// Returns the numbers of successful and failed queries so far.
+    pub fn query_counts(&self) -> QueryCounts {
+        *self.0.query_counts.lock()
     }
 
-    /// Records a failed query. It may fail because ingesters are lacking or late; any other reason is a defect.
-    fn failed(&self, error: skald_model::Error) -> skald_model::Error {
-        self.0.queries.lock().1 += 1;
-        note!(self.0.trace, "query fails: {error}");
+    /// Records a failed query. Unavailability, timeouts and limits are expected under faults; any other error
+    /// is a violation.
+    fn record_failure(&self, error: skald_model::Error) -> skald_model::Error {
+        self.0.query_counts.lock().failed += 1;
+        trace_event!(self.0.trace, "query failed: {error}");
         if !matches!(error.kind, Kind::Unavailable | Kind::Timeout | Kind::LimitExceeded) {
-            self.check(Err(format!("promise_2_seen_exactly_once: a query fails with {error}")));
+            self.check(Err(format!("exactly-once reads: unexpected query error: {error}")));
         }
         error
     }
 
-    /// Returns the rows of the table, as any reader of Parquet sees them.
-    pub async fn stored(&self) -> std::result::Result<Vec<Entry>, String> {
+    /// Reads all rows of the table with a generic Parquet reader, bypassing the query path.
+    pub async fn read_table(&self) -> std::result::Result<Vec<Entry>, String> {
         let snapshot = loop {
             match self.0.catalog.snapshot(&self.0.tenant).await {
                 Ok(snapshot) => break snapshot,
-                Err(error) => note!(self.0.trace, "the table can't be read: {error}"),
+                Err(error) => trace_event!(self.0.trace, "failed to load table snapshot: {error}"),
             }
         };
-        table::rows(&self.0.store, &self.0.tenant, &snapshot).await
+        table::read_rows(&self.0.store, &self.0.tenant, &snapshot).await
     }
 
-    /// Records the verdict of an invariant.
-    pub fn check(&self, verdict: Verdict) {
-        if let Err(broken) = verdict {
-            note!(self.0.trace, "BROKEN: {broken}");
-            self.0.broken.lock().push(broken);
+    /// Records the result of an invariant check.
+    pub fn check(&self, result: CheckResult) {
+        if let Err(violation) = result {
+            trace_event!(self.0.trace, "INVARIANT VIOLATED: {violation}");
+            self.0.violations.lock().push(violation);
         }
     }
 
-    /// Returns the broken invariants so far.
-    pub fn broken(&self) -> Vec<String> {
-        self.0.broken.lock().clone()
+    /// Returns the invariant violations so far.
+    pub fn violations(&self) -> Vec<String> {
+        self.0.violations.lock().clone()
     }
 
-    /// Returns the history of all pushes so far.
+    /// Returns a copy of the history so far.
     pub fn history(&self) -> crate::history::History {
         self.0.history.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! Simulated time as a clock.
+//! Simulated wall clock with injectable skew.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -7,34 +7,35 @@ use skald_model::Timestamp;
 use skald_runtime::Clock;
 use tokio::time::Instant;
 
-/// The time of the runtime, which moves only while everybody waits, and a deviation from it.
+/// A wall clock driven by Tokio's paused time, which advances only when all tasks are idle. Clones share
+/// their skew.
 #[derive(Clone, Debug)]
 pub struct SimClock {
     start: Timestamp,
-    begun: Instant,
-    /// The deviation of this clock in nanoseconds.
-    deviation: Arc<AtomicI64>,
+    started_at: Instant,
+    /// Offset from true simulated time, in nanoseconds.
+    skew: Arc<AtomicI64>,
 }
 
 impl SimClock {
-    /// Creates a clock that shows `start` now.
+    /// Creates a clock that currently reads `start`.
     pub(crate) fn new(start: Timestamp) -> Self {
-        Self { start, begun: Instant::now(), deviation: Arc::default() }
+        Self { start, started_at: Instant::now(), skew: Arc::default() }
     }
 
-    /// Returns another clock of the same time, without a deviation.
-    pub(crate) fn beside(&self) -> Self {
-        Self { deviation: Arc::default(), ..self.clone() }
+    /// Returns a clock on the same timeline with an independent skew, initially zero.
+    pub(crate) fn fork(&self) -> Self {
+        Self { skew: Arc::default(), ..self.clone() }
     }
 
-    /// Makes the clock wrong by `nanos`.
-    pub fn deviate(&self, nanos: i64) {
-        self.deviation.store(nanos, Ordering::Relaxed);
+    /// Sets the clock's offset from true simulated time, in nanoseconds.
+    pub fn set_skew(&self, nanos: i64) {
+        self.skew.store(nanos, Ordering::Relaxed);
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
-        self.start + self.begun.elapsed().as_nanos() as i64 + self.deviation.load(Ordering::Relaxed)
+        self.start + self.started_at.elapsed().as_nanos() as i64 + self.skew.load(Ordering::Relaxed)
     }
 }

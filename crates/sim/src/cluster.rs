@@ -1,4 +1,5 @@
-//! The simulated cluster: the network, the store, and the processes beside the ingesters.
+//! The simulated cluster: wires the services to the simulated network and object store, and controls fault
+//! injection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,69 +24,71 @@ use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::{Catalog, CatalogConfig};
 use tokio_util::task::TaskTracker;
 
+use crate::client::QueryCounts;
 use crate::clock::SimClock;
 use crate::history::History;
+use crate::ingesters::{Member, tokens};
 use crate::link::Link;
-use crate::members::{Member, tokens};
-use crate::network::{Network, Weather};
+use crate::network::{Network, NetworkFaults};
 use crate::store::SimStore;
-use crate::trace::{Trace, note};
+use crate::trace::{Trace, trace_event};
 
-/// The time in which a delete request can be cancelled.
+/// How long a delete request can be cancelled.
 pub(crate) const CANCEL_PERIOD: Duration = Duration::from_secs(30);
-/// The processes beside the ingesters.
+/// Names of the distributor processes.
 const DISTRIBUTORS: [&str; 2] = ["distributor-0", "distributor-1"];
+/// Name of the process that hosts the query frontend and the querier.
 const READER: &str = "reader";
 
-/// The settings with which a cluster begins.
+/// Initial configuration of a simulated cluster.
 #[derive(Clone, Debug)]
-pub struct Setup {
-    /// The time at the start.
+pub struct ClusterConfig {
+    /// Wall-clock time at which the simulation starts.
     pub start: Timestamp,
-    /// The names of the first ingesters.
-    pub members: Vec<&'static str>,
-    /// The number of ingesters that shall have each entry.
+    /// Names of the initial ingesters.
+    pub ingesters: Vec<&'static str>,
+    /// Number of replicas per stream.
     pub replication_factor: usize,
-    /// The memory that each ingester has for entries, in bytes.
+    /// Memory budget of each ingester, in bytes.
     pub memory_budget: u64,
-    /// The time after which entries expire; zero means never.
+    /// Retention period; zero disables retention.
     pub retention: Duration,
-    /// The share of writes to the object store that take seconds.
-    pub slow_puts: f64,
-    /// The faults of the object store while they are switched on.
-    pub faults: FaultConfig,
-    /// Prints events while they happen.
-    pub prints: bool,
+    /// Probability that an object store put takes 0.5 to 8 seconds.
+    pub slow_put_probability: f64,
+    /// Object store faults to inject once [`Cluster::set_store_faults`] enables them.
+    pub store_faults: FaultConfig,
+    /// Whether to print trace events to standard error as they happen.
+    pub print_events: bool,
 }
 
-impl Default for Setup {
+impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
             start: 1_768_608_000_000_000_000,
-            members: vec!["a", "b", "c"],
+            ingesters: vec!["a", "b", "c"],
             replication_factor: 3,
             memory_budget: 8 << 20,
             retention: Duration::ZERO,
-            slow_puts: 0.0,
-            faults: FaultConfig {
+            slow_put_probability: 0.0,
+            store_faults: FaultConfig {
                 error: 0.06,
                 lost: 0.06,
                 torn: 0.03,
                 slow: 0.06,
-                slow_max: Duration::from_secs(3),
+                max_delay: Duration::from_secs(3),
                 ..FaultConfig::default()
             },
-            prints: false,
+            print_events: false,
         }
     }
 }
 
-/// A simulated cluster. Clones are the same one.
+/// Handle to a simulated cluster. Clones refer to the same cluster.
 #[derive(Clone)]
 pub struct Cluster(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    pub(crate) setup: Setup,
+    pub(crate) config: ClusterConfig,
     pub(crate) trace: Trace,
     pub(crate) clock: SimClock,
     pub(crate) store: Arc<InMemory>,
@@ -93,7 +96,7 @@ pub(crate) struct Inner {
     pub(crate) tenant: TenantId,
     pub(crate) limits: Arc<Limits>,
     pub(crate) members: Mutex<BTreeMap<String, Member>>,
-    /// The members as each process outside of the ingesters knows them.
+    /// The cluster view of each process other than the ingesters.
     views: Vec<(&'static str, Arc<Topology>)>,
     pub(crate) distributors: Vec<Distributor>,
     distributor_clock: SimClock,
@@ -101,72 +104,73 @@ pub(crate) struct Inner {
     pub(crate) deletes: skald_removal::Service,
     querier: Arc<Querier>,
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) faults: Arc<Mutex<Faults>>,
+    pub(crate) store_faults: Arc<Mutex<StoreFaults>>,
     pub(crate) history: Mutex<History>,
-    pub(crate) broken: Mutex<Vec<String>>,
+    pub(crate) violations: Mutex<Vec<String>>,
     pub(crate) tasks: TaskTracker,
-    /// The actions of clients and operators.
+    /// In-flight client and operator actions.
     pub(crate) clients: TaskTracker,
-    /// The numbers of queries that were answered, and that failed.
-    pub(crate) queries: Mutex<(u64, u64)>,
+    pub(crate) query_counts: Mutex<QueryCounts>,
 }
 
 #[derive(Default)]
-pub(crate) struct Faults {
-    are_on: bool,
+pub(crate) struct StoreFaults {
+    enabled: bool,
     handles: Vec<FaultHandle>,
 }
 
 impl Cluster {
-    /// Returns the tables as a process reaches them, on its own way to the store.
-    pub(crate) fn catalog_of(&self, process: &str, registry: &Registry) -> Arc<Catalog> {
-        let way = SimStore {
+    /// Creates a catalog for `process`, with its own object store client and fault injector.
+    pub(crate) fn catalog_for(&self, process: &str, registry: &Registry) -> Arc<Catalog> {
+        let store = SimStore {
             inner: self.0.store.clone(),
             network: self.0.network.clone(),
             trace: self.0.trace.clone(),
             process: process.to_owned(),
-            slow_puts: self.0.setup.slow_puts,
+            slow_put_probability: self.0.config.slow_put_probability,
         };
-        catalog(way, &self.0.setup.faults, &self.0.faults, registry)
+        build_catalog(store, &self.0.config.store_faults, &self.0.store_faults, registry)
     }
 
-    /// Starts all members, which know each other.
-    pub async fn start(setup: Setup) -> Self {
-        let trace = Trace::new(setup.prints);
-        let clock = SimClock::new(setup.start);
+    /// Starts the cluster, with a complete cluster view in every process.
+    pub async fn start(cluster_config: ClusterConfig) -> Self {
+        let trace = Trace::new(cluster_config.print_events);
+        let clock = SimClock::new(cluster_config.start);
         let network = Network::new(trace.clone());
         let store = Arc::new(InMemory::new());
         let limits = Limits {
             max_entries_limit_per_query: 1 << 20,
-            retention_period: i64::try_from(setup.retention.as_nanos()).unwrap_or(i64::MAX),
-            // Some replicas would refuse entries out of order, and others take them: see the ingester's configuration.
+            retention_period: i64::try_from(cluster_config.retention.as_nanos()).unwrap_or(i64::MAX),
+            // Replicas may disagree on rejecting out-of-order entries; see the ingesters' `max_chunk_age`.
             ..Limits::default()
         };
         let limits = Arc::new(limits);
-        let faults = Arc::default();
-        let nobody = || nobody(setup.replication_factor);
-        let views: Vec<_> = DISTRIBUTORS.into_iter().chain([READER]).map(|name| (name, nobody())).collect();
+        let store_faults = Arc::default();
+        let new_topology = || empty_topology(cluster_config.replication_factor);
+        let views: Vec<_> =
+            DISTRIBUTORS.into_iter().chain([READER]).map(|name| (name, new_topology())).collect();
         let registry = Registry::new();
-        let way = |process: &str| SimStore {
+        let store_for = |process: &str| SimStore {
             inner: store.clone(),
             network: network.clone(),
             trace: trace.clone(),
             process: process.to_owned(),
-            slow_puts: setup.slow_puts,
+            slow_put_probability: cluster_config.slow_put_probability,
         };
-        let catalog = catalog(way(READER), &setup.faults, &faults, &registry);
-        let caches = CacheMetrics::new(&registry).expect("a new registry");
+        let catalog =
+            build_catalog(store_for(READER), &cluster_config.store_faults, &store_faults, &registry);
+        let cache_metrics = CacheMetrics::new(&registry).expect("failed to register metrics");
         let config = skald_querier::Config { max_concurrent: 4, ..Default::default() };
         let memory = QueryMemory::default();
-        let querier = Querier::new(&config, memory.clone(), catalog.clone(), &caches, &registry)
-            .expect("a new registry");
+        let querier = Querier::new(&config, memory.clone(), catalog.clone(), &cache_metrics, &registry)
+            .expect("failed to create querier");
         let dyn_limits: Arc<dyn TenantLimits> = Arc::new(limits.clone());
         let config = skald_frontend::Config {
             ingester_timeout: Duration::from_secs(4),
-            retention_enabled: !setup.retention.is_zero(),
+            retention_enabled: !cluster_config.retention.is_zero(),
             ..Default::default()
         };
-        let (reader_clock, view) = (Arc::new(clock.beside()), views[DISTRIBUTORS.len()].1.clone());
+        let (reader_clock, view) = (Arc::new(clock.fork()), views[DISTRIBUTORS.len()].1.clone());
         let frontend = Frontend::new(
             &config,
             memory,
@@ -176,16 +180,16 @@ impl Cluster {
             view,
             &registry,
         )
-        .expect("a new registry");
+        .expect("failed to create frontend");
         let lists = Arc::new(DeleteLists::new(catalog.clone()));
-        let deletes_clock = Arc::new(clock.beside());
+        let deletes_clock = Arc::new(clock.fork());
         let deletes = skald_removal::Service::new(lists, deletes_clock, CANCEL_PERIOD, &Registry::new())
-            .expect("a new registry");
-        let distributor_clock = clock.beside();
+            .expect("failed to create delete service");
+        let distributor_clock = clock.fork();
         let distributors = views.iter().take(DISTRIBUTORS.len()).map(|(_, view)| {
             let (config, clock) = (skald_distributor::Config::default(), Arc::new(distributor_clock.clone()));
             Distributor::new(&config, clock, dyn_limits.clone(), view.clone(), &Registry::new())
-                .expect("a new registry")
+                .expect("failed to create distributor")
         });
         let distributors = distributors.collect();
         let cluster = Self(Arc::new(Inner {
@@ -193,7 +197,7 @@ impl Cluster {
             clock,
             store,
             network,
-            tenant: TenantId::new("t").expect("a good name"),
+            tenant: TenantId::new("t").expect("invalid tenant ID"),
             limits,
             members: Mutex::default(),
             views,
@@ -203,89 +207,90 @@ impl Cluster {
             deletes,
             querier: Arc::new(querier),
             catalog,
-            faults,
+            store_faults,
             history: Mutex::default(),
-            broken: Mutex::default(),
+            violations: Mutex::default(),
             tasks: TaskTracker::new(),
             clients: TaskTracker::new(),
-            queries: Mutex::default(),
-            setup: setup.clone(),
+            query_counts: Mutex::default(),
+            config: cluster_config.clone(),
         }));
-        for name in &setup.members {
+        for name in &cluster_config.ingesters {
             cluster.register(name);
             cluster.restart(name).await;
-            cluster.change(name, |m| m.is_on_ring = true);
+            cluster.update_member(name, |m| m.is_on_ring = true);
         }
         for (name, topology) in cluster.topologies() {
-            topology.publish(cluster.view_of(&name));
+            topology.publish(cluster.view_for(&name));
         }
         cluster
     }
 
-    /// Returns the time of the clock that all members have while theirs are right.
+    /// Returns the true simulated time, without any clock skew.
     pub fn now(&self) -> Timestamp {
         self.0.clock.now()
     }
 
-    /// Returns the clock of both distributors.
+    /// Returns the clock shared by both distributors.
     pub fn distributor_clock(&self) -> &SimClock {
         &self.0.distributor_clock
     }
 
     /// Returns the clock of an ingester.
-    pub fn clock_of(&self, name: &str) -> SimClock {
+    pub fn ingester_clock(&self, name: &str) -> SimClock {
         self.0.members.lock()[name].clock.clone()
     }
 
-    /// Sets the reliability of the network.
-    pub fn set_weather(&self, weather: Weather) {
-        note!(self.0.trace, "weather {weather:?}");
-        self.0.network.set_weather(weather);
+    /// Sets the probabilities of message loss and delay.
+    pub fn set_network_faults(&self, faults: NetworkFaults) {
+        trace_event!(self.0.trace, "network faults: {faults:?}");
+        self.0.network.set_faults(faults);
     }
 
-    /// Cuts the connection between a caller (`distributor-0`, `distributor-1`, `reader`) and an ingester.
-    pub fn cut(&self, caller: &str, ingester: &str) {
-        note!(self.0.trace, "cut {caller} {ingester}");
-        self.0.network.cut(caller, ingester);
+    /// Partitions `caller` (`distributor-0`, `distributor-1` or `reader`) from an ingester, until
+    /// [`Self::heal`].
+    pub fn partition(&self, caller: &str, ingester: &str) {
+        trace_event!(self.0.trace, "partition {caller} from {ingester}");
+        self.0.network.partition(caller, ingester);
     }
 
-    /// Freezes an ingester or the reader, so that it gets no time, or thaws it.
+    /// Freezes or thaws an ingester or the reader. A frozen process makes no progress on its simulated I/O.
     pub fn freeze(&self, name: &str, frozen: bool) {
-        note!(self.0.trace, "{} {name}", if frozen { "freeze" } else { "thaw" });
+        trace_event!(self.0.trace, "{} {name}", if frozen { "freeze" } else { "thaw" });
         self.0.network.freeze(name, frozen);
     }
 
-    /// Heals the network, thaws everybody, and sets all clocks right.
+    /// Clears all network faults and partitions, thaws all processes, and resets clock skew.
     pub fn heal(&self) {
-        note!(self.0.trace, "heal");
+        trace_event!(self.0.trace, "heal");
         self.0.network.heal();
-        self.0.distributor_clock.deviate(0);
-        self.0.members.lock().values().for_each(|m| m.clock.deviate(0));
+        self.0.distributor_clock.set_skew(0);
+        self.0.members.lock().values().for_each(|m| m.clock.set_skew(0));
     }
 
-    /// Switches the faults of the object store on or off.
-    pub fn set_faults(&self, are_on: bool) {
-        note!(self.0.trace, "faults of the store {are_on}");
-        let mut faults = self.0.faults.lock();
-        faults.are_on = are_on;
-        faults.handles.iter().for_each(|h| h.set_enabled(are_on));
+    /// Enables or disables fault injection in the object store.
+    pub fn set_store_faults(&self, enabled: bool) {
+        trace_event!(self.0.trace, "store faults enabled: {enabled}");
+        let mut faults = self.0.store_faults.lock();
+        faults.enabled = enabled;
+        faults.handles.iter().for_each(|h| h.set_enabled(enabled));
     }
 
-    /// Returns the handles that steer the faults on all ways to the store.
+    /// Returns the fault injection handle of each object store client, in order of creation.
     pub fn fault_handles(&self) -> Vec<FaultHandle> {
-        self.0.faults.lock().handles.clone()
+        self.0.store_faults.lock().handles.clone()
     }
 
-    /// Returns the topology of each process, with its name.
+    /// Returns the name and topology of each process.
     pub(crate) fn topologies(&self) -> Vec<(String, Arc<Topology>)> {
         let members = self.0.members.lock();
-        let of_members = members.iter().map(|(name, m)| (name.clone(), m.topology.clone()));
+        let ingesters = members.iter().map(|(name, m)| (name.clone(), m.topology.clone()));
         let others = self.0.views.iter().map(|(name, view)| ((*name).to_owned(), view.clone()));
-        others.chain(of_members).collect()
+        others.chain(ingesters).collect()
     }
 
-    /// Returns the view of the present members for `caller`.
-    pub(crate) fn view_of(&self, caller: &str) -> View {
+    /// Builds an up-to-date cluster view whose ingester links originate at `caller`.
+    pub(crate) fn view_for(&self, caller: &str) -> View {
         let members = self.0.members.lock();
         let (mut ingesters, mut absent) = (Vec::new(), Vec::new());
         for (name, member) in members.iter() {
@@ -296,19 +301,19 @@ impl Cluster {
             let link =
                 Link { network: self.0.network.clone(), caller: caller.to_owned(), ingester: name.clone() };
             let tokens = if member.is_on_ring { tokens(name) } else { Vec::new() };
-            let place = RingMember { name: name.clone(), zone: String::new(), tokens };
-            ingesters.push((place, Arc::new(link) as Arc<dyn skald_rpc::Ingester>));
+            let ring_member = RingMember { name: name.clone(), zone: String::new(), tokens };
+            ingesters.push((ring_member, Arc::new(link) as Arc<dyn skald_rpc::Ingester>));
         }
         let queriers = vec![ViewMember {
             name: READER.to_owned(),
             service: self.0.querier.clone() as Arc<dyn skald_rpc::Querier>,
         }];
-        View::new(ingesters, queriers, self.0.setup.replication_factor).with_absent(absent)
+        View::new(ingesters, queriers, self.0.config.replication_factor).with_absent(absent)
     }
 }
 
-/// Returns the settings of the times at which ingesters write.
-pub(crate) fn ingester_times() -> skald_ingester::Config {
+/// Returns an ingester configuration with the simulation's flush timing.
+pub(crate) fn ingester_flush_config() -> skald_ingester::Config {
     skald_ingester::Config {
         flush_interval: Duration::from_secs(30),
         flush_grace: Duration::from_secs(2),
@@ -318,24 +323,30 @@ pub(crate) fn ingester_times() -> skald_ingester::Config {
     }
 }
 
-/// Returns a topology without members.
-pub(crate) fn nobody(replication_factor: usize) -> Arc<Topology> {
+pub(crate) fn empty_topology(replication_factor: usize) -> Arc<Topology> {
     Topology::new(View::new(Vec::new(), Vec::new(), replication_factor))
 }
 
-/// Returns the tables of a process, over a way to the store with faults of its own.
-fn catalog(way: SimStore, faults: &FaultConfig, all: &Mutex<Faults>, registry: &Registry) -> Arc<Catalog> {
-    let faulty = FaultStore::new(way, FaultConfig { seed: skald_runtime::random(), ..faults.clone() });
-    let handle = faulty.handle();
-    let mut all = all.lock();
-    handle.set_enabled(all.are_on);
-    all.handles.push(handle);
-    let store = RetryStore::new(faulty, RetryPolicy::default());
-    let config = CatalogConfig {
+/// Builds a catalog on `sim_store`, wrapped in a new fault injector and a retry layer. Registers the injector
+/// in `store_faults`.
+fn build_catalog(
+    sim_store: SimStore,
+    config: &FaultConfig,
+    store_faults: &Mutex<StoreFaults>,
+    registry: &Registry,
+) -> Arc<Catalog> {
+    let fault_store =
+        FaultStore::new(sim_store, FaultConfig { seed: skald_runtime::random(), ..config.clone() });
+    let handle = fault_store.handle();
+    let mut store_faults = store_faults.lock();
+    handle.set_enabled(store_faults.enabled);
+    store_faults.handles.push(handle);
+    let store = RetryStore::new(fault_store, RetryPolicy::default());
+    let catalog_config = CatalogConfig {
         commit_timeout: Duration::from_secs(15),
-        // A run is short; it still has several checkpoints.
+        // Low enough that even a short run writes several checkpoints.
         checkpoint_interval: 10,
         ..CatalogConfig::default()
     };
-    Arc::new(Catalog::new(&config, Arc::new(store), "", registry).expect("a new registry"))
+    Arc::new(Catalog::new(&catalog_config, Arc::new(store), "", registry).expect("failed to create catalog"))
 }

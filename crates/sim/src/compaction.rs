@@ -1,4 +1,4 @@
-//! Simulated compactors, which work on the tables for a while and may be killed at any moment.
+//! Runs compaction rounds in the simulation. A compactor can be killed at any await point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,56 +10,60 @@ use skald_rpc::Compaction as _;
 use skald_runtime::Clock;
 
 use crate::cluster::{CANCEL_PERIOD, Cluster};
-use crate::trace::note;
+use crate::trace::trace_event;
 
-/// Returns the time that a compactor waits before it takes blocks that have lists of pushes. It follows from the settings of
-/// the ingesters.
-pub fn settle_after() -> Duration {
-    let of = crate::cluster::ingester_times();
-    skald_compactor::settle_after(of.flush_interval, of.max_flush_delay, of.flush_grace, of.takeover_after)
+/// Returns how long compactors preserve a block's push list, derived from the ingesters' flush timing.
+pub fn push_list_retention() -> Duration {
+    let config = crate::cluster::ingester_flush_config();
+    skald_compactor::push_list_retention(
+        config.flush_interval,
+        config.max_flush_delay,
+        config.flush_grace,
+        config.takeover_after,
+    )
 }
 
-/// The length of slices.
-pub const SLICE: Duration = Duration::from_secs(600);
+/// Length of a compaction time window.
+pub const SLICE_DURATION: Duration = Duration::from_secs(600);
 
 impl Cluster {
-    /// Runs a compactor that owns every table for one round, and kills it after `patience`. Returns true if it ended by
-    /// itself and without an error.
-    pub async fn compact(&self, name: &str, settle_after: Duration, patience: Duration) -> bool {
-        note!(self.0.trace, "{name} compacts for at most {patience:?}");
+    /// Runs one round of a compactor that owns every table, and kills it after `timeout`. Returns `true` if
+    /// the round finished in time and without errors.
+    pub async fn compact(&self, name: &str, push_list_retention: Duration, timeout: Duration) -> bool {
+        trace_event!(self.0.trace, "{name} started compaction with timeout {timeout:?}");
         let registry = Registry::new();
-        let catalog = self.catalog_of(name, &registry);
-        let clock: Arc<dyn Clock> = Arc::new(self.0.clock.beside());
+        let catalog = self.catalog_for(name, &registry);
+        let clock: Arc<dyn Clock> = Arc::new(self.0.clock.fork());
         let removal = skald_removal::Config {
             delete_request_cancel_period: CANCEL_PERIOD,
-            retention_enabled: !self.0.setup.retention.is_zero(),
+            retention_enabled: !self.0.config.retention.is_zero(),
             ..skald_removal::Config::default()
         };
         let limits = Arc::new(self.0.limits.clone());
         let removals =
-            RetentionAndDeletes::new(catalog.clone(), limits, clock.clone(), &removal, settle_after);
-        let parts = Dependencies {
+            RetentionAndDeletes::new(catalog.clone(), limits, clock.clone(), &removal, push_list_retention);
+        let dependencies = Dependencies {
             name: name.to_owned(),
             clock,
             catalog,
-            ownership: Ownership::of_all(Role::Compactor),
-            removals: Arc::new(removals),
+            ownership: Ownership::sole_owner(Role::Compactor),
+            removal_policy: Arc::new(removals),
             archive: None,
-            settle_after,
+            push_list_retention,
         };
         let config = Config {
             min_blocks: 2,
             memory_budget: 32 << 20,
             target_block_bytes: 8 << 10,
-            slice_duration: SLICE,
+            slice_duration: SLICE_DURATION,
             close_after: Duration::from_secs(20),
             late_after: Duration::from_secs(60),
             ..Config::default()
         };
-        let compactor = Compactor::new(&config, parts, &registry).expect("a new registry");
-        let ended = tokio::time::timeout(patience, compactor.round()).await.is_ok();
+        let compactor = Compactor::new(&config, dependencies, &registry).expect("failed to create compactor");
+        let finished = tokio::time::timeout(timeout, compactor.run_round()).await.is_ok();
         let failed = compactor.tables().iter().any(|s| s.last_error.is_some());
-        note!(self.0.trace, "{name} has ended: {ended}, failed: {failed}");
-        ended && !failed
+        trace_event!(self.0.trace, "{name} finished: {finished}, failed: {failed}");
+        finished && !failed
     }
 }

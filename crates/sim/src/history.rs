@@ -1,52 +1,53 @@
-//! The history of all pushes, and the entries that answers may and must show.
+//! The history of pushes and delete requests. It is the model that determines which entries a query must, may
+//! and must not return.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, Timestamp};
 
-/// The streams that clients push to.
+/// Values of the `app` label, one per stream.
 pub const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// An entry. Its line has its number, so that answers can be checked entry by entry.
+/// A log entry. Its line contains its ID, so that query results can be checked entry by entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The number, unique in a run.
-    pub number: u64,
-    /// The index in [`APPS`] of its stream.
+    /// Unique within a run, and the index into [`History::entries`].
+    pub id: u64,
+    /// Index of the entry's stream in [`APPS`].
     pub app: usize,
-    /// The timestamp.
+    /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
 }
 
 impl Entry {
-    /// Returns the line.
+    /// Returns the log line.
     pub fn line(&self) -> String {
-        line(self.number)
+        format_line(self.id)
     }
 }
 
-fn line(number: u64) -> String {
-    format!("entry {number} of many")
+fn format_line(id: u64) -> String {
+    format!("entry {id} of many")
 }
 
-/// Returns the number in a line.
-pub fn number_of(line: &[u8]) -> Option<u64> {
+/// Extracts the entry ID from a log line.
+pub fn parse_entry_id(line: &[u8]) -> Option<u64> {
     std::str::from_utf8(line).ok()?.strip_prefix("entry ")?.strip_suffix(" of many")?.parse().ok()
 }
 
-/// Returns a push of `entries`.
-pub fn push_of(entries: &[Entry]) -> Push {
+/// Builds a push request for `entries`. Every third entry gets structured metadata.
+pub fn build_push(entries: &[Entry]) -> Push {
     let (mut body, mut metadata) = (Vec::new(), Vec::new());
     let mut push = Push::default();
     for (app, name) in APPS.iter().enumerate() {
         let start = push.entries.refs.len() as u32;
         for entry in entries.iter().filter(|e| e.app == app) {
             let line = entry.line();
-            let value = entry.number.to_string();
-            let pairs = Labels::from_pairs(
-                [("number", value.as_str())].into_iter().filter(|_| entry.number % 3 == 0),
-            );
+            let value = entry.id.to_string();
+            let pairs =
+                Labels::from_pairs([("number", value.as_str())].into_iter().filter(|_| entry.id % 3 == 0));
             push.entries.refs.push(EntryRef {
                 timestamp: entry.timestamp,
                 line_start: body.len() as u32,
@@ -68,197 +69,199 @@ pub fn push_of(entries: &[Entry]) -> Push {
     push
 }
 
-/// All entries of a run.
+/// The pushes and delete requests of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    entries: Vec<PushedEntry>,
-    /// The delete requests of each of [`APPS`].
-    deletes: [Deletes; APPS.len()],
-    /// True if the clocks of distributors, which say when an entry was received, may be wrong.
-    clocks_lie: bool,
+    entries: Vec<EntryRecord>,
+    /// Indexed like [`APPS`].
+    deletes: [DeleteState; APPS.len()],
+    /// Whether distributor clocks, which determine an entry's receive time, may be skewed.
+    clock_skew: bool,
 }
 
-/// The delete requests of one stream.
+/// Summary of the delete requests for one stream.
 #[derive(Clone, Copy, Debug, Default)]
-struct Deletes {
-    /// The number of requests that have begun.
-    begun: u32,
-    /// The number of those that are not answered yet.
-    open: u32,
-    /// The time up to which answered requests may concern new entries.
-    unsure_until: Timestamp,
+struct DeleteState {
+    /// Number of requests started so far.
+    started: u32,
+    /// Number of requests awaiting a response.
+    in_flight: u32,
+    /// Completed requests may still affect entries that are pushed before this time.
+    uncertain_until: Timestamp,
 }
 
-/// A push on its way, with the entries that are there again once it is acknowledged.
+/// An in-flight push. Tracks the possibly deleted entries that become live again when it is acknowledged.
 #[derive(Clone, Debug, Default)]
-pub struct BegunPush {
-    /// The numbers of the entries, with the number of delete requests that had begun.
-    returning: Vec<(u64, u32)>,
+pub struct PendingPush {
+    /// Entry IDs, each with its stream's [`DeleteState::started`] at the start of the push.
+    repushed: Vec<(u64, u32)>,
 }
 
 /// The history of one entry.
 #[derive(Clone, Copy, Debug)]
-pub struct PushedEntry {
+pub struct EntryRecord {
     /// The entry.
     pub entry: Entry,
-    /// True if a push with the entry was acknowledged.
+    /// Whether any push of the entry was acknowledged.
     pub acknowledged: bool,
-    /// The number of pushes with the entry that have begun.
-    pub pushed: u32,
-    /// The time at which the last of them began.
-    pub pushed_at: Timestamp,
+    /// Number of started pushes that contain the entry.
+    pub push_count: u32,
+    /// Start time of the most recent such push.
+    pub last_pushed_at: Timestamp,
     /// The effect of delete requests on the entry.
-    pub fate: Fate,
+    pub status: EntryStatus,
 }
 
 /// The effect of delete requests on an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// No request concerns the entry: queries must show it.
-    Stays,
-    /// A request may or may not concern the entry, because it was pushed during the request.
-    Unsure,
-    /// The entry was received before a request that was accepted: queries must not show it from then on.
-    Gone,
+pub enum EntryStatus {
+    /// No delete request affects the entry. Once it is acknowledged, queries must return it.
+    Live,
+    /// The entry raced with a delete request, or the request's outcome is unknown. Queries may return it.
+    Indeterminate,
+    /// The entry was received before an accepted delete request. Later queries must not return it.
+    Deleted,
 }
 
 const SECOND: i64 = 1_000_000_000;
-/// The largest difference between clocks that are wrong.
-const LIE: i64 = 30 * SECOND;
+/// Upper bound on the injected clock skew, in nanoseconds.
+const MAX_CLOCK_SKEW: i64 = 30 * SECOND;
 
 impl History {
-    /// Creates an entry that is about to be pushed.
-    pub fn add(&mut self, app: usize, timestamp: Timestamp) -> Entry {
-        let entry = Entry { number: self.entries.len() as u64, app, timestamp };
-        self.entries.push(PushedEntry {
+    /// Registers a new entry that has not been pushed yet.
+    pub fn new_entry(&mut self, app: usize, timestamp: Timestamp) -> Entry {
+        let entry = Entry { id: self.entries.len() as u64, app, timestamp };
+        self.entries.push(EntryRecord {
             entry,
             acknowledged: false,
-            pushed: 0,
-            pushed_at: 0,
-            fate: Fate::Stays,
+            push_count: 0,
+            last_pushed_at: 0,
+            status: EntryStatus::Live,
         });
         entry
     }
 
-    /// Records that a push of these entries begins.
-    pub fn begin(&mut self, entries: &[Entry], now: Timestamp) -> BegunPush {
-        let mut push = BegunPush::default();
+    /// Records the start of a push of `entries`.
+    pub fn begin_push(&mut self, entries: &[Entry], now: Timestamp) -> PendingPush {
+        let mut push = PendingPush::default();
         for entry in entries {
-            let (known, deletes) = (&mut self.entries[entry.number as usize], &self.deletes[entry.app]);
-            known.pushed += 1;
-            known.pushed_at = now;
-            if deletes.open > 0 || deletes.unsure_until > now {
-                known.fate = Fate::Unsure;
-            } else if known.fate != Fate::Stays {
-                known.fate = Fate::Unsure;
-                push.returning.push((entry.number, deletes.begun));
+            let (record, deletes) = (&mut self.entries[entry.id as usize], &self.deletes[entry.app]);
+            record.push_count += 1;
+            record.last_pushed_at = now;
+            if deletes.in_flight > 0 || deletes.uncertain_until > now {
+                record.status = EntryStatus::Indeterminate;
+            } else if record.status != EntryStatus::Live {
+                record.status = EntryStatus::Indeterminate;
+                push.repushed.push((entry.id, deletes.started));
             }
         }
         push
     }
 
-    /// Allows the clocks of distributors to be wrong.
-    pub fn clocks_lie(&mut self) {
-        self.clocks_lie = true;
+    /// Widens the uncertainty window around delete requests to account for skewed distributor clocks.
+    pub fn allow_clock_skew(&mut self) {
+        self.clock_skew = true;
     }
 
-    /// Records that a request to delete `app` begins. Returns the entries that it certainly concerns if it is accepted.
+    /// Records the start of a delete request for `app`. Returns the IDs of the entries that it definitely
+    /// deletes if it is accepted.
     pub fn begin_delete(&mut self, app: usize, now: Timestamp) -> Vec<u64> {
-        let until = if self.clocks_lie { now - LIE } else { now };
-        self.deletes[app].begun += 1;
-        self.deletes[app].open += 1;
-        let mut certain = Vec::new();
-        for known in self.entries.iter_mut().filter(|k| k.entry.app == app && k.pushed > 0) {
-            // A push that was tried again may arrive a second time, later.
-            let is_first = known.pushed == 1 && known.pushed_at <= until;
-            if known.acknowledged && is_first && known.fate != Fate::Unsure {
-                certain.push(known.entry.number);
+        let until = if self.clock_skew { now - MAX_CLOCK_SKEW } else { now };
+        self.deletes[app].started += 1;
+        self.deletes[app].in_flight += 1;
+        let mut affected = Vec::new();
+        for record in self.entries.iter_mut().filter(|r| r.entry.app == app && r.push_count > 0) {
+            // If the entry was pushed more than once, a delayed duplicate may arrive after the request.
+            let pushed_once_before = record.push_count == 1 && record.last_pushed_at <= until;
+            if record.acknowledged && pushed_once_before && record.status != EntryStatus::Indeterminate {
+                affected.push(record.entry.id);
             }
-            if known.fate == Fate::Stays {
-                known.fate = Fate::Unsure;
+            if record.status == EntryStatus::Live {
+                record.status = EntryStatus::Indeterminate;
             }
         }
-        certain
+        affected
     }
 
-    /// Records the end of a delete request, after which the entries `gone` are certainly gone.
-    pub fn end_delete(&mut self, app: usize, gone: &[u64], now: Timestamp) {
+    /// Records the completion of a delete request that definitely deleted the entries in `deleted`.
+    pub fn end_delete(&mut self, app: usize, deleted: &[u64], now: Timestamp) {
         let deletes = &mut self.deletes[app];
-        deletes.open -= 1;
-        // What is pushed after the answer is of a later second, if the clocks are right.
-        let unsure_until = now + if self.clocks_lie { 2 * LIE } else { 0 };
-        deletes.unsure_until = deletes.unsure_until.max(unsure_until);
-        for number in gone {
-            let known = &mut self.entries[*number as usize];
-            if known.pushed == 1 {
-                known.fate = Fate::Gone;
+        deletes.in_flight -= 1;
+        // Without clock skew, entries pushed after the response are stamped with a later second than the
+        // request.
+        let uncertain_until = now + if self.clock_skew { 2 * MAX_CLOCK_SKEW } else { 0 };
+        deletes.uncertain_until = deletes.uncertain_until.max(uncertain_until);
+        for id in deleted {
+            let record = &mut self.entries[*id as usize];
+            if record.push_count == 1 {
+                record.status = EntryStatus::Deleted;
             }
         }
     }
 
-    /// Returns the numbers of the entries that queries must not show.
-    pub fn gone(&self) -> Vec<u64> {
-        self.numbers(|k| k.fate == Fate::Gone)
+    /// Returns the sorted IDs of the entries that queries must not return.
+    pub fn deleted(&self) -> Vec<u64> {
+        self.ids_where(|r| r.status == EntryStatus::Deleted)
     }
 
-    /// Returns true if queries must show the entry.
-    pub fn stays(&self, number: u64) -> bool {
-        self.entries[number as usize].fate == Fate::Stays
+    /// Returns `true` if no delete request affects the entry.
+    pub fn is_live(&self, id: u64) -> bool {
+        self.entries[id as usize].status == EntryStatus::Live
     }
 
-    fn numbers(&self, which: impl Fn(&PushedEntry) -> bool) -> Vec<u64> {
-        self.entries.iter().filter(|k| which(k)).map(|k| k.entry.number).collect()
+    fn ids_where(&self, predicate: impl Fn(&EntryRecord) -> bool) -> Vec<u64> {
+        self.entries.iter().filter(|r| predicate(r)).map(|r| r.entry.id).collect()
     }
 
-    /// Records that a push of these entries was acknowledged.
-    pub fn acknowledge(&mut self, entries: &[Entry], push: &BegunPush) {
+    /// Records that a push of `entries` was acknowledged.
+    pub fn acknowledge(&mut self, entries: &[Entry], push: &PendingPush) {
         for entry in entries {
-            self.entries[entry.number as usize].acknowledged = true;
+            self.entries[entry.id as usize].acknowledged = true;
         }
-        for (number, deletes_begun) in &push.returning {
-            let known = &mut self.entries[*number as usize];
-            if self.deletes[known.entry.app].begun == *deletes_begun {
-                known.fate = Fate::Stays;
+        for (id, deletes_started) in &push.repushed {
+            let record = &mut self.entries[*id as usize];
+            if self.deletes[record.entry.app].started == *deletes_started {
+                record.status = EntryStatus::Live;
             }
         }
     }
 
-    /// Returns all entries.
-    pub fn entries(&self) -> &[PushedEntry] {
+    /// Returns the records of all entries, indexed by ID.
+    pub fn entries(&self) -> &[EntryRecord] {
         &self.entries
     }
 
-    /// Returns the numbers of the acknowledged entries.
+    /// Returns the sorted IDs of the acknowledged entries.
     pub fn acknowledged(&self) -> Vec<u64> {
-        self.numbers(|k| k.acknowledged)
+        self.ids_where(|r| r.acknowledged)
     }
 
-    /// Returns the numbers of the entries that queries must show.
+    /// Returns the sorted IDs of the entries that queries must return.
     pub fn visible(&self) -> Vec<u64> {
-        self.numbers(|k| k.acknowledged && k.fate == Fate::Stays)
+        self.ids_where(|r| r.acknowledged && r.status == EntryStatus::Live)
     }
 
-    /// Returns true if an entry with this number, time and stream was pushed.
+    /// Returns `true` if an entry with this ID, timestamp and stream was pushed.
     pub fn was_pushed(&self, entry: &Entry) -> bool {
-        self.entries.get(entry.number as usize).is_some_and(|k| k.pushed > 0 && k.entry == *entry)
+        self.entries.get(entry.id as usize).is_some_and(|r| r.push_count > 0 && r.entry == *entry)
     }
 
-    /// Returns for each stream the least and the largest correct count between `from` and `to` (inclusive), for a query that
-    /// began when `before` were acknowledged and `gone` were gone.
-    pub fn counts(
+    /// Returns the minimum and maximum valid entry count per stream in `range`. `visible` and `deleted` are
+    /// the results of [`Self::visible`] and [`Self::deleted`] at the start of the query.
+    pub fn count_bounds(
         &self,
-        (before, gone): (&[u64], &[u64]),
-        (from, to): (Timestamp, Timestamp),
+        visible: &[u64],
+        deleted: &[u64],
+        range: &RangeInclusive<Timestamp>,
     ) -> BTreeMap<&'static str, (u64, u64)> {
-        let mut counts: BTreeMap<_, _> = APPS.iter().map(|app| (*app, (0, 0))).collect();
-        for known in self.entries.iter().filter(|k| k.pushed > 0 && (from..=to).contains(&k.entry.timestamp))
-        {
-            if let Some((must, may)) = counts.get_mut(APPS[known.entry.app]) {
-                let is_in = |numbers: &[u64]| numbers.binary_search(&known.entry.number).is_ok();
-                *must += u64::from(known.fate == Fate::Stays && is_in(before));
-                *may += u64::from(!(known.fate == Fate::Gone && is_in(gone)));
+        let mut bounds: BTreeMap<_, _> = APPS.iter().map(|app| (*app, (0, 0))).collect();
+        for record in self.entries.iter().filter(|r| r.push_count > 0 && range.contains(&r.entry.timestamp)) {
+            if let Some((min, max)) = bounds.get_mut(APPS[record.entry.app]) {
+                let contains = |ids: &[u64]| ids.binary_search(&record.entry.id).is_ok();
+                *min += u64::from(record.status == EntryStatus::Live && contains(visible));
+                *max += u64::from(!(record.status == EntryStatus::Deleted && contains(deleted)));
             }
         }
-        counts
+        bounds
     }
 }

@@ -1,43 +1,55 @@
-//! A cluster in one process on simulated time, with faults and a seed.
+//! Deterministic simulation testing: runs a Skald cluster in one process, on simulated time, with fault
+//! injection.
 //!
-//! The services are the real ones: distributors, ingesters with their logs on disk, a frontend, a querier and compactors,
-//! over a table in an object store in memory. Everything between them is simulated: the clock, the network
-//! ([`network`](Weather)), the ways to the store, and when each member hears of the others. Everything runs on one thread
-//! and all randomness comes from the seed, so the same seed gives the same run, event by event.
+//! The services are the production code: distributors, ingesters with their WALs on disk, a query frontend, a
+//! querier and compactors, on top of an in-memory object store. Their environment is simulated: clocks, the
+//! network ([`NetworkFaults`]), object store latency and errors, and the propagation of cluster views.
+//! Everything runs on one thread and all randomness derives from the seed, so a seed reproduces its run event
+//! by event.
 //!
-//! [`run`](run::run) makes a run from a seed and checks the promises of the design by their names ([`promises`]). The
-//! scenarios in `tests/` are runs written by hand, one for each rule that keeps the promises.
+//! [`run`](run::run) generates a random workload and fault schedule from a seed. It records the client
+//! operations in a [`history`], and checks query results and the table against the [`invariants`]. The
+//! scenarios in `tests/` drive a [`Cluster`] by hand inside [`simulate`], each targeting one safety
+//! mechanism.
 //!
-//! This crate does not simulate membership (gossip, the registration of ingesters). It decides when each process knows which
-//! members, within the bounds that membership has to keep.
+//! The membership protocol (gossip and ingester registration) is not simulated. Instead, each process
+//! receives the new cluster view after a random delay, within the bounds that the protocol must guarantee.
+//!
+//! # Example
+//!
+//! ```no_run
+//! let outcome = skald_sim::run::run(42, false);
+//! assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
+//! ```
 
 mod client;
 mod clock;
 mod cluster;
 pub mod compaction;
-mod dice;
 pub mod history;
+mod ingesters;
+pub mod invariants;
 mod link;
-mod members;
 mod network;
-pub mod promises;
+mod rng;
 pub mod run;
 mod store;
 mod table;
 mod trace;
 
-pub use client::NO_LIMIT;
+pub use client::{NO_LIMIT, QueryCounts};
 pub use clock::SimClock;
-pub use cluster::{Cluster, Setup};
-pub use members::Volume;
-pub use network::Weather;
+pub use cluster::{Cluster, ClusterConfig};
+pub use ingesters::Volume;
+pub use network::NetworkFaults;
+pub use trace::TraceDigest;
 
 use skald_runtime::Deterministic;
 
-/// Runs `work` on simulated time, with all randomness from `seed`.
-pub fn simulate<T, F: Future<Output = T>>(seed: u64, work: impl FnOnce() -> F) -> T {
+/// Runs `scenario` on a single-threaded runtime with simulated time, deriving all randomness from `seed`.
+pub fn simulate<T, F: Future<Output = T>>(seed: u64, scenario: impl FnOnce() -> F) -> T {
     let _deterministic = Deterministic::enter(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let runtime = runtime.expect("a runtime without a thread");
-    runtime.block_on(async { work().await })
+    let runtime = runtime.expect("failed to build the simulation runtime");
+    runtime.block_on(async { scenario().await })
 }

@@ -1,4 +1,4 @@
-//! The connection of a process to an ingester.
+//! An ingester client that routes its calls through the simulated network.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId};
 use skald_rpc::Ingester;
-use skald_rpc::ingester::{FlushProgress, HeldStreams, IngesterPush, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
@@ -23,51 +23,49 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    fn way(&self) -> (&str, &str) {
-        (&self.caller, &self.ingester)
+    async fn call<T, F: Future<Output = Result<T>>>(
+        &self,
+        method: &str,
+        handler: impl FnOnce(Arc<skald_ingester::Ingester>) -> F,
+    ) -> Result<T> {
+        self.network.call(&self.caller, &self.ingester, method, handler).await
     }
 }
 
 #[async_trait]
 impl Ingester for Link {
     async fn push(&self, push: IngesterPush) -> Result<()> {
-        let what = format!("push {}", push.stamp.sequence);
-        self.network.call(self.way(), &what, |i| async move { i.push(push).await }).await
+        let method = format!("push {}", push.stamp.sequence);
+        self.call(&method, |i| async move { i.push(push).await }).await
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        self.network
-            .call(self.way(), "query_logs", |i| async move { i.query_logs(task, version).await })
-            .await
+        self.call("query_logs", |i| async move { i.query_logs(task, version).await }).await
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        self.network
-            .call(self.way(), "query_metric", |i| async move { i.query_metric(task, source).await })
-            .await
+        self.call("query_metric", |i| async move { i.query_metric(task, source).await }).await
     }
 
-    async fn streams(&self, task: StreamsTask, version: i64) -> Result<HeldStreams> {
-        self.network.call(self.way(), "streams", |i| async move { i.streams(task, version).await }).await
+    async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.call("streams", |i| async move { i.streams(task, version).await }).await
     }
 
     async fn identities(
         &self,
         task: IdentitiesTask,
         version: i64,
-        cut: u64,
+        read_lsn: u64,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.network
-            .call(self.way(), "identities", |i| async move { i.identities(task, version, cut).await })
-            .await
+        self.call("identities", |i| async move { i.identities(task, version, read_lsn).await }).await
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        self.network.call(self.way(), "flush_progress", |i| async move { i.flush_progress().await }).await
+        self.call("flush_progress", |i| async move { i.flush_progress().await }).await
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
-        self.network.call(self.way(), "tail", |i| async move { i.tail(task).await }).await
+        self.call("tail", |i| async move { i.tail(task).await }).await
     }
 
     async fn volumes(
@@ -76,22 +74,18 @@ impl Ingester for Link {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        self.network
-            .call(self.way(), "volumes", |i| async move { i.volumes(task, version, skip).await })
-            .await
+        self.call("volumes", |i| async move { i.volumes(task, version, skip).await }).await
     }
 
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        self.network
-            .call(self.way(), "pattern_streams", |i| async move { i.pattern_streams(task).await })
-            .await
+        self.call("pattern_streams", |i| async move { i.pattern_streams(task).await }).await
     }
 
     async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        self.network.call(self.way(), "patterns", |i| async move { i.patterns(task).await }).await
+        self.call("patterns", |i| async move { i.patterns(task).await }).await
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
-        self.network.call(self.way(), "flush", |i| async move { i.flush(tenant).await }).await
+        self.call("flush", |i| async move { i.flush(tenant).await }).await
     }
 }

@@ -1,6 +1,7 @@
-//! Runs many seeds and prints the first one that breaks a promise: `cargo xtask sim`.
+//! The binary behind `cargo xtask sim`: runs a range of seeds and reports the first that violates an
+//! invariant.
 
-#![expect(clippy::print_stdout, reason = "a command line tool answers on standard output")]
+#![expect(clippy::print_stdout, reason = "a command line tool reports on standard output")]
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -8,59 +9,59 @@ use std::time::Instant;
 use clap::Parser;
 use skald_sim::run::run;
 
-/// Runs the simulation of the cluster with one seed after the other.
+/// Runs the deterministic cluster simulation for a range of seeds.
 #[derive(Parser)]
 struct Args {
-    /// The number of seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first seed.
+    /// First seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Events that are printed of a run that breaks a promise.
+    /// Number of trailing trace events to print for a failing seed.
     #[arg(long, default_value_t = 120)]
     tail: usize,
-    /// Print all events while they happen.
+    /// Print every trace event as it happens.
     #[arg(long)]
     events: bool,
-    /// Go on after a seed that breaks a promise.
+    /// Continue after a failing seed.
     #[arg(long)]
     keep_going: bool,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    #[expect(clippy::disallowed_methods, reason = "this is the speed of the simulation in real time")]
-    let begun = Instant::now();
-    let (mut events, mut acknowledged, mut answered, mut failed, mut broken) = (0, 0, 0, 0, 0);
+    #[expect(clippy::disallowed_methods, reason = "measures the simulation's speed in wall-clock time")]
+    let started_at = Instant::now();
+    let (mut events, mut acknowledged, mut succeeded, mut failed, mut failed_seeds) = (0, 0, 0, 0, 0);
     let mut runs = 0u64;
     for seed in args.from..args.from.saturating_add(args.seeds) {
         let outcome = run(seed, args.events);
         runs += 1;
-        events += outcome.sum.1;
+        events += outcome.trace_digest.events;
         acknowledged += outcome.acknowledged;
-        answered += outcome.queries.0;
-        failed += outcome.queries.1;
-        if !outcome.broken.is_empty() {
-            broken += 1;
-            for event in outcome.tail.iter().rev().take(args.tail).rev() {
+        succeeded += outcome.queries.succeeded;
+        failed += outcome.queries.failed;
+        if !outcome.violations.is_empty() {
+            failed_seeds += 1;
+            for event in outcome.trace_tail.iter().rev().take(args.tail).rev() {
                 println!("{event}");
             }
-            println!("\nseed {seed} breaks:");
-            outcome.broken.iter().for_each(|b| println!("  {b}"));
-            println!("run it again: cargo xtask sim --from {seed} --seeds 1 --events");
+            println!("\nseed {seed} violates invariants:");
+            outcome.violations.iter().for_each(|violation| println!("  {violation}"));
+            println!("to reproduce: cargo xtask sim --from {seed} --seeds 1 --events");
             if !args.keep_going {
                 break;
             }
         } else if runs.is_multiple_of(100) {
-            println!("{runs} seeds, {:.1} per second", runs as f64 / begun.elapsed().as_secs_f64());
+            println!("{runs} seeds, {:.1} per second", runs as f64 / started_at.elapsed().as_secs_f64());
         }
     }
     println!(
         "{runs} seeds in {:.1} s ({:.1} per second): {events} events, {acknowledged} entries acknowledged, \
-         {answered} queries answered and {failed} refused, {broken} seeds break a promise",
-        begun.elapsed().as_secs_f64(),
-        runs as f64 / begun.elapsed().as_secs_f64(),
+         {succeeded} successful and {failed} failed queries, {failed_seeds} failing seeds",
+        started_at.elapsed().as_secs_f64(),
+        runs as f64 / started_at.elapsed().as_secs_f64(),
     );
-    ExitCode::from(u8::from(broken > 0))
+    ExitCode::from(u8::from(failed_seeds > 0))
 }

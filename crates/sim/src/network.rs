@@ -1,4 +1,4 @@
-//! The simulated network: calls take time, get lost on their way there or back, and members freeze.
+//! The simulated network: injects latency, request and response loss, partitions, and process freezes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,98 +10,99 @@ use skald_model::{Error, Kind, Result};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::dice;
-use crate::trace::{Trace, note};
+use crate::rng;
+use crate::trace::{Trace, trace_event};
 
-/// The time that a caller waits for an answer.
-const DEADLINE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reliability of calls.
+/// Fault injection probabilities for each call, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
-    /// The share of calls that do not arrive.
-    pub lost_requests: f64,
-    /// The share of calls that are carried out and whose answer does not arrive.
-    pub lost_answers: f64,
-    /// The share of calls that take up to three seconds longer.
-    pub slow: f64,
+pub struct NetworkFaults {
+    /// Probability that the request is dropped.
+    pub request_loss: f64,
+    /// Probability that the request is executed but its response is dropped.
+    pub response_loss: f64,
+    /// Probability, in each direction, of a latency of up to 3 s instead of 20 ms.
+    pub slow_calls: f64,
 }
 
-/// The connections between all members. Clones share them.
+/// Handle to the network. Clones share its state.
 #[derive(Clone)]
 pub(crate) struct Network(Arc<Inner>);
 
 struct Inner {
     trace: Trace,
-    weather: Mutex<Weather>,
-    ingesters: Mutex<BTreeMap<String, Port>>,
-    /// Pairs of a caller and an ingester whose connection is cut.
-    cuts: Mutex<Vec<(String, String)>>,
+    faults: Mutex<NetworkFaults>,
+    ingesters: Mutex<BTreeMap<String, Endpoint>>,
+    /// Partitioned `(caller, ingester)` pairs.
+    partitions: Mutex<Vec<(String, String)>>,
     frozen: Mutex<BTreeSet<String>>,
-    /// Notified when somebody is thawed. It wakes in the order of waiting, which a watch channel does not.
+    /// Notified when a process is thawed. Unlike a watch channel, `Notify` wakes waiters in a deterministic
+    /// order.
     thawed: Notify,
 }
 
-/// A process that answers under a name.
+/// A running ingester that is reachable by name.
 #[derive(Clone)]
-struct Port {
+struct Endpoint {
     service: Arc<Ingester>,
-    /// Cancelled when the process ends.
-    end: CancellationToken,
+    /// Cancelled when the process stops.
+    stopped: CancellationToken,
 }
 
 impl Network {
     pub(crate) fn new(trace: Trace) -> Self {
         Self(Arc::new(Inner {
             trace,
-            weather: Mutex::default(),
+            faults: Mutex::default(),
             ingesters: Mutex::default(),
-            cuts: Mutex::default(),
+            partitions: Mutex::default(),
             frozen: Mutex::default(),
             thawed: Notify::new(),
         }))
     }
 
-    pub(crate) fn set_weather(&self, weather: Weather) {
-        *self.0.weather.lock() = weather;
+    pub(crate) fn set_faults(&self, faults: NetworkFaults) {
+        *self.0.faults.lock() = faults;
     }
 
-    /// Lets `service` answer under `name` until `end`.
-    pub(crate) fn open(&self, name: &str, service: Arc<Ingester>, end: CancellationToken) {
-        self.0.ingesters.lock().insert(name.to_owned(), Port { service, end });
+    /// Makes `service` reachable as `name` until `stopped` is cancelled.
+    pub(crate) fn bind(&self, name: &str, service: Arc<Ingester>, stopped: CancellationToken) {
+        self.0.ingesters.lock().insert(name.to_owned(), Endpoint { service, stopped });
     }
 
-    /// Ends the service under `name`, and its calls under way.
-    pub(crate) fn close(&self, name: &str) {
-        if let Some(port) = self.0.ingesters.lock().remove(name) {
-            port.end.cancel();
+    /// Removes the endpoint `name` and aborts its in-flight calls.
+    pub(crate) fn unbind(&self, name: &str) {
+        if let Some(endpoint) = self.0.ingesters.lock().remove(name) {
+            endpoint.stopped.cancel();
         }
     }
 
-    /// Cuts the connection between the two.
-    pub(crate) fn cut(&self, caller: &str, ingester: &str) {
-        self.0.cuts.lock().push((caller.to_owned(), ingester.to_owned()));
+    /// Drops all messages between `caller` and `ingester`.
+    pub(crate) fn partition(&self, caller: &str, ingester: &str) {
+        self.0.partitions.lock().push((caller.to_owned(), ingester.to_owned()));
     }
 
-    /// Restores all connections, and thaws everybody.
+    /// Clears all partitions and faults, and thaws all processes.
     pub(crate) fn heal(&self) {
-        self.0.cuts.lock().clear();
-        self.set_weather(Weather::default());
+        self.0.partitions.lock().clear();
+        self.set_faults(NetworkFaults::default());
         self.0.frozen.lock().clear();
         self.0.thawed.notify_waiters();
     }
 
-    /// Freezes or thaws the process of `name`. A frozen process gets no time.
+    /// Freezes or thaws a process. A frozen process blocks in [`Self::wait_until_thawed`].
     pub(crate) fn freeze(&self, name: &str, frozen: bool) {
-        match frozen {
-            true => drop(self.0.frozen.lock().insert(name.to_owned())),
-            false => drop(self.0.frozen.lock().remove(name)),
+        if frozen {
+            self.0.frozen.lock().insert(name.to_owned());
+        } else {
+            self.0.frozen.lock().remove(name);
         }
         self.0.thawed.notify_waiters();
     }
 
-    /// Returns as soon as the process of `name` is not frozen.
-    pub(crate) async fn awake(&self, name: &str) {
+    /// Returns immediately if the process `name` is not frozen.
+    pub(crate) async fn wait_until_thawed(&self, name: &str) {
         loop {
             let thawed = self.0.thawed.notified();
             if !self.0.frozen.lock().contains(name) {
@@ -111,65 +112,65 @@ impl Network {
         }
     }
 
-    /// Lets `caller` call the ingester `name`.
+    /// Simulates an RPC from `caller` to the ingester `name`. `handler` runs on the ingester if the request
+    /// arrives.
     pub(crate) async fn call<T, F: Future<Output = Result<T>>>(
         &self,
-        (caller, name): (&str, &str),
-        what: &str,
-        work: impl FnOnce(Arc<Ingester>) -> F,
+        caller: &str,
+        name: &str,
+        method: &str,
+        handler: impl FnOnce(Arc<Ingester>) -> F,
     ) -> Result<T> {
-        let call = self.carry((caller, name), what, work);
-        let late = |_| Err(Error::new(Kind::Unavailable, format!("{name} has not answered in time")));
-        let outcome = tokio::time::timeout(DEADLINE, call).await.unwrap_or_else(late);
-        let text = match &outcome {
+        let call = self.deliver(caller, name, method, handler);
+        let timed_out = |_| Err(Error::new(Kind::Unavailable, format!("request to {name} timed out")));
+        let result = tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(timed_out);
+        let status = match &result {
             Ok(_) => "ok",
             Err(error) => error.message.as_str(),
         };
-        note!(self.0.trace, "{caller} -> {name} {what}: {text}");
-        outcome
+        trace_event!(self.0.trace, "{caller} -> {name} {method}: {status}");
+        result
     }
 
-    async fn carry<T, F: Future<Output = Result<T>>>(
+    async fn deliver<T, F: Future<Output = Result<T>>>(
         &self,
-        (caller, name): (&str, &str),
-        what: &str,
-        work: impl FnOnce(Arc<Ingester>) -> F,
+        caller: &str,
+        name: &str,
+        method: &str,
+        handler: impl FnOnce(Arc<Ingester>) -> F,
     ) -> Result<T> {
-        let weather = *self.0.weather.lock();
+        let faults = *self.0.faults.lock();
         let lost = |what: &str| Err(Error::unavailable(format!("{what} was lost")));
-        tokio::time::sleep(delay(weather)).await;
-        let is_cut = || self.0.cuts.lock().iter().any(|(a, b)| a == caller && b == name);
-        if is_cut() || dice::chance(weather.lost_requests) {
-            tokio::time::sleep(dice::between(0, 2000)).await;
-            return lost("the request");
+        tokio::time::sleep(latency(faults)).await;
+        let is_partitioned = || self.0.partitions.lock().iter().any(|(a, b)| a == caller && b == name);
+        if is_partitioned() || rng::chance(faults.request_loss) {
+            tokio::time::sleep(rng::millis_between(0, 2000)).await;
+            return lost("request");
         }
-        self.awake(name).await;
-        let port = self.0.ingesters.lock().get(name).cloned();
-        let Some(Port { service, end }) = port else {
-            return Err(Error::unavailable(format!("{name} refuses the connection")));
+        self.wait_until_thawed(name).await;
+        let endpoint = self.0.ingesters.lock().get(name).cloned();
+        let Some(Endpoint { service, stopped }) = endpoint else {
+            return Err(Error::unavailable(format!("connection to {name} refused")));
         };
-        let answer = async {
-            note!(self.0.trace, "{name} begins with {what} of {caller}");
-            let outcome = work(service).await;
-            self.awake(name).await;
-            tokio::time::sleep(delay(weather)).await;
-            outcome
+        let response = async {
+            trace_event!(self.0.trace, "{name} received {method} from {caller}");
+            let result = handler(service).await;
+            self.wait_until_thawed(name).await;
+            tokio::time::sleep(latency(faults)).await;
+            result
         };
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
-            () = end.cancelled() => return lost("the connection"),
-            outcome = answer => outcome,
+            () = stopped.cancelled() => return lost("connection"),
+            result = response => result,
         };
-        if is_cut() || dice::chance(weather.lost_answers) {
-            return lost("the answer");
+        if is_partitioned() || rng::chance(faults.response_loss) {
+            return lost("response");
         }
-        outcome
+        result
     }
 }
 
-fn delay(weather: Weather) -> Duration {
-    match dice::chance(weather.slow) {
-        true => dice::between(1, 3000),
-        false => dice::between(1, 20),
-    }
+fn latency(faults: NetworkFaults) -> Duration {
+    if rng::chance(faults.slow_calls) { rng::millis_between(1, 3000) } else { rng::millis_between(1, 20) }
 }

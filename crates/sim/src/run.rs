@@ -1,4 +1,4 @@
-//! A run that follows from its seed: clients push and query while members and everything between them fail.
+//! A randomized simulation run: the seed determines the client workload and the fault schedule.
 
 use std::time::Duration;
 
@@ -6,74 +6,78 @@ use futures::future::join_all;
 use skald_model::{Direction, Kind};
 use skald_rpc::Ingester as _;
 
-use crate::cluster::{Cluster, Setup};
-use crate::compaction::{SLICE, settle_after};
+use crate::cluster::{Cluster, ClusterConfig};
+use crate::compaction::{SLICE_DURATION, push_list_retention};
 use crate::history::{APPS, Entry};
-use crate::network::Weather;
-use crate::promises::{
-    compacted_stores_each_entry_once, deletes_are_carried_out, promise_1_acknowledged_is_never_lost,
-    promise_3_what_is_stored_is_open, promise_4_memory_is_bounded, steady_state_stores_one_copy,
+use crate::invariants::{
+    check_deduplicated, check_deletes_applied, check_durability, check_memory_bound, check_parquet_readable,
+    check_written_once,
 };
-use crate::trace::note;
-use crate::{NO_LIMIT, Volume, dice, simulate};
+use crate::network::NetworkFaults;
+use crate::trace::trace_event;
+use crate::{NO_LIMIT, QueryCounts, TraceDigest, Volume, rng, simulate};
 
 const SECOND: i64 = 1_000_000_000;
-/// One minute before midnight, so that a run reaches into the next day.
+/// One minute before midnight UTC, so that a run crosses a day boundary.
 const NEARLY_MIDNIGHT: i64 = (1_768_608_000 - 60) * SECOND;
-/// Random events with this number or a higher one are compactions.
-const COMPACTION: u64 = 112;
-/// Random events with this number or a higher one are deletes.
-const DELETION: u64 = 119;
-/// The simulated time after which a run hangs.
-const LONGEST: Duration = Duration::from_secs(4 * 3600);
+/// Random actions from this value up to [`FIRST_DELETE_ACTION`] start a compaction.
+const FIRST_COMPACTION_ACTION: u64 = 112;
+/// Random actions from this value upward submit a delete request.
+const FIRST_DELETE_ACTION: u64 = 119;
+/// Simulated time after which a run is considered hung.
+const RUN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 /// The outcome of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The invariants that do not hold, the first broken one first.
-    pub broken: Vec<String>,
-    /// A checksum over all events, and their number.
-    pub sum: (u64, u64),
-    /// The last events.
-    pub tail: Vec<String>,
+    /// Invariant violations, in order of detection.
+    pub violations: Vec<String>,
+    /// Identifies the event trace. The same seed must produce the same digest.
+    pub trace_digest: TraceDigest,
+    /// The most recent trace events, oldest first.
+    pub trace_tail: Vec<String>,
     /// The number of acknowledged entries.
     pub acknowledged: usize,
-    /// The numbers of queries that were answered, and that failed.
-    pub queries: (u64, u64),
+    /// The numbers of successful and failed queries.
+    pub queries: QueryCounts,
 }
 
-/// Makes the run of `seed`.
-pub fn run(seed: u64, prints: bool) -> Outcome {
+/// Runs the simulation for `seed`. If `print_events` is set, prints the trace to standard error.
+pub fn run(seed: u64, print_events: bool) -> Outcome {
     simulate(seed, || async move {
-        let character = Character::draw();
-        let setup = Setup {
-            start: character.start,
-            memory_budget: character.memory_budget,
-            members: if character.copies == 2 { vec!["a", "b"] } else { Setup::default().members },
-            replication_factor: character.copies,
-            slow_puts: if character.is_calm { 0.0 } else { 0.02 },
-            prints,
-            ..Setup::default()
+        let profile = RunProfile::random();
+        let config = ClusterConfig {
+            start: profile.start,
+            memory_budget: profile.memory_budget,
+            ingesters: if profile.replication_factor == 2 {
+                vec!["a", "b"]
+            } else {
+                ClusterConfig::default().ingesters
+            },
+            replication_factor: profile.replication_factor,
+            slow_put_probability: if profile.is_fault_free { 0.0 } else { 0.02 },
+            print_events,
+            ..ClusterConfig::default()
         };
-        let cluster = Box::pin(Cluster::start(setup)).await;
-        note!(cluster.0.trace, "{character:?}");
-        if character.clocks_lie {
-            cluster.0.history.lock().clocks_lie();
+        let cluster = Box::pin(Cluster::start(config)).await;
+        trace_event!(cluster.0.trace, "{profile:?}");
+        if profile.clock_skew {
+            cluster.0.history.lock().allow_clock_skew();
         }
-        let driver = Driver { cluster: cluster.clone(), character };
-        let work = Box::pin(async {
-            driver.live().await;
-            driver.come_to_rest().await;
+        let driver = Driver { cluster: cluster.clone(), profile };
+        let workload = Box::pin(async {
+            driver.run_workload().await;
+            driver.quiesce_and_check().await;
         });
-        if tokio::time::timeout(LONGEST, work).await.is_err() {
-            cluster.check(Err("the cluster does not come to rest".to_owned()));
+        if tokio::time::timeout(RUN_TIMEOUT, workload).await.is_err() {
+            cluster.check(Err("liveness: cluster did not quiesce".to_owned()));
         }
         let outcome = Outcome {
-            broken: cluster.broken(),
-            sum: cluster.0.trace.sum(),
-            tail: cluster.0.trace.tail(),
+            violations: cluster.violations(),
+            trace_digest: cluster.0.trace.digest(),
+            trace_tail: cluster.0.trace.tail(),
             acknowledged: cluster.history().acknowledged().len(),
-            queries: cluster.queries(),
+            queries: cluster.query_counts(),
         };
         for name in cluster.running() {
             cluster.crash(&name).await;
@@ -82,182 +86,181 @@ pub fn run(seed: u64, prints: bool) -> Outcome {
     })
 }
 
-/// The kind of a run.
+/// Run parameters, drawn from the seed.
 #[derive(Clone, Copy, Debug)]
-struct Character {
+struct RunProfile {
     start: i64,
     memory_budget: u64,
     steps: u64,
-    /// The number of ingesters that shall have each entry. There are as many at first. If only one of them is left, it writes
-    /// pushes through.
-    copies: usize,
-    /// True if nothing fails. Then the table must have one copy of each entry.
-    is_calm: bool,
-    /// True if a disk may be lost.
-    may_lose: bool,
-    /// True if the clocks of distributors may be wrong.
-    clocks_lie: bool,
+    /// Also the initial number of ingesters. If only one ingester remains, pushes use write-through.
+    replication_factor: usize,
+    /// Whether fault injection is off. The table must then hold exactly one copy of each entry.
+    is_fault_free: bool,
+    /// Whether an ingester may lose its disk.
+    disk_loss: bool,
+    /// Whether distributor clocks may be skewed.
+    clock_skew: bool,
 }
 
-impl Character {
-    fn draw() -> Self {
+impl RunProfile {
+    fn random() -> Self {
         Self {
-            start: if dice::chance(0.25) { NEARLY_MIDNIGHT } else { Setup::default().start },
-            memory_budget: if dice::chance(0.15) { 64 << 10 } else { 8 << 20 },
-            steps: 25 + dice::below(35),
-            copies: if dice::chance(0.3) { 2 } else { 3 },
-            is_calm: dice::chance(0.12),
-            may_lose: dice::chance(0.3),
-            clocks_lie: dice::chance(0.4),
+            start: if rng::chance(0.25) { NEARLY_MIDNIGHT } else { ClusterConfig::default().start },
+            memory_budget: if rng::chance(0.15) { 64 << 10 } else { 8 << 20 },
+            steps: 25 + rng::below(35),
+            replication_factor: if rng::chance(0.3) { 2 } else { 3 },
+            is_fault_free: rng::chance(0.12),
+            disk_loss: rng::chance(0.3),
+            clock_skew: rng::chance(0.4),
         }
     }
 }
 
+/// Generates the workload and injects faults.
 struct Driver {
     cluster: Cluster,
-    character: Character,
+    profile: RunProfile,
 }
 
 impl Driver {
-    async fn live(&self) {
-        let (mut has_joined, mut has_left, mut has_lost) = (false, false, false);
-        for _ in 0..self.character.steps {
-            let pause =
-                if dice::chance(0.12) { dice::between(15_000, 40_000) } else { dice::between(20, 2500) };
-            tokio::time::sleep(pause).await;
+    async fn run_workload(&self) {
+        let (mut has_joined, mut has_left, mut has_lost_disk) = (false, false, false);
+        for _ in 0..self.profile.steps {
+            let delay = if rng::chance(0.12) {
+                rng::millis_between(15_000, 40_000)
+            } else {
+                rng::millis_between(20, 2500)
+            };
+            tokio::time::sleep(delay).await;
             let cluster = self.cluster.clone();
-            let what = if self.character.is_calm { dice::below(70) } else { dice::below(122) };
-            let what = if self.character.is_calm && what >= 66 { COMPACTION } else { what };
-            match what {
-                0..=43 => self.push(),
+            let action = if self.profile.is_fault_free { rng::below(70) } else { rng::below(122) };
+            let action =
+                if self.profile.is_fault_free && action >= 66 { FIRST_COMPACTION_ACTION } else { action };
+            match action {
+                0..=43 => self.spawn_push(),
                 44..=58 => self.spawn(|cluster| async move {
-                    let direction = if dice::chance(0.5) { Direction::Forward } else { Direction::Backward };
-                    let limit = if dice::chance(0.3) { 1 + dice::below(20) as usize } else { NO_LIMIT };
-                    // The query itself checks whether it may fail.
+                    let direction = if rng::chance(0.5) { Direction::Forward } else { Direction::Backward };
+                    let limit = if rng::chance(0.3) { 1 + rng::below(20) as usize } else { NO_LIMIT };
+                    // `query` itself checks that an error is of an expected kind.
                     drop(cluster.query(direction, limit).await);
                 }),
                 59..=65 => self.spawn(|cluster| async move { drop(cluster.count().await) }),
-                66..=69 => self.with_some(cluster.running(), |cluster, name| async move {
+                66..=69 => self.spawn_on_random(cluster.running(), |cluster, name| async move {
                     drop(cluster.flush(&name).await);
                 }),
                 70..=76 => {
-                    let victim = some(cluster.running());
-                    if let Some(name) = victim.filter(|_| cluster.dead().is_empty() || dice::chance(0.15)) {
+                    let victim = choose(cluster.running());
+                    if let Some(name) = victim.filter(|_| cluster.dead().is_empty() || rng::chance(0.15)) {
                         cluster.crash(&name).await;
                     }
                 }
-                77..=84 => self.with_some(cluster.dead_with_disk(), |cluster, name| async move {
+                77..=84 => self.spawn_on_random(cluster.restartable(), |cluster, name| async move {
                     cluster.restart(&name).await;
                 }),
                 85..=87 => {
-                    let caller = ["distributor-0", "distributor-1", "reader"][dice::index(3)];
-                    if let Some(name) = some(cluster.running()) {
-                        cluster.cut(caller, &name);
+                    let caller = ["distributor-0", "distributor-1", "reader"][rng::index(3)];
+                    if let Some(name) = choose(cluster.running()) {
+                        cluster.partition(caller, &name);
                     }
                 }
                 88..=92 => cluster.heal(),
-                93..=95 => self.with_some(cluster.running(), |cluster, name| async move {
+                93..=95 => self.spawn_on_random(cluster.running(), |cluster, name| async move {
                     cluster.freeze(&name, true);
-                    tokio::time::sleep(dice::between(500, 20_000)).await;
+                    tokio::time::sleep(rng::millis_between(500, 20_000)).await;
                     cluster.freeze(&name, false);
                 }),
-                96..=98 => cluster.set_faults(true),
-                99..=101 => cluster.set_faults(false),
-                102..=103 => cluster.set_weather(Weather {
-                    lost_requests: dice::below(15) as f64 / 100.0,
-                    lost_answers: dice::below(15) as f64 / 100.0,
-                    slow: dice::below(20) as f64 / 100.0,
+                96..=98 => cluster.set_store_faults(true),
+                99..=101 => cluster.set_store_faults(false),
+                102..=103 => cluster.set_network_faults(NetworkFaults {
+                    request_loss: rng::below(15) as f64 / 100.0,
+                    response_loss: rng::below(15) as f64 / 100.0,
+                    slow_calls: rng::below(20) as f64 / 100.0,
                 }),
-                104..=105 if self.character.clocks_lie => {
-                    let deviation = dice::below(50 * SECOND as u64) as i64 - 25 * SECOND;
-                    note!(
-                        cluster.0.trace,
-                        "clocks of distributors are wrong by {} ms",
-                        deviation / 1_000_000
-                    );
-                    cluster.distributor_clock().deviate(deviation);
+                104..=105 if self.profile.clock_skew => {
+                    let skew = rng::below(50 * SECOND as u64) as i64 - 25 * SECOND;
+                    trace_event!(cluster.0.trace, "skew distributor clocks by {} ms", skew / 1_000_000);
+                    cluster.distributor_clock().set_skew(skew);
                 }
                 106..=107 if !has_joined => {
                     has_joined = true;
                     self.spawn(|cluster| async move { cluster.join("d").await });
                 }
-                108..=109 if !has_left && cluster.on_ring().len() > self.character.copies => {
+                108..=109 if !has_left && cluster.on_ring().len() > self.profile.replication_factor => {
                     has_left = true;
-                    self.with_some(cluster.on_ring(), |cluster, name| async move {
+                    self.spawn_on_random(cluster.on_ring(), |cluster, name| async move {
                         cluster.leave(&name).await;
                     });
                 }
-                110 if self.character.may_lose
-                    && !has_lost
-                    && cluster.on_ring().len() > self.character.copies =>
+                110 if self.profile.disk_loss
+                    && !has_lost_disk
+                    && cluster.on_ring().len() > self.profile.replication_factor =>
                 {
-                    if let Some(name) = some(cluster.running()).filter(|_| !has_left) {
-                        has_lost = true;
+                    if let Some(name) = choose(cluster.running()).filter(|_| !has_left) {
+                        has_lost_disk = true;
                         has_left = true;
-                        cluster.lose(&name).await;
+                        cluster.lose_disk(&name).await;
                     }
                 }
-                111 if !has_lost && !has_left => {
-                    if let Some(name) = some(cluster.running()) {
-                        (has_lost, has_left) = (true, true);
+                111 if !has_lost_disk && !has_left => {
+                    if let Some(name) = choose(cluster.running()) {
+                        (has_lost_disk, has_left) = (true, true);
                         cluster
                             .replace_volume(
                                 &name,
-                                if dice::chance(0.5) { Volume::Empty } else { Volume::Snapshot },
+                                if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot },
                             )
                             .await;
                         self.spawn(|cluster| async move { cluster.restart(&name).await });
                     }
                 }
-                DELETION.. => self.spawn(|cluster| async move {
-                    // A client whose request was refused may try again. It is uncertain then which entries the first request
-                    // concerned.
-                    if dice::chance(0.3) {
-                        // Such a request makes compactors look into every block, and removes nothing.
+                FIRST_DELETE_ACTION.. => self.spawn(|cluster| async move {
+                    // A delete request may fail, in which case its effect on the entries is indeterminate.
+                    if rng::chance(0.3) {
+                        // This request makes compactors scan every block, but matches nothing.
                         drop(cluster.delete("{app=~\".+\"} |= \"no line has this\"").await);
                     } else {
-                        let Ok(gone) = cluster.delete_app(dice::index(APPS.len())).await else { return };
-                        // Somebody sends the same entries again, and now they stay.
-                        let newest = &gone[gone.len().saturating_sub(3)..];
-                        if !newest.is_empty() && dice::chance(0.7) {
-                            drop(cluster.push(dice::index(2), newest).await);
+                        let Ok(deleted) = cluster.delete_app(rng::index(APPS.len())).await else { return };
+                        // Push some of the deleted entries again. The new copies must survive the delete.
+                        let newest = &deleted[deleted.len().saturating_sub(3)..];
+                        if !newest.is_empty() && rng::chance(0.7) {
+                            drop(cluster.push(rng::index(2), newest).await);
                         }
                     }
                 }),
-                COMPACTION.. => self.spawn(|cluster| async move {
-                    let name = ["compactor-0", "compactor-1"][dice::index(2)];
-                    let patience = if dice::chance(0.5) { dice::between(50, 3000) } else { LONGEST };
-                    cluster.compact(name, settle_after(), patience).await;
+                FIRST_COMPACTION_ACTION.. => self.spawn(|cluster| async move {
+                    let name = ["compactor-0", "compactor-1"][rng::index(2)];
+                    let timeout = if rng::chance(0.5) { rng::millis_between(50, 3000) } else { RUN_TIMEOUT };
+                    cluster.compact(name, push_list_retention(), timeout).await;
                 }),
                 _ => {}
             }
-            self.look_at_memory(false);
+            self.check_memory(false);
         }
     }
 
-    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Cluster) -> F) {
-        self.cluster.0.clients.spawn(work(self.cluster.clone()));
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, action: impl FnOnce(Cluster) -> F) {
+        self.cluster.0.clients.spawn(action(self.cluster.clone()));
     }
 
-    fn with_some<F: Future<Output = ()> + Send + 'static>(
+    fn spawn_on_random<F: Future<Output = ()> + Send + 'static>(
         &self,
         names: Vec<String>,
-        work: impl FnOnce(Cluster, String) -> F,
+        action: impl FnOnce(Cluster, String) -> F,
     ) {
-        if let Some(name) = some(names) {
-            self.spawn(|cluster| work(cluster, name));
+        if let Some(name) = choose(names) {
+            self.spawn(|cluster| action(cluster, name));
         }
     }
 
-    /// Lets a client push, and try again if it is told to.
-    fn push(&self) {
+    /// Spawns a client that pushes random entries, with up to three attempts.
+    fn spawn_push(&self) {
         let entries = self.choose_entries();
-        let distributor = dice::index(2);
+        let distributor = rng::index(2);
         self.spawn(|cluster| async move {
             for _ in 0..3 {
                 match cluster.push(distributor, &entries).await {
                     Err(e) if e.kind != Kind::InvalidArgument => {
-                        tokio::time::sleep(dice::between(100, 3000)).await;
+                        tokio::time::sleep(rng::millis_between(100, 3000)).await;
                     }
                     _ => break,
                 }
@@ -267,88 +270,89 @@ impl Driver {
 
     fn choose_entries(&self) -> Vec<Entry> {
         let mut entries = Vec::new();
-        for app in dice::shuffled((0..APPS.len()).collect()).into_iter().take(1 + dice::index(4)) {
-            entries.extend(self.cluster.new_entries(app, 1 + dice::index(3)));
-            if !self.character.is_calm && dice::chance(0.1) {
-                // These entries are so late that ingesters with newer ones refuse them. Blocks do not list the rest of such
-                // a push, so each replica writes it.
-                let late = dice::below(200) as i64 * SECOND;
-                entries.push(self.cluster.new_entry_at(app, self.cluster.now() - late));
+        for app in rng::shuffled((0..APPS.len()).collect()).into_iter().take(1 + rng::index(4)) {
+            entries.extend(self.cluster.new_entries(app, 1 + rng::index(3)));
+            if !self.profile.is_fault_free && rng::chance(0.1) {
+                // Ingesters that hold newer entries may reject this one as too far out of order. A partially
+                // accepted push is not in any push list, so every replica flushes its own copy.
+                let lateness = rng::below(200) as i64 * SECOND;
+                entries.push(self.cluster.new_entry_at(app, self.cluster.now() - lateness));
             }
         }
-        if !self.character.is_calm && dice::chance(0.2) {
+        if !self.profile.is_fault_free && rng::chance(0.2) {
             let history = self.cluster.history();
-            let known = history.entries();
-            entries.push(known[dice::index(known.len())].entry);
+            let records = history.entries();
+            entries.push(records[rng::index(records.len())].entry);
             entries.dedup();
         }
         entries
     }
 
-    fn look_at_memory(&self, all_is_stored: bool) {
+    fn check_memory(&self, all_flushed: bool) {
         for name in self.cluster.running() {
             if let Some(used) = self.cluster.gauge(&name, "skald_ingester_memory_bytes") {
-                let budget = self.character.memory_budget;
-                let verdict = promise_4_memory_is_bounded(&name, used as u64, budget, all_is_stored);
-                self.cluster.check(verdict);
+                let budget = self.profile.memory_budget;
+                let result = check_memory_bound(&name, used as u64, budget, all_flushed);
+                self.cluster.check(result);
             }
         }
     }
 
-    /// Ends all faults. After that the promises hold without exception.
-    async fn come_to_rest(&self) {
+    /// Stops fault injection, waits for the cluster to quiesce, and checks the final invariants.
+    async fn quiesce_and_check(&self) {
         let cluster = &self.cluster;
-        note!(cluster.0.trace, "coming to rest");
-        cluster.set_faults(false);
+        trace_event!(cluster.0.trace, "quiescing");
+        cluster.set_store_faults(false);
         cluster.heal();
         cluster.0.clients.close();
         cluster.0.clients.wait().await;
         cluster.heal();
-        for name in cluster.dead_with_disk() {
+        for name in cluster.restartable() {
             cluster.restart(&name).await;
         }
         tokio::time::sleep(Duration::from_secs(15)).await;
-        self.must_answer("all members are there").await;
+        self.check_queries_succeed("after recovery").await;
         self.flush_all().await;
-        // By then housekeeping has updated the metrics of memory. A slow store can delay it for some seconds.
+        // Wait for housekeeping to update the memory gauge. A slow store can delay it by several seconds.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        self.look_at_memory(true);
-        self.must_answer("everything is stored").await;
-        let stored = cluster.stored().await;
+        self.check_memory(true);
+        self.check_queries_succeed("after the final flush").await;
+        let stored = cluster.read_table().await;
         let history = cluster.history();
-        cluster.check(promise_3_what_is_stored_is_open(&history, &stored));
+        cluster.check(check_parquet_readable(&history, &stored));
         let stored = stored.unwrap_or_default();
-        cluster.check(promise_1_acknowledged_is_never_lost(&history, &stored));
-        if self.character.is_calm {
-            cluster.check(steady_state_stores_one_copy(&history, &stored));
+        cluster.check(check_durability(&history, &stored));
+        if self.profile.is_fault_free {
+            cluster.check(check_written_once(&history, &stored));
         }
         self.compact_all().await;
     }
 
-    /// Compacts everything. After that the table has each entry once, whatever has failed before.
+    /// Compacts the whole table, and checks that duplicates and deleted entries are removed regardless of
+    /// earlier faults.
     async fn compact_all(&self) {
         let cluster = &self.cluster;
         for _ in 0..2 {
-            // The slice ends and closes in this time.
-            tokio::time::sleep(settle_after() + SLICE).await;
-            if !cluster.compact("compactor-0", settle_after(), LONGEST).await {
-                cluster.check(Err("compaction fails although nothing fails".to_owned()));
+            // Wait for the current slice to end and close.
+            tokio::time::sleep(push_list_retention() + SLICE_DURATION).await;
+            if !cluster.compact("compactor-0", push_list_retention(), RUN_TIMEOUT).await {
+                cluster.check(Err("liveness: compaction failed without injected faults".to_owned()));
             }
         }
-        let (stored, history) = (cluster.stored().await, cluster.history());
-        cluster.check(promise_3_what_is_stored_is_open(&history, &stored));
+        let (stored, history) = (cluster.read_table().await, cluster.history());
+        cluster.check(check_parquet_readable(&history, &stored));
         let stored = stored.unwrap_or_default();
-        cluster.check(promise_1_acknowledged_is_never_lost(&history, &stored));
-        cluster.check(compacted_stores_each_entry_once(&stored));
-        cluster.check(deletes_are_carried_out(&history, &stored));
+        cluster.check(check_durability(&history, &stored));
+        cluster.check(check_deduplicated(&stored));
+        cluster.check(check_deletes_applied(&history, &stored));
     }
 
-    async fn must_answer(&self, when: &str) {
+    async fn check_queries_succeed(&self, phase: &str) {
         if let Err(error) = self.cluster.query(Direction::Forward, NO_LIMIT).await {
-            self.cluster.check(Err(format!("a query fails although {when}: {error}")));
+            self.cluster.check(Err(format!("liveness: log query failed {phase}: {error}")));
         }
         if let Err(error) = self.cluster.count().await {
-            self.cluster.check(Err(format!("a count fails although {when}: {error}")));
+            self.cluster.check(Err(format!("liveness: metric query failed {phase}: {error}")));
         }
     }
 
@@ -356,21 +360,21 @@ impl Driver {
         for _ in 0..20 {
             let names = self.cluster.running();
             let flushed = join_all(names.iter().map(|name| self.cluster.flush(name))).await;
-            let mut holds = false;
+            let mut has_unflushed = false;
             for name in &names {
                 let Some(ingester) = self.cluster.ingester(name) else { continue };
-                holds |= ingester.flush_progress().await.is_ok_and(|h| h.oldest_stamp.is_some());
+                has_unflushed |= ingester.flush_progress().await.is_ok_and(|p| p.oldest_stamp.is_some());
             }
-            if flushed.iter().all(Result::is_ok) && !holds {
+            if flushed.iter().all(Result::is_ok) && !has_unflushed {
                 return;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        self.cluster.check(Err("flushes do not end although nothing fails".to_owned()));
+        self.cluster.check(Err("liveness: flushes did not complete without injected faults".to_owned()));
     }
 }
 
-fn some(names: Vec<String>) -> Option<String> {
-    let mut names = names;
-    (!names.is_empty()).then(|| names.swap_remove(dice::index(names.len())))
+/// Picks a random name, or `None` if `names` is empty.
+fn choose(mut names: Vec<String>) -> Option<String> {
+    (!names.is_empty()).then(|| names.swap_remove(rng::index(names.len())))
 }

@@ -1,7 +1,7 @@
-//! The way of one process to the object store that all processes share.
+//! Simulated object store client, which adds latency to the shared in-memory store.
 //!
-//! Requests take time. A request that was sent is carried out even if its sender has gone: the commit of a process that was
-//! killed may land after its successor has begun.
+//! A put that has been sent is applied even if its sender is cancelled. So a commit from a killed process can
+//! land after its successor has started.
 
 use std::fmt;
 use std::ops::Range;
@@ -18,19 +18,19 @@ use object_store::{
     ObjectStoreExt as _, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 
-use crate::dice;
 use crate::network::Network;
-use crate::trace::{Trace, note};
+use crate::rng;
+use crate::trace::{Trace, trace_event};
 
-/// The simulated way to the store; see the documentation of the module.
+/// One process's client for the shared object store.
 pub(crate) struct SimStore {
     pub(crate) inner: Arc<InMemory>,
     pub(crate) network: Network,
     pub(crate) trace: Trace,
-    /// The process that uses this way.
+    /// Name of the process that owns this client.
     pub(crate) process: String,
-    /// The share of writes that take seconds.
-    pub(crate) slow_puts: f64,
+    /// Probability that a put takes 0.5 to 8 seconds.
+    pub(crate) slow_put_probability: f64,
 }
 
 impl fmt::Debug for SimStore {
@@ -46,33 +46,33 @@ impl fmt::Display for SimStore {
 }
 
 impl SimStore {
-    async fn travel(&self) {
-        tokio::time::sleep(dice::between(1, 15)).await;
-        self.network.awake(&self.process).await;
+    async fn simulate_latency(&self) {
+        tokio::time::sleep(rng::millis_between(1, 15)).await;
+        self.network.wait_until_thawed(&self.process).await;
     }
 }
 
 #[async_trait]
 impl ObjectStore for SimStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
-        self.network.awake(&self.process).await;
+        self.network.wait_until_thawed(&self.process).await;
         let (inner, trace, process) = (self.inner.clone(), self.trace.clone(), self.process.clone());
         let path = location.clone();
-        let slow = dice::chance(self.slow_puts);
+        let is_slow = rng::chance(self.slow_put_probability);
         #[expect(
             clippy::disallowed_methods,
-            reason = "a put that is on its way arrives, whatever becomes of its sender"
+            reason = "an in-flight put must complete even if its sender is cancelled"
         )]
         let put = tokio::spawn(async move {
-            let on_the_way = if slow { dice::between(500, 8000) } else { dice::between(1, 15) };
-            tokio::time::sleep(on_the_way).await;
-            let outcome = inner.put_opts(&path, payload, opts).await;
-            note!(trace, "{process} put {path}: {}", if outcome.is_ok() { "ok" } else { "refused" });
-            outcome
+            let latency = if is_slow { rng::millis_between(500, 8000) } else { rng::millis_between(1, 15) };
+            tokio::time::sleep(latency).await;
+            let result = inner.put_opts(&path, payload, opts).await;
+            trace_event!(trace, "{process} put {path}: {}", if result.is_ok() { "ok" } else { "failed" });
+            result
         });
-        let outcome = put.await.map_err(|e| Error::JoinError { source: e })?;
-        self.travel().await;
-        outcome
+        let result = put.await.map_err(|e| Error::JoinError { source: e })?;
+        self.simulate_latency().await;
+        result
     }
 
     async fn put_multipart_opts(
@@ -80,19 +80,19 @@ impl ObjectStore for SimStore {
         location: &Path,
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.travel().await;
+        self.simulate_latency().await;
         self.inner.put_multipart_opts(location, opts).await
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.travel().await;
-        let outcome = self.inner.get_opts(location, options).await;
-        self.travel().await;
-        outcome
+        self.simulate_latency().await;
+        let result = self.inner.get_opts(location, options).await;
+        self.simulate_latency().await;
+        result
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.travel().await;
+        self.simulate_latency().await;
         self.inner.get_ranges(location, ranges).await
     }
 
@@ -122,17 +122,17 @@ impl ObjectStore for SimStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.travel().await;
+        self.simulate_latency().await;
         self.inner.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.travel().await;
+        self.simulate_latency().await;
         self.inner.copy_opts(from, to, options).await
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        self.travel().await;
+        self.simulate_latency().await;
         self.inner.rename_opts(from, to, options).await
     }
 }

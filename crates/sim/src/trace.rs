@@ -1,4 +1,4 @@
-//! Records the events of a run in order: a checksum by which runs are compared, and the last events for people.
+//! The event trace of a run: a digest for determinism checks, and the most recent events for debugging.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,57 +8,69 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The number of events that are kept.
-const KEPT: usize = 600;
+const MAX_RECENT_EVENTS: usize = 600;
 
-/// The events of a run. Clones share them.
+/// A summary of all events in a trace, for comparing runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TraceDigest {
+    /// XXH3 hash of the events and their simulated times.
+    pub checksum: u64,
+    /// Number of events.
+    pub events: u64,
+}
+
+/// Handle to the trace. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Trace(Arc<Mutex<Events>>);
 
 struct Events {
-    begun: Instant,
-    last: VecDeque<String>,
-    sum: Xxh3,
+    started_at: Instant,
+    recent: VecDeque<String>,
+    hasher: Xxh3,
     count: u64,
-    prints: bool,
+    print_events: bool,
 }
 
 impl Trace {
-    pub(crate) fn new(prints: bool) -> Self {
-        let (last, sum) = (VecDeque::new(), Xxh3::new());
-        Self(Arc::new(Mutex::new(Events { begun: Instant::now(), last, sum, count: 0, prints })))
+    pub(crate) fn new(print_events: bool) -> Self {
+        let (recent, hasher) = (VecDeque::new(), Xxh3::new());
+        Self(Arc::new(Mutex::new(Events {
+            started_at: Instant::now(),
+            recent,
+            hasher,
+            count: 0,
+            print_events,
+        })))
     }
 
-    /// Records an event.
-    pub(crate) fn note(&self, event: fmt::Arguments<'_>) {
+    /// Records an event at the current simulated time.
+    pub(crate) fn record(&self, event: fmt::Arguments<'_>) {
         let mut events = self.0.lock();
-        let text = format!("{:>10.3} {event}", events.begun.elapsed().as_secs_f64());
-        events.sum.update(text.as_bytes());
+        let line = format!("{:>10.3} {event}", events.started_at.elapsed().as_secs_f64());
+        events.hasher.update(line.as_bytes());
         events.count += 1;
-        if events.prints {
-            // A developer asked to see events while they happen.
-            eprintln!("{text}");
+        if events.print_events {
+            eprintln!("{line}");
         }
-        if events.last.len() == KEPT {
-            events.last.pop_front();
+        if events.recent.len() == MAX_RECENT_EVENTS {
+            events.recent.pop_front();
         }
-        events.last.push_back(text);
+        events.recent.push_back(line);
     }
 
-    /// Returns a checksum over all events, and their number.
-    pub(crate) fn sum(&self) -> (u64, u64) {
+    pub(crate) fn digest(&self) -> TraceDigest {
         let events = self.0.lock();
-        (events.sum.digest(), events.count)
+        TraceDigest { checksum: events.hasher.digest(), events: events.count }
     }
 
-    /// Returns the last events.
+    /// Returns the most recent events, oldest first.
     pub(crate) fn tail(&self) -> Vec<String> {
-        self.0.lock().last.iter().cloned().collect()
+        self.0.lock().recent.iter().cloned().collect()
     }
 }
 
-/// Records an event; the arguments are those of `println!`.
-macro_rules! note {
-    ($trace:expr, $($event:tt)*) => { $trace.note(format_args!($($event)*)) };
+/// Records an event in a [`Trace`], with `format!` arguments.
+macro_rules! trace_event {
+    ($trace:expr, $($event:tt)*) => { $trace.record(format_args!($($event)*)) };
 }
-pub(crate) use note;
+pub(crate) use trace_event;

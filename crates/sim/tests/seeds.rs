@@ -1,51 +1,54 @@
-//! Runs many seeds, and checks that a seed determines its run.
+//! Runs a fixed range of seeds, and checks that the simulation is deterministic.
 
 use skald_sim::run::run;
 
-/// The number of seeds of each of the tests that run at the same time.
-const SEEDS: u64 = 50;
+/// The seeds are split across four tests so that they run in parallel.
+const SEEDS_PER_TEST: u64 = 50;
 
-fn no_promise_is_broken(seeds: std::ops::Range<u64>) {
-    let (mut acknowledged, mut answered) = (0, 0);
+fn assert_invariants_hold(seeds: std::ops::Range<u64>) {
+    let (mut acknowledged, mut succeeded) = (0, 0);
     for seed in seeds {
         let outcome = run(seed, false);
-        let tail = || outcome.tail[outcome.tail.len().saturating_sub(60)..].join("\n");
-        assert!(outcome.broken.is_empty(), "{}\nseed {seed} breaks {:#?}", tail(), outcome.broken);
+        let tail = || outcome.trace_tail[outcome.trace_tail.len().saturating_sub(60)..].join("\n");
+        assert!(outcome.violations.is_empty(), "{}\nseed {seed} violates {:#?}", tail(), outcome.violations);
         acknowledged += outcome.acknowledged;
-        answered += outcome.queries.0;
+        succeeded += outcome.queries.succeeded;
     }
-    assert!(acknowledged > 0 && answered > 0, "a run in which nothing happens proves nothing");
+    assert!(acknowledged > 0 && succeeded > 0, "expected acknowledged pushes and successful queries");
 }
 
 #[test]
-fn no_promise_is_broken_in_the_first_quarter() {
-    no_promise_is_broken(0..SEEDS);
+fn invariants_hold_for_seed_range_1() {
+    assert_invariants_hold(0..SEEDS_PER_TEST);
 }
 
 #[test]
-fn no_promise_is_broken_in_the_second_quarter() {
-    no_promise_is_broken(SEEDS..2 * SEEDS);
+fn invariants_hold_for_seed_range_2() {
+    assert_invariants_hold(SEEDS_PER_TEST..2 * SEEDS_PER_TEST);
 }
 
 #[test]
-fn no_promise_is_broken_in_the_third_quarter() {
-    no_promise_is_broken(2 * SEEDS..3 * SEEDS);
+fn invariants_hold_for_seed_range_3() {
+    assert_invariants_hold(2 * SEEDS_PER_TEST..3 * SEEDS_PER_TEST);
 }
 
 #[test]
-fn no_promise_is_broken_in_the_last_quarter() {
-    no_promise_is_broken(3 * SEEDS..4 * SEEDS);
+fn invariants_hold_for_seed_range_4() {
+    assert_invariants_hold(3 * SEEDS_PER_TEST..4 * SEEDS_PER_TEST);
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_reproduces_trace() {
     for seed in [1, 5, 23, 77, 1234] {
         let (first, second) = (run(seed, false), run(seed, false));
-        if first.sum != second.sum {
+        if first.trace_digest != second.trace_digest {
             let differs = |(a, b): &(&String, &String)| a != b;
-            let at = first.tail.iter().zip(&second.tail).find(differs);
-            panic!("seed {seed} gave {:?} and then {:?}; first difference {at:#?}", first.sum, second.sum);
+            let first_difference = first.trace_tail.iter().zip(&second.trace_tail).find(differs);
+            panic!(
+                "seed {seed} is nondeterministic: {:?} vs {:?}; first difference: {first_difference:#?}",
+                first.trace_digest, second.trace_digest
+            );
         }
     }
-    assert_ne!(run(1, false).sum, run(2, false).sum);
+    assert_ne!(run(1, false).trace_digest, run(2, false).trace_digest);
 }

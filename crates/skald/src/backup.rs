@@ -1,7 +1,8 @@
-//! `skald backup` and `skald restore` copy tables, delete requests and rules between two stores.
+//! `skald backup` and `skald restore`: copy tables, delete requests and rules between two stores.
 //!
-//! A backup has the layout of a live store, plus a manifest. The manifest proves that Skald may prune the location, and lets a
-//! restore notice a missing table or a corrupt rule. A server that starts on a backup takes it over and deletes the manifest.
+//! A backup has the layout of a live store, plus a manifest. The manifest marks the location as a backup,
+//! from which Skald may delete obsolete files, and lets a restore detect a missing table or a corrupt rule. A
+//! server that starts on a backup promotes it to a live store by deleting the manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::TenantId;
 use skald_ruler::store::decode_group;
 use skald_storage::checksum;
-use skald_storage::store::{delete_if_there, read_if_there};
+use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION};
 
 use crate::cli::{BackupArgs, RestoreArgs};
@@ -25,13 +26,13 @@ use crate::config::{Config, Storage};
 use crate::last_start::LastStart;
 use crate::stores::{self, Access, default_rule_store};
 
-const MANIFEST: &str = "_skald/backup.json";
+const MANIFEST_PATH: &str = "_skald/backup.json";
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Manifest {
-    state: State,
-    /// The version of each tenant's table; [`NO_VERSION`] if its first copy has failed.
+    state: ManifestState,
+    /// The version of each tenant's table, or [`NO_VERSION`] if its first copy failed.
     tables: BTreeMap<String, i64>,
     /// The CRC-32 of each rule group, by path.
     rules: BTreeMap<String, u32>,
@@ -39,72 +40,73 @@ struct Manifest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum State {
+enum ManifestState {
     /// The first backup to this location has not finished.
     #[default]
     Incomplete,
     Complete,
-    /// This is the target of a restore that has not finished.
+    /// The location is the target of an unfinished restore.
     Restoring,
 }
 
 impl Manifest {
     async fn read(catalog: &Catalog) -> Result<Option<Self>> {
-        let file = read_if_there(catalog.store(), &Path::from(MANIFEST)).await?;
+        let file = read_if_exists(catalog.store(), &Path::from(MANIFEST_PATH)).await?;
         let manifest = file.map(|file| checksum::from_json(&file, 0)).transpose();
         manifest.map_err(|e| {
-            anyhow!("{MANIFEST} is corrupt: {e}; delete it to restore or serve the tables that are there")
+            anyhow!("{MANIFEST_PATH} is corrupt: {e}; delete it to restore or serve the existing tables")
         })
     }
 
     async fn write(&self, catalog: &Catalog) -> Result<()> {
-        catalog.store().put(&Path::from(MANIFEST), checksum::to_json(self, 0)?.into()).await?;
+        catalog.store().put(&Path::from(MANIFEST_PATH), checksum::to_json(self, 0)?.into()).await?;
         Ok(())
     }
 }
 
-/// Prepares a store for a server: refuses an unfinished copy, and turns a backup into a live store.
-pub(crate) async fn take_over(catalog: &Catalog, place: &str) -> Result<()> {
+/// Prepares a store for serving: rejects an unfinished backup or restore, and promotes a complete backup to a
+/// live store.
+pub(crate) async fn take_over(catalog: &Catalog, location: &str) -> Result<()> {
     let Some(manifest) = Manifest::read(catalog).await? else { return Ok(()) };
     ensure!(
-        manifest.state != State::Restoring,
-        "{place} holds an unfinished restore; run `skald restore` again. To abandon it, delete {MANIFEST} and the folders of these tenants: {}",
+        manifest.state != ManifestState::Restoring,
+        "{location} holds an unfinished restore; run `skald restore` again. To abandon it, delete {MANIFEST_PATH} and the directories of these tenants: {}",
         manifest.tables.keys().cloned().collect::<Vec<_>>().join(", ")
     );
-    let is_finished =
-        manifest.state == State::Complete && manifest.tables.values().all(|version| *version != NO_VERSION);
-    ensure!(is_finished, "{place} holds an unfinished backup; run `skald backup` again");
-    tracing::warn!(place, "serving from a backup, which is a live store from now on");
-    Ok(delete_if_there(catalog.store(), &Path::from(MANIFEST)).await?)
+    let is_finished = manifest.state == ManifestState::Complete
+        && manifest.tables.values().all(|version| *version != NO_VERSION);
+    ensure!(is_finished, "{location} holds an unfinished backup; run `skald backup` again");
+    tracing::warn!(location, "promoting backup to a live store");
+    Ok(delete_if_exists(catalog.store(), &Path::from(MANIFEST_PATH)).await?)
 }
 
 /// Creates or updates a backup.
 pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
-    let config = crate::load(&args.config)?.config;
+    let config = crate::load_config(&args.config)?.config;
     let storage = stores::resolve(&config, args.to.as_deref(), args.to_config.as_deref())?;
-    let (source, place) =
-        (stores::open(&config, &config.common.storage, Access::Read).await?, storage.place());
-    flush(&config);
-    let tenants = stores::tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
-    let rules = match rule_store(&config, &source, Access::Read).await? {
+    let source = stores::open(&config, &config.common.storage, Access::Read).await?;
+    let location = storage.location();
+    flush_local_server(&config);
+    let tenants = stores::list_tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
+    let rules = match open_rule_store(&config, &source, Access::Read).await? {
         Some(store) => Some(read_rules(&store, &args.tenants).await?),
         None => None,
     };
-    let tenants = select(tenants.collect(), &args.tenants)?;
+    let tenants = select_tenants(tenants.collect(), &args.tenants)?;
     ensure!(
         !tenants.is_empty() || rules.iter().flatten().next().is_some(),
-        "there is nothing to back up in {}",
-        config.common.storage.place()
+        "nothing to back up in {}",
+        config.common.storage.location()
     );
 
     let target = stores::open(&config, &storage, Access::Write).await?;
     let mut manifest = match Manifest::read(&target).await? {
-        Some(manifest) if manifest.state != State::Restoring => manifest,
+        Some(manifest) if manifest.state != ManifestState::Restoring => manifest,
         _ => {
             let is_unused = target.store().list(Some(&Path::from("_skald"))).try_next().await?.is_none();
             ensure!(
-                is_unused && stores::tables(&target).await?.is_empty(),
-                "{place} is or was used by a server and is not a backup; choose another location"
+                is_unused && stores::list_tables(&target).await?.is_empty(),
+                "{location} is or was used by a server and is not a backup; choose another location"
             );
             Manifest::default()
         }
@@ -112,70 +114,76 @@ pub(crate) async fn backup(args: &BackupArgs) -> Result<()> {
     manifest.write(&target).await?;
     let mut failures = 0;
     let mode = if args.verify { MirrorMode::VerifiedBackup } else { MirrorMode::Backup };
-    // If a table is lost or refused, the rules in the source may be lost too.
-    let mut frozen: Vec<_> =
+    // If a table is missing from the source or fails to copy, its tenant's rules may have been lost too. Keep
+    // the backed-up rules of those tenants unchanged.
+    let mut frozen_tenants: Vec<_> =
         manifest.tables.keys().filter(|tenant| !tenants.contains(*tenant)).cloned().collect();
     for tenant in &tenants {
         let copy = TableCopy { source: &source, target: &target, mode };
         let version = copy.run(tenant, &mut failures).await;
-        let known = manifest.tables.entry(tenant.clone()).or_insert(NO_VERSION);
-        *known = version.unwrap_or(*known);
-        frozen.extend(version.is_none().then(|| tenant.clone()));
+        let recorded = manifest.tables.entry(tenant.clone()).or_insert(NO_VERSION);
+        *recorded = version.unwrap_or(*recorded);
+        frozen_tenants.extend(version.is_none().then(|| tenant.clone()));
     }
     if let Some(rules) = rules {
-        let is_updated = |path: &str| {
-            is_selected_rule(path, &args.tenants) && (frozen.is_empty() || !is_selected_rule(path, &frozen))
+        let should_update = |path: &str| {
+            is_selected_rule(path, &args.tenants)
+                && (frozen_tenants.is_empty() || !is_selected_rule(path, &frozen_tenants))
         };
-        failures += back_up_rules(rules, &default_rule_store(&target), is_updated, &mut manifest).await?;
+        failures += back_up_rules(rules, &default_rule_store(&target), should_update, &mut manifest).await?;
     }
-    manifest.state = State::Complete;
+    manifest.state = ManifestState::Complete;
     manifest.write(&target).await?;
-    ensure!(failures == 0, "the backup in {place} is incomplete because of the {failures} errors above");
-    println!("backup in {place} is complete");
+    ensure!(failures == 0, "the backup in {location} is incomplete because of the {failures} errors above");
+    println!("backup in {location} is complete");
     Ok(())
 }
 
 /// Copies a backup, or any other store, into the configured store.
 pub(crate) async fn restore(args: &RestoreArgs) -> Result<()> {
-    let config = crate::load(&args.config)?.config;
+    let config = crate::load_config(&args.config)?.config;
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
     ensure!(
         Box::pin(copy_store(&config, &storage, &args.tenants)).await?,
-        "there is no backup in {}",
-        storage.place()
+        "no backup found in {}",
+        storage.location()
     );
     Ok(())
 }
 
-/// Returns true while a restore into `catalog` is unfinished.
+/// Returns `true` if `catalog` is the target of an unfinished restore.
 pub(crate) async fn is_restoring(catalog: &Catalog) -> Result<bool> {
-    Ok(Manifest::read(catalog).await?.is_some_and(|manifest| manifest.state == State::Restoring))
+    Ok(Manifest::read(catalog).await?.is_some_and(|manifest| manifest.state == ManifestState::Restoring))
 }
 
-/// Copies the `selected` tenants, or all, from `storage` into the configured store, and prints its progress. Returns false if
-/// `storage` is empty. An interrupted copy resumes.
+/// Copies the `selected` tenants (all if empty) from `storage` into the configured store and prints progress.
+/// Resumes an interrupted copy. Returns `false` if `storage` is empty.
 pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[String]) -> Result<bool> {
-    let (source, place) = (stores::open(config, storage, Access::Read).await?, config.common.storage.place());
-    let manifest =
-        Manifest::read(&source).await?.unwrap_or(Manifest { state: State::Complete, ..Manifest::default() });
-    ensure!(manifest.state == State::Complete, "the copy in {} is unfinished", storage.place());
-    let found = stores::tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
-    let tenants = select(found.chain(manifest.tables.keys().cloned()).collect(), selected)?;
+    let source = stores::open(config, storage, Access::Read).await?;
+    let location = config.common.storage.location();
+    let manifest = Manifest::read(&source)
+        .await?
+        .unwrap_or(Manifest { state: ManifestState::Complete, ..Manifest::default() });
+    ensure!(manifest.state == ManifestState::Complete, "the copy in {} is unfinished", storage.location());
+    let found = stores::list_tables(&source).await?.into_iter().map(|table| table.tenant.to_string());
+    let tenants = select_tenants(found.chain(manifest.tables.keys().cloned()).collect(), selected)?;
     let mut rules = read_rules(&default_rule_store(&source), selected).await?;
     if tenants.is_empty() && rules.is_empty() {
         return Ok(false);
     }
 
-    // Once the target is marked, no server starts on it until the restore is complete.
+    // Validate the source first: once the target is marked as restoring, no server can start on it until the
+    // restore completes.
     for tenant in &tenants {
         let min_version = manifest.tables.get(tenant).copied().unwrap_or(0);
         check_restorable(&source, &TenantId::new(tenant)?, min_version).await.with_context(|| {
-            format!("the table of tenant {tenant} in {} cannot be restored, and nothing was changed; run `skald table repair` on a copy of it, or select other tenants with --tenant", storage.place())
+            format!("the table of tenant {tenant} in {} cannot be restored, and nothing was changed; run `skald table repair` on a copy of it, or select other tenants with --tenant", storage.location())
         })?;
     }
     let target = stores::open(config, &config.common.storage, Access::Write).await?;
-    begin_restore(&target, &tenants, &place).await?;
-    let (mut failures, mut is_finished) = (0, true);
+    begin_restore(&target, &tenants, &location).await?;
+    let mut failures = 0;
+    let mut is_finished = true;
     for tenant in &tenants {
         let copy = TableCopy { source: &source, target: &target, mode: MirrorMode::Restore };
         is_finished &= copy.run(tenant, &mut failures).await.is_some();
@@ -188,7 +196,7 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
             failures += 1;
         }
     }
-    if let Some(store) = rule_store(config, &target, Access::Write).await? {
+    if let Some(store) = open_rule_store(config, &target, Access::Write).await? {
         for (path, group) in read_rules(&store, selected).await? {
             if decode_group(&group).is_ok() && rules.remove(&path).is_some_and(|old| old != group) {
                 println!("note: keeping rule group {path}, which differs from the backup");
@@ -200,16 +208,16 @@ pub(crate) async fn copy_store(config: &Config, storage: &Storage, selected: &[S
         is_finished,
         "the restore is unfinished; fix the errors above and run it again, or select the other tenants with --tenant"
     );
-    delete_if_there(target.store(), &Path::from(MANIFEST)).await?;
+    delete_if_exists(target.store(), &Path::from(MANIFEST_PATH)).await?;
     ensure!(
         failures == 0,
-        "{failures} objects listed above could not be restored; everything else was. See `skald table check`"
+        "failed to restore the {failures} objects listed above; all others were restored. See `skald table check`"
     );
-    println!("restore to {place} is complete");
+    println!("restore to {location} is complete");
     Ok(true)
 }
 
-/// Fails if a table's log or delete requests are unreadable, or if it was rolled back to before `min_version`.
+/// Fails if a table's Delta log or delete requests are unreadable, or if its version is below `min_version`.
 async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64) -> Result<()> {
     let snapshot = source.snapshot(tenant).await?;
     ensure!(snapshot.version != NO_VERSION, "the table is missing");
@@ -218,32 +226,34 @@ async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64)
         "the table is at version {}, expected {min_version}",
         snapshot.version
     );
-    if snapshot.deletes() > 0 {
-        source.read_delete_list(tenant, snapshot.deletes()).await?;
+    if snapshot.delete_generation() > 0 {
+        source.read_delete_list(tenant, snapshot.delete_generation()).await?;
     }
     Ok(())
 }
 
-/// Marks `target` as being restored. Fails if that would replace data other than that of an interrupted restore.
-async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, place: &str) -> Result<()> {
-    let mut marker =
-        Manifest::read(target).await?.unwrap_or(Manifest { state: State::Restoring, ..Manifest::default() });
-    ensure!(marker.state == State::Restoring, "{place} is a backup itself");
+/// Marks `target` as restoring. Fails if the restore would overwrite data, unless an interrupted restore
+/// wrote that data.
+async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &str) -> Result<()> {
+    let mut manifest = Manifest::read(target)
+        .await?
+        .unwrap_or(Manifest { state: ManifestState::Restoring, ..Manifest::default() });
+    ensure!(manifest.state == ManifestState::Restoring, "cannot restore into {location}: it is a backup");
     for name in tenants {
         let tenant = TenantId::new(name)?;
-        let is_resumed = marker.tables.insert(name.clone(), 0).is_some();
+        let is_resumed = manifest.tables.insert(name.clone(), 0).is_some();
         ensure!(
             is_resumed || !target.has_log(&tenant).await? && target.data_files(&tenant).await?.is_empty(),
-            "{place} already has data of tenant {tenant}; move its folder out of the store or restore to another location"
+            "{location} already has data for tenant {tenant}; move the tenant's directory out of the store or restore to another location"
         );
     }
-    marker.write(target).await
+    manifest.write(target).await
 }
 
-/// Returns the `selected` tenants, or `all` if none is selected.
-fn select(all: BTreeSet<String>, selected: &[String]) -> Result<BTreeSet<String>> {
+/// Returns the `selected` tenants, or `all` if none are selected.
+fn select_tenants(all: BTreeSet<String>, selected: &[String]) -> Result<BTreeSet<String>> {
     if let Some(unknown) = selected.iter().find(|tenant| !all.contains(*tenant)) {
-        bail!("there is no table of tenant {unknown}");
+        bail!("no table found for tenant {unknown}");
     }
     Ok(if selected.is_empty() { all } else { selected.iter().cloned().collect() })
 }
@@ -255,7 +265,8 @@ struct TableCopy<'a> {
 }
 
 impl TableCopy<'_> {
-    /// Copies a table, prints and counts its failures, and returns the copied version.
+    /// Copies a table, prints any errors and adds them to `failures`. Returns the copied version, or `None`
+    /// if the copy was aborted.
     async fn run(&self, tenant: &str, failures: &mut usize) -> Option<i64> {
         let copied = Box::pin(self.try_run(tenant, failures)).await;
         *failures += usize::from(copied.is_err());
@@ -271,7 +282,7 @@ impl TableCopy<'_> {
             .with_style(style.progress_chars("=> "))
             .with_message(format!("tenant {tenant}"));
         let progress = |done: u64, total: u64| {
-            // Without a terminal, one line per tenth.
+            // Without a terminal, print one line per 10% of progress.
             if bar.is_hidden() && done * 10 / total.max(1) > bar.position() * 10 / total.max(1) {
                 println!("tenant {tenant}: {} of {}", HumanBytes(done), HumanBytes(total));
             }
@@ -296,10 +307,11 @@ impl TableCopy<'_> {
     }
 }
 
-/// Asks the server of this data directory to flush, and warns about the entries that the backup will lack.
-fn flush(config: &Config) {
-    let start = LastStart::read(config);
-    if start.is_none() || config.is_clustered() {
+/// Requests a flush from the server that uses this data directory, and warns about entries that the backup
+/// will not include.
+fn flush_local_server(config: &Config) {
+    let last_start = LastStart::read(config);
+    if last_start.is_none() || config.is_clustered() {
         println!(
             "note: entries that other processes have not flushed are not included; POST /flush to each ingester first"
         );
@@ -308,9 +320,9 @@ fn flush(config: &Config) {
     if unflushed == 0 {
         return;
     }
-    let running = start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
-    let flushed = running.context("the server is not running").and_then(|start| {
-        let url = format!("http://{}{}/flush", start.address, config.server.http_path_prefix);
+    let running = last_start.filter(|_| skald_ingester::Instance::is_running(&config.ingester.wal.dir));
+    let flushed = running.context("the server is not running").and_then(|last_start| {
+        let url = format!("http://{}{}/flush", last_start.address, config.server.http_path_prefix);
         crate::health::request("POST", &url, &skald_client::TlsFlags::default(), FLUSH_TIMEOUT)
     });
     if let Err(error) = flushed {
@@ -322,14 +334,15 @@ fn flush(config: &Config) {
     }
 }
 
-/// Returns the store of the rules that were set through the API; `None` if rules come from files.
-async fn rule_store(
+/// Opens the store for rules that were set through the API. Returns `None` if rules are loaded from files, or
+/// if the directory to read does not exist.
+async fn open_rule_store(
     config: &Config,
     tables: &Catalog,
     access: Access,
 ) -> Result<Option<Arc<dyn ObjectStore>>> {
-    if let Some(directory) = config.ruler_storage.files() {
-        println!("note: rules are skipped, because they are configuration files in {}", directory.display());
+    if let Some(directory) = config.ruler_storage.local_directory() {
+        println!("note: skipping rules, because they are configuration files in {}", directory.display());
         return Ok(None);
     }
     Ok(Some(match config.ruler_storage.bucket() {
@@ -343,44 +356,49 @@ async fn rule_store(
     }))
 }
 
-/// Returns true for `rules/<tenant>/<namespace>/<group>` of one of `tenants`, or of any if that is empty.
+/// Returns `true` if `path` is `rules/<tenant>/<namespace>/<group>` for one of `tenants` (any tenant if
+/// empty).
 fn is_selected_rule(path: &str, tenants: &[String]) -> bool {
-    let [_, owner, _, _] = path.split('/').collect::<Vec<_>>()[..] else { return false };
-    tenants.is_empty() || tenants.iter().any(|tenant| Path::from(tenant.as_str()).as_ref() == owner)
+    let [_, rule_tenant, _, _] = path.split('/').collect::<Vec<_>>()[..] else { return false };
+    tenants.is_empty() || tenants.iter().any(|tenant| Path::from(tenant.as_str()).as_ref() == rule_tenant)
 }
 
 async fn read_rules(store: &dyn ObjectStore, tenants: &[String]) -> Result<BTreeMap<Path, Bytes>> {
     let objects: Vec<_> = store.list(Some(&Path::from("rules"))).try_collect().await?;
     let mut groups = BTreeMap::new();
     for object in objects.into_iter().filter(|object| is_selected_rule(object.location.as_ref(), tenants)) {
-        groups.extend(read_if_there(store, &object.location).await?.map(|group| (object.location, group)));
+        groups.extend(read_if_exists(store, &object.location).await?.map(|group| (object.location, group)));
     }
     Ok(groups)
 }
 
-/// Mirrors the rule groups whose path `is_updated` selects, but keeps the previous copy of a corrupt one. Returns the number of corrupt groups.
+/// Mirrors the rule groups selected by `should_update`. A corrupt group keeps its previous backup. Returns
+/// the number of corrupt groups.
 async fn back_up_rules(
     mut groups: BTreeMap<Path, Bytes>,
     target: &dyn ObjectStore,
-    is_updated: impl Fn(&str) -> bool,
+    should_update: impl Fn(&str) -> bool,
     manifest: &mut Manifest,
 ) -> Result<usize> {
-    groups.retain(|path, _| is_updated(path.as_ref()));
+    groups.retain(|path, _| should_update(path.as_ref()));
     for path in read_rules(target, &[])
         .await?
         .keys()
-        .filter(|path| is_updated(path.as_ref()) && !groups.contains_key(*path))
+        .filter(|path| should_update(path.as_ref()) && !groups.contains_key(*path))
     {
-        delete_if_there(target, path).await?;
+        delete_if_exists(target, path).await?;
     }
-    manifest.rules.retain(|known, _| !is_updated(known) || groups.keys().any(|path| path.as_ref() == known));
-    let corrupt = drop_corrupt_rules(&mut groups);
+    manifest.rules.retain(|recorded, _| {
+        !should_update(recorded) || groups.keys().any(|path| path.as_ref() == recorded)
+    });
+    let corrupt = discard_corrupt_rules(&mut groups);
     write_rules(target, &groups).await?;
     manifest.rules.extend(groups.iter().map(|(path, group)| (path.to_string(), crc32fast::hash(group))));
     Ok(corrupt)
 }
 
-/// Returns the path of a rule group beside the tables of `previous` that `current` lacks.
+/// Returns the path of a rule group that is in the default rule store of `previous` but not in that of
+/// `current`.
 pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> Result<Option<Path>> {
     let current = read_rules(&default_rule_store(current), &[]).await?;
     Ok(read_rules(&default_rule_store(previous), &[])
@@ -389,13 +407,13 @@ pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> 
         .find(|path| !current.contains_key(path)))
 }
 
-/// Prints and counts the corrupt rule groups of `tenants`, or of all if that is empty.
+/// Prints and counts the corrupt rule groups of `tenants` (all if empty).
 pub(crate) async fn check_rules(config: &Config, tables: &Catalog, tenants: &[String]) -> Result<usize> {
-    let Some(store) = rule_store(config, tables, Access::Read).await? else { return Ok(0) };
-    Ok(drop_corrupt_rules(&mut read_rules(&store, tenants).await?))
+    let Some(store) = open_rule_store(config, tables, Access::Read).await? else { return Ok(0) };
+    Ok(discard_corrupt_rules(&mut read_rules(&store, tenants).await?))
 }
 
-fn drop_corrupt_rules(groups: &mut BTreeMap<Path, Bytes>) -> usize {
+fn discard_corrupt_rules(groups: &mut BTreeMap<Path, Bytes>) -> usize {
     let count = groups.len();
     groups.retain(|path, group| {
         let report = |error: &String| {
@@ -410,11 +428,11 @@ fn drop_corrupt_rules(groups: &mut BTreeMap<Path, Bytes>) -> usize {
 
 async fn write_rules(store: &dyn ObjectStore, groups: &BTreeMap<Path, Bytes>) -> Result<()> {
     for (path, group) in groups {
-        if read_if_there(store, path).await?.as_ref() != Some(group) {
+        if read_if_exists(store, path).await?.as_ref() != Some(group) {
             store.put(path, group.clone().into()).await?;
             ensure!(
-                read_if_there(store, path).await?.as_ref() == Some(group),
-                "{path} differs from what was written"
+                read_if_exists(store, path).await?.as_ref() == Some(group),
+                "failed to verify {path}: content differs from what was written"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! The source that this binary was built from. Builds of releases set the variables.
+//! Build information. Release builds set the `SKALD_*` variables at compile time.
 
 use skald_runtime::metrics::BuildInfo;
 
@@ -11,15 +11,15 @@ pub(crate) const INFO: BuildInfo = BuildInfo {
     date: or_unknown(option_env!("SKALD_BUILD_DATE")),
 };
 
-const fn or_unknown(text: Option<&'static str>) -> &'static str {
-    match text {
-        Some(text) => text,
+const fn or_unknown(value: Option<&'static str>) -> &'static str {
+    match value {
+        Some(value) => value,
         None => "unknown",
     }
 }
 
 /// Returns the line that `skald version` prints.
-pub(crate) fn line() -> String {
+pub(crate) fn version_line() -> String {
     let BuildInfo { version, revision, branch, date } = INFO;
     format!("skald, version {version} (branch: {branch}, revision: {revision}, built: {date})")
 }

@@ -1,4 +1,4 @@
-//! The command line, with Loki's forms of flags.
+//! Command-line definition, and translation of Loki's Go-style flags.
 
 use std::path::PathBuf;
 
@@ -7,23 +7,23 @@ use clap::{Args, Parser, Subcommand};
 use crate::config::{Flag, Sources, is_flag};
 use crate::rules::RulesCommand;
 
-/// Search, follow and send logs, or store them: with Skald itself, or with any server that speaks Loki's API.
+/// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
 #[derive(Debug, Parser)]
-#[command(name = "skald", version = crate::build_info::VERSION, about, arg_required_else_help = true, args_override_self = true, after_help = FIRST_STEPS)]
+#[command(name = "skald", version = crate::build_info::VERSION, about, arg_required_else_help = true, args_override_self = true, after_help = QUICK_START)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The end of the help: what most people want first.
-const FIRST_STEPS: &str = "\
-First steps:
-  skald demo                                    a server with example logs, at http://127.0.0.1:3100
-  skald serve --data ./data                     a server that keeps your logs
-  skald query '{app=\"checkout\"} |= \"failed\"'   the newest lines that have a text
-  skald import --from http://loki:3100          your logs from Loki
+/// The most common commands, shown at the end of `--help`.
+const QUICK_START: &str = "\
+Quick start:
+  skald demo                                    start a server with sample logs at http://127.0.0.1:3100
+  skald serve --data ./data                     start a server that stores logs in ./data
+  skald query '{app=\"checkout\"} |= \"failed\"'    show the newest lines that contain a string
+  skald import --from http://loki:3100          import logs from Loki
 
-`skald COMMAND --help` explains a command.";
+Run `skald COMMAND --help` for details on a command.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -31,41 +31,41 @@ pub(crate) enum Command {
     Client(Box<skald_client::Command>),
     /// Start the server.
     Serve(ServeArgs),
-    /// Start a server with the logs of an example, which go on while it runs. Without --data, nothing is kept.
+    /// Start a server that continuously generates sample logs. Without --data, they are discarded on exit.
     Demo(ServeArgs),
-    /// Read logs where they are written and push them, as Promtail's configuration says.
+    /// Collect logs and push them to a server, using a Promtail configuration.
     #[command(disable_help_flag = true)]
     Collect {
-        /// Promtail's flags, which `skald collect --help` lists, or `status` to see how far a running collector is.
+        /// Promtail flags (see `skald collect --help`), or `status` to show the progress of a running
+        /// collector.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
         arguments: Vec<String>,
     },
-    /// Look at the configuration.
+    /// Validate or print the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Look at blocks.
+    /// Inspect blocks.
     #[command(subcommand)]
     Block(BlockCommand),
-    /// Look at what retention does.
+    /// Preview the effect of retention.
     #[command(subcommand)]
     Retention(RetentionCommand),
-
-    /// Check, repair and copy tables. Works on the store directly, with the configuration of the server.
+    /// Check, repair and export tables. Accesses the store directly, using the server's configuration.
     #[command(subcommand)]
     Table(TableCommand),
     /// Copy tables, delete requests and rules to another directory or bucket. Incremental, verified, and safe while servers run.
     Backup(BackupArgs),
     /// Copy a backup into the configured storage and verify it. Existing tables are never overwritten.
     Restore(RestoreArgs),
-    /// Check and test rules, compare them with those of a server, and try them on the past.
+    /// Lint, test, sync and backfill alerting and recording rules.
     #[command(subcommand)]
     Rules(Box<RulesCommand>),
-    /// Make entries for the file of users (auth.file).
+    /// Generate credentials for the auth file (auth.file).
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// Ask a running server whether it is ready; exit code 0 if it is.
+    /// Check whether a running server is ready. Exits with 0 if it is.
     Health {
-        /// The address that the server listens on.
+        /// The URL of the server's readiness endpoint.
         #[arg(long, default_value = "http://127.0.0.1:3100/ready", alias = "health.url")]
         url: String,
         #[command(flatten)]
@@ -73,46 +73,46 @@ pub(crate) enum Command {
     },
     /// Print the version.
     Version,
-    /// Print the completions of this program for a shell, for example: skald completions bash > /etc/bash_completion.d/skald
+    /// Print shell completions, for example: skald completions bash > /etc/bash_completion.d/skald
     Completions {
-        /// The shell.
+        /// The shell to generate completions for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages of all commands to a directory.
+    /// Write man pages for all commands to a directory.
     Man {
-        /// The directory; it is made if it is not there.
+        /// The output directory; created if missing.
         directory: PathBuf,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Read a configuration file and say what is wrong with it.
+    /// Validate a configuration file.
     Check {
-        /// The file.
+        /// The configuration file.
         file: PathBuf,
-        /// Replace ${NAME} and ${NAME:-default} in the file from the environment.
+        /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
         #[arg(long = "config.expand-env", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
         expand_env: bool,
     },
-    /// Print the configuration in effect as YAML, secrets masked.
+    /// Print the effective configuration as YAML, with secrets masked.
     Show(ServeArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BlockCommand {
-    /// Describe what is in a block: rows, streams, sizes, filters.
+    /// Print a block's metadata: rows, streams, sizes and filters.
     Inspect {
-        /// A Parquet file of a table.
+        /// The block's Parquet file.
         file: PathBuf,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RetentionCommand {
-    /// Say what retention would remove now, by tenant and rule, and how much that is. Nothing is changed.
+    /// Show how much data retention would remove now, by tenant and rule. Changes nothing.
     Plan {
-        /// Only of this tenant; may be repeated.
+        /// Restrict to this tenant; may be repeated.
         #[arg(long = "tenant", value_name = "NAME")]
         tenants: Vec<String>,
         #[command(flatten)]
@@ -122,48 +122,52 @@ pub(crate) enum RetentionCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TableCommand {
-    /// Verify the Delta log, the delete requests and the checksum of every block; exit code 1 if there is a problem.
+    /// Verify the Delta log, the delete requests and every block's checksum. Exits with 1 if there is a
+    /// problem.
     Check {
         #[command(flatten)]
         tables: TableArgs,
         #[command(flatten)]
         depth: DepthArgs,
     },
-    /// Show which fields of JSON and logfmt lines have columns, so that queries about them read no lines, and their cost.
+    /// List the JSON and logfmt fields that have field columns, with their query usage and storage cost.
+    /// Queries on these fields do not need to read lines.
     Fields(TableArgs),
-    /// List the Parquet files of the newest version, for engines that cannot read a Delta log.
+    /// List the Parquet files of the latest version, for engines that cannot read a Delta log.
     Files(TableArgs),
-    /// Fix what `check` finds. A block that cannot be recovered is quarantined, and its streams and time range are reported.
+    /// Fix the problems that `check` finds. Unrecoverable blocks are quarantined, and their streams and time
+    /// ranges are reported.
     #[command(aliases = ["mend", "rebuild"])]
     Repair {
         #[command(flatten)]
         tables: TableArgs,
         #[command(flatten)]
         depth: DepthArgs,
-        /// Print the plan and change nothing.
+        /// Print the repair plan without applying it.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take back compactions, retention and deletions that were committed after a version. What was flushed since stays.
-    /// Delete requests and retention rules that are still in effect apply again.
+    /// Roll back the compactions, retention and deletions committed after a version. Entries flushed since
+    /// then are kept. Delete requests and retention rules that are still in effect are applied again.
     Restore {
         #[command(flatten)]
         table: TableArgs,
-        /// The last version that stays as it was.
+        /// The version to roll back to.
         #[arg(long)]
         version: i64,
     },
-    /// Copy a time range to another directory or bucket, as a Delta table of its own.
+    /// Copy a time range to another directory or bucket, as a standalone Delta table.
     Export {
         #[command(flatten)]
         table: TableArgs,
-        /// The first time, inclusive, as RFC 3339; the first of all if not given.
+        /// Start of the range (inclusive), in RFC 3339 format. Unbounded by default.
         #[arg(long, value_name = "TIME")]
         from: Option<String>,
-        /// The time after the last, as RFC 3339; everything up to the newest if not given.
+        /// End of the range (exclusive), in RFC 3339 format. Unbounded by default.
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
-        /// The directory or bucket URL to copy to; the table lies there in a folder of the tenant's name.
+        /// The destination directory or bucket URL. The table is written to a subdirectory named after the
+        /// tenant.
         #[arg(
             long,
             value_name = "DIR",
@@ -171,19 +175,19 @@ pub(crate) enum TableCommand {
             conflicts_with = "into_config"
         )]
         into: Option<String>,
-        /// A configuration file whose common.storage names the bucket to copy to.
+        /// A configuration file whose common.storage is the destination.
         #[arg(long, value_name = "FILE")]
         into_config: Option<PathBuf>,
     },
 }
 
-/// How much of each block is read.
+/// Flags that control how thoroughly blocks are verified.
 #[derive(Debug, Args)]
 pub(crate) struct DepthArgs {
-    /// Also decode every row, and compare it with the digests and with its field columns.
+    /// Also decode every row and verify it against the digests and field columns.
     #[arg(long)]
     pub(crate) rows: bool,
-    /// Read only the footers of blocks. This misses corruption inside a block.
+    /// Read only block footers. Does not detect corruption in the rest of a block.
     #[arg(long, conflicts_with = "rows")]
     pub(crate) quick: bool,
 }
@@ -201,7 +205,7 @@ pub(crate) struct BackupArgs {
     /// A configuration file whose common.storage is the location of the backup.
     #[arg(long, value_name = "FILE")]
     pub(crate) to_config: Option<PathBuf>,
-    /// Only this tenant; may be repeated.
+    /// Restrict to this tenant; may be repeated.
     #[arg(long = "tenant", value_name = "NAME")]
     pub(crate) tenants: Vec<String>,
     /// Also verify the blocks that earlier runs copied, and replace corrupt ones.
@@ -224,17 +228,18 @@ pub(crate) struct RestoreArgs {
     /// A configuration file whose common.storage is the location of the backup.
     #[arg(long, value_name = "FILE")]
     pub(crate) from_config: Option<PathBuf>,
-    /// Only this tenant; may be repeated.
+    /// Restrict to this tenant; may be repeated.
     #[arg(long = "tenant", value_name = "NAME")]
     pub(crate) tenants: Vec<String>,
     #[command(flatten)]
     pub(crate) config: ServeArgs,
 }
 
-/// Which tables.
+/// Flags that select tables.
 #[derive(Debug, Args)]
 pub(crate) struct TableArgs {
-    /// The tenant. The default is all tenants for `check` and `repair`, and otherwise the one used without authentication.
+    /// The tenant. Defaults to all tenants for `check` and `repair`, and to no_auth_tenant for other
+    /// commands.
     #[arg(long)]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]
@@ -245,79 +250,80 @@ pub(crate) struct TableArgs {
 pub(crate) enum AuthCommand {
     /// Read a password (or a token) from standard input and print its hash.
     Hash {
-        /// It is a bearer token, not a password.
+        /// Hash a bearer token instead of a password.
         #[arg(long)]
         token: bool,
     },
 }
 
-/// The flags that decide the configuration.
+/// Flags that determine the configuration.
 #[derive(Clone, Debug, Default, Args)]
 #[command(args_override_self = true)]
 pub(crate) struct ServeArgs {
-    /// The address that HTTP listens on.
+    /// The HTTP listen address.
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<String>,
-    /// The folder of the write-ahead log and (unless configured otherwise) of the tables.
+    /// The directory for the write-ahead log and, unless other storage is configured, for the tables.
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// The roles of this process: all, or a list with commas.
+    /// The roles to run: all, or a comma-separated list.
     #[arg(long)]
     target: Option<String>,
-    /// The configuration file; of several with commas, the first that exists.
+    /// The configuration file. Given a comma-separated list, the first existing file is used.
     #[arg(long = "config.file", value_name = "FILE", visible_alias = "config-file")]
     config_file: Option<String>,
-    /// Replace ${NAME} and ${NAME:-default} in the file from the environment.
+    /// Expand ${NAME} and ${NAME:-default} in the file using environment variables.
     #[arg(long = "config.expand-env", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
     expand_env: bool,
-    /// Check the configuration and end.
+    /// Validate the configuration and exit.
     #[arg(long = "verify-config", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
     pub(crate) verify_config: bool,
-    /// Print the configuration in effect to standard error before starting.
+    /// Print the effective configuration to standard error before starting.
     #[arg(long = "print-config-stderr", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
     pub(crate) print_config: bool,
-    /// Print the names that --target takes and end.
+    /// List the valid values of --target and exit.
     #[arg(long = "list-targets", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
     pub(crate) list_targets: bool,
-    /// Taken for Loki's sake, without effect.
+    /// Accepted for Loki compatibility; has no effect.
     #[arg(long = "log-config-reverse-order", hide = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true)]
     log_config_reverse_order: bool,
-    /// Set one key of the configuration, such as server.log_level=debug. Loki's flags are turned into this.
+    /// Set a configuration key, such as server.log_level=debug. Loki's flags are translated to this form.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl ServeArgs {
-    /// Returns the places that the configuration comes from.
+    /// Returns the configuration sources: files, environment and flags.
     ///
     /// # Errors
-    /// Fails if a flag is not understood.
+    /// Fails if `--set`, `--listen` or `--data` has an invalid value.
     pub(crate) fn sources(&self) -> Result<Sources, String> {
         let Self { listen, data, target, config_file, expand_env, set, .. } = self;
         let mut flags = Vec::new();
-        let mut flag = |name: &str, key: &str, value: &str| {
-            // Loki's flags keep their dash; see `normalise`.
+        let mut add_flag = |name: &str, key: &str, value: &str| {
+            // Loki's flags keep their leading dash (see `normalize_args`) and are mapped to keys later.
             let key = (!key.starts_with('-')).then(|| key.to_owned());
             flags.push(Flag { name: name.into(), key, value: value.into() });
         };
-        for text in set {
-            let (name, value) =
-                text.split_once('=').ok_or_else(|| format!("--set {text}: expected KEY=VALUE"))?;
-            flag(name, name, value);
+        for assignment in set {
+            let (name, value) = assignment
+                .split_once('=')
+                .ok_or_else(|| format!("--set {assignment}: expected KEY=VALUE"))?;
+            add_flag(name, name, value);
         }
         if let Some(listen) = listen {
             let (address, port) = split_listen(listen)?;
             if let Some(address) = address {
-                flag("--listen", "server.http_listen_address", address);
+                add_flag("--listen", "server.http_listen_address", address);
             }
-            flag("--listen", "server.http_listen_port", port);
+            add_flag("--listen", "server.http_listen_port", port);
         }
         if let Some(data) = data {
             let data = data.to_str().ok_or("--data is not valid UTF-8")?;
-            flag("--data", "common.path_prefix", data);
+            add_flag("--data", "common.path_prefix", data);
         }
         if let Some(target) = target {
-            flag("--target", "target", target);
+            add_flag("--target", "target", target);
         }
         let files = config_file.iter().flat_map(|f| f.split(',')).filter(|f| !f.is_empty());
         Ok(Sources {
@@ -330,7 +336,7 @@ impl ServeArgs {
     }
 }
 
-/// Splits `address:port`, `:port` (every interface) or a port alone.
+/// Splits `address:port`, `:port` (all interfaces) or a bare port.
 fn split_listen(listen: &str) -> Result<(Option<&str>, &str), String> {
     let (address, port) = match listen.rsplit_once(':') {
         Some(("", port)) => (Some("0.0.0.0"), port),
@@ -343,17 +349,21 @@ fn split_listen(listen: &str) -> Result<(Option<&str>, &str), String> {
     }
 }
 
-/// The flags with a dot that belong to this program itself. All others with a dot are Loki's, and set keys.
-const OWN_FLAGS: [&str; 3] = ["config.file", "config.expand-env", "health.url"];
+/// Flags that clap parses directly although they contain a dot. All other dotted flags are Loki's and set
+/// configuration keys.
+const NATIVE_FLAGS: [&str; 3] = ["config.file", "config.expand-env", "health.url"];
 
-/// Brings the arguments into the form that the parser knows: `-flag` becomes `--flag`, Loki's flags for keys become `--set`,
-/// `-version` becomes a command, and a call without a command, as for Loki, becomes `serve`.
-pub(crate) fn normalise(arguments: impl IntoIterator<Item = String>) -> Vec<String> {
+/// Rewrites Loki-style arguments into the form that clap expects.
+///
+/// `-flag` becomes `--flag`, Loki's configuration flags become `--set`, and `-version` and `-health` become
+/// subcommands. Flags without a subcommand imply `serve`.
+pub(crate) fn normalize_args(arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut arguments = arguments.into_iter().peekable();
     let mut out: Vec<String> = arguments.next().into_iter().collect();
     let first = arguments.peek().cloned().unwrap_or_default();
     if skald_client::Command::has_subcommand(&first) || first == "collect" {
-        // Loki's server does not have these commands, a query may begin with a dash, and the collector reads its flags itself.
+        // Pass these through unchanged: Loki's server has no such commands, a query may start with a dash,
+        // and the collector parses its own flags.
         out.extend(arguments);
         return out;
     }
@@ -373,12 +383,12 @@ pub(crate) fn normalise(arguments: impl IntoIterator<Item = String>) -> Vec<Stri
             continue;
         };
         let name = flag.split('=').next().unwrap_or_default();
-        if flag.len() < 2 || !is_flag(name) || OWN_FLAGS.contains(&name) {
+        if flag.len() < 2 || !is_flag(name) || NATIVE_FLAGS.contains(&name) {
             let dashes = if flag.len() < 2 { "-" } else { "--" };
             out.push(format!("{dashes}{flag}"));
             continue;
         }
-        // In Go a flag without a value is a switch that is turned on.
+        // In Go, a flag without a value is a boolean set to true.
         let value = match flag.split_once('=') {
             Some((_, value)) => value.to_owned(),
             None => arguments.next_if(|next| !next.starts_with('-')).unwrap_or_else(|| "true".into()),
@@ -386,25 +396,26 @@ pub(crate) fn normalise(arguments: impl IntoIterator<Item = String>) -> Vec<Stri
         out.push("--set".into());
         out.push(format!("-{name}={value}"));
     }
-    // The parser would take `--set -server.log-level=debug` for a flag of its own.
-    join_set(out)
+    // In `--set -server.log-level=debug`, clap would parse the value as a separate flag.
+    join_set_flags(out)
 }
 
-fn join_set(arguments: Vec<String>) -> Vec<String> {
+fn join_set_flags(arguments: Vec<String>) -> Vec<String> {
     let mut out = Vec::with_capacity(arguments.len());
     let mut rest = arguments.into_iter();
     while let Some(argument) = rest.next() {
-        match (argument.as_str(), argument == "--set") {
-            (_, true) => out.push(format!("--set={}", rest.next().unwrap_or_default())),
-            _ => out.push(argument),
+        if argument == "--set" {
+            out.push(format!("--set={}", rest.next().unwrap_or_default()));
+        } else {
+            out.push(argument);
         }
     }
     out
 }
 
-fn with_command(mut program: Vec<String>, command: &str) -> Vec<String> {
-    program.push(command.into());
-    program
+fn with_command(mut arguments: Vec<String>, command: &str) -> Vec<String> {
+    arguments.push(command.into());
+    arguments
 }
 
 #[cfg(test)]
@@ -412,49 +423,52 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(given: &str, expected: &str) {
-        let given = format!("skald {given}");
-        let normalised = normalise(given.split_whitespace().map(String::from));
-        assert_eq!(normalised[1..].join(" "), expected);
-        assert!(Cli::try_parse_from(normalised).is_ok(), "{expected}");
+    fn assert_normalized(input: &str, expected: &str) {
+        let input = format!("skald {input}");
+        let normalized = normalize_args(input.split_whitespace().map(String::from));
+        assert_eq!(normalized[1..].join(" "), expected);
+        assert!(Cli::try_parse_from(normalized).is_ok(), "{expected}");
     }
 
     #[test]
-    fn flags_of_loki_become_ours() {
-        check("serve --listen 127.0.0.1:0 --data d", "serve --listen 127.0.0.1:0 --data d");
-        check("-config.file=loki.yaml -target=all", "serve --config.file=loki.yaml --target=all");
-        check("--config.file loki.yaml", "serve --config.file loki.yaml");
-        check(
+    fn normalizes_loki_flags() {
+        assert_normalized("serve --listen 127.0.0.1:0 --data d", "serve --listen 127.0.0.1:0 --data d");
+        assert_normalized("-config.file=loki.yaml -target=all", "serve --config.file=loki.yaml --target=all");
+        assert_normalized("--config.file loki.yaml", "serve --config.file loki.yaml");
+        assert_normalized(
             "-config.expand-env=true -config.expand-env",
             "serve --config.expand-env=true --config.expand-env",
         );
-        check("-config.file=f -verify-config", "serve --config.file=f --verify-config");
-        check(
+        assert_normalized("-config.file=f -verify-config", "serve --config.file=f --verify-config");
+        assert_normalized(
             "-list-targets -log-config-reverse-order=true",
             "serve --list-targets --log-config-reverse-order=true",
         );
-        check("-version", "version");
-        check("-log.level=debug", "serve --set=-log.level=debug");
-        check(
+        assert_normalized("-version", "version");
+        assert_normalized("-log.level=debug", "serve --set=-log.level=debug");
+        assert_normalized(
             "-server.http-listen-port 3101 -auth.enabled",
             "serve --set=-server.http-listen-port=3101 --set=-auth.enabled=true",
         );
-        check("-legacy-read-mode=false -target=read", "serve --set=-legacy-read-mode=false --target=read");
-        check("-health -health.url=http://x/ready", "health --health.url=http://x/ready");
-        check("config check f.yaml", "config check f.yaml");
-        check("serve --set server.log_level=warn", "serve --set=server.log_level=warn");
-        check("query -n 5 --since 1h -- -1", "query -n 5 --since 1h -- -1");
-        check("push -l app=x -", "push -l app=x -");
-        check("collect -config.file=f -dry-run --help", "collect -config.file=f -dry-run --help");
+        assert_normalized(
+            "-legacy-read-mode=false -target=read",
+            "serve --set=-legacy-read-mode=false --target=read",
+        );
+        assert_normalized("-health -health.url=http://x/ready", "health --health.url=http://x/ready");
+        assert_normalized("config check f.yaml", "config check f.yaml");
+        assert_normalized("serve --set server.log_level=warn", "serve --set=server.log_level=warn");
+        assert_normalized("query -n 5 --since 1h -- -1", "query -n 5 --since 1h -- -1");
+        assert_normalized("push -l app=x -", "push -l app=x -");
+        assert_normalized("collect -config.file=f -dry-run --help", "collect -config.file=f -dry-run --help");
     }
 
     #[test]
-    fn sources_name_the_keys() {
-        let normalised = normalise(
+    fn maps_flags_to_config_keys() {
+        let normalized = normalize_args(
             ["skald", "serve", "--listen", ":80", "-log.level=debug", "-server.http-listen-port=1"]
                 .map(String::from),
         );
-        let Command::Serve(args) = Cli::try_parse_from(normalised).unwrap().command else { panic!() };
+        let Command::Serve(args) = Cli::try_parse_from(normalized).unwrap().command else { panic!() };
         let keys: Vec<_> =
             args.sources().unwrap().flags.into_iter().map(|f| (f.name, f.key, f.value)).collect();
         let expected = [
@@ -467,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn listen_is_an_address_with_a_port() {
+    fn parses_listen_address() {
         assert_eq!(split_listen("127.0.0.1:3100"), Ok((Some("127.0.0.1"), "3100")));
         assert_eq!(split_listen("[::1]:3100"), Ok((Some("[::1]"), "3100")));
         assert_eq!(split_listen("3100"), Ok((None, "3100")));

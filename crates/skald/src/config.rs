@@ -1,11 +1,13 @@
-//! The configuration: defaults, then the file, then the environment, then flags.
+//! Layered configuration. In increasing order of precedence: defaults, the file, environment variables,
+//! flags.
 //!
-//! Keys are Loki's where Loki has the thing, and a file for Loki means what it means there. Loki's keys and flags without
-//! effect in Skald are named once, by what the user loses; those that nobody knows are an error. Each crate owns its `Config`;
-//! this module composes them.
+//! Settings that exist in Loki use Loki's keys, and a Loki configuration file keeps its meaning. Loki keys
+//! and flags that Skald ignores are reported once, grouped by reason. Unknown keys are an error. Each crate
+//! defines its own `Config`; this module composes them.
 
 mod expand;
 mod flags;
+mod ignored;
 mod keys;
 mod layer;
 mod limits;
@@ -19,7 +21,6 @@ mod sections;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod unused;
 mod yaml;
 
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ use serde_json::Value;
 use skald_runtime::tls::TlsError;
 
 pub(crate) use flags::is_known as is_flag;
+pub(crate) use ignored::{IgnoredSetting, IgnoredSummary};
 use layer::Layer;
 pub(crate) use limits::LimitsSection;
 pub(crate) use memory::cgroup_limit;
@@ -39,33 +41,32 @@ pub(crate) use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
     QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig, Server, Storage, StorageSection,
 };
-pub(crate) use unused::{Losses, Unused};
 
 use crate::node::target_roles;
 
-/// The sections about TLS, as errors name them.
+/// Names of the TLS sections, for error messages.
 pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
 pub(crate) const GRPC_TLS: &str = "server.grpc_tls_config";
 pub(crate) const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
 
 /// Returns the environment variables of the process.
-#[expect(clippy::disallowed_methods, reason = "they are a layer of the configuration")]
+#[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
 pub(crate) fn environment() -> Vec<(String, String)> {
     std::env::vars().collect()
 }
 
-/// The whole configuration.
+/// The root of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Config {
-    /// The roles of this process: `all`, or a list of roles with commas.
+    /// The roles of this process: `all`, or a comma-separated list.
     pub(crate) target: String,
-    /// Requires requests to name their tenant in `X-Scope-OrgID`. Loki's default is `true`; Skald's is `false`, so that
-    /// everything works without a file.
+    /// Requires a tenant ID in the `X-Scope-OrgID` header. Defaults to `false` (`true` in Loki), so that
+    /// Skald works without a configuration file.
     pub(crate) auth_enabled: bool,
     /// The tenant of all requests when `auth_enabled` is off.
     pub(crate) no_auth_tenant: String,
-    /// The users and their rights.
+    /// Users and their permissions.
     pub(crate) auth: skald_api::auth::AuthConfig,
     pub(crate) server: Server,
     pub(crate) common: Common,
@@ -84,7 +85,6 @@ pub(crate) struct Config {
     pub(crate) compactor: CompactorSection,
     pub(crate) ruler: skald_ruler::Config,
     pub(crate) ruler_storage: RulerStorage,
-    /// The settings of tables.
     pub(crate) table: skald_storage::table::CatalogConfig,
     pub(crate) tracing: skald_runtime::telemetry::TracingConfig,
 }
@@ -92,7 +92,7 @@ pub(crate) struct Config {
 impl Default for Config {
     fn default() -> Self {
         let mut ingester = skald_ingester::Config::default();
-        // This path follows from `common.path_prefix` unless it is set.
+        // Empty means unset: `derive_defaults` derives the path from `common.path_prefix`.
         ingester.wal.dir = PathBuf::new();
         Self {
             target: "all".into(),
@@ -122,16 +122,16 @@ impl Default for Config {
     }
 }
 
-/// The places that the configuration comes from.
+/// The inputs from which the configuration is loaded.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    /// The files, of which only the first that exists is read. Without any, no file is read.
+    /// Candidate files. Only the first one that exists is read. If empty, no file is read.
     pub(crate) files: Vec<PathBuf>,
-    /// Replaces `${NAME}` and `${NAME:-default}` in the file from the environment.
+    /// Expands `${NAME}` and `${NAME:-default}` in the file from the environment.
     pub(crate) expand_env: bool,
-    /// The environment variables. Those that begin with `SKALD_` set keys.
+    /// Environment variables. Those with the prefix `SKALD_` set keys.
     pub(crate) environment: Vec<(String, String)>,
-    /// The keys that the command line sets. They win over all others.
+    /// Command-line flags, which have the highest precedence.
     pub(crate) flags: Vec<Flag>,
     /// The memory limit of the process's cgroup, in bytes.
     pub(crate) cgroup_limit: Option<u64>,
@@ -140,126 +140,132 @@ pub(crate) struct Sources {
 /// A flag that sets a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flag {
-    /// The flag as typed, for errors.
+    /// The flag as the user typed it, for error messages.
     pub(crate) name: String,
-    /// The key with dots, or `None` for a flag of Loki, whose name tells the key.
+    /// The dotted key, or `None` for a Loki flag, whose key is derived from its name.
     pub(crate) key: Option<String>,
-    /// The value as text.
+    /// The unparsed value.
     pub(crate) value: String,
 }
 
-/// A configuration, and notes about its origin.
+/// A loaded configuration, with details about its sources.
 #[derive(Debug)]
 pub(crate) struct LoadedConfig {
-    /// The configuration in effect.
+    /// The effective configuration.
     pub(crate) config: Config,
-    /// The keys, variables and flags of Loki that were given and have no effect in Skald.
-    pub(crate) unused: Vec<Unused>,
+    /// Loki keys, variables and flags that were set but have no effect in Skald.
+    pub(crate) ignored: Vec<IgnoredSetting>,
     /// The file that was read.
     pub(crate) file: Option<PathBuf>,
     /// The configured or detected memory limit, in bytes.
     pub(crate) memory_limit: Option<u64>,
 }
 
-/// The reason why there is no configuration. It names the file or the variable, and the key.
+/// A configuration error. The message names the key and the file, variable or flag that set it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Error(pub(crate) String);
 
 impl Config {
-    /// Reads and combines `sources`.
+    /// Reads, merges and validates `sources`.
     ///
     /// # Errors
-    /// Fails if a file cannot be read, a key is unknown, a value has the wrong type or contradicts another.
+    /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another.
     pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig, Error> {
-        Self::combine(sources).map_err(|Error(text)| match text.contains("${") && !sources.expand_env {
-            true => Error(format!(
-                "{text}\nVariables in the file are only replaced with the flag -config.expand-env=true"
-            )),
-            false => Error(text),
+        Self::merge_layers(sources).map_err(|Error(message)| {
+            if message.contains("${") && !sources.expand_env {
+                Error(format!(
+                    "{message}\nvariables in the file are only expanded with -config.expand-env=true"
+                ))
+            } else {
+                Error(message)
+            }
         })
     }
 
-    fn combine(sources: &Sources) -> Result<LoadedConfig, Error> {
-        let defaults = as_tree(&Config::default());
+    fn merge_layers(sources: &Sources) -> Result<LoadedConfig, Error> {
+        let defaults = to_tree(&Config::default());
         let file = first_existing(&sources.files)?;
-        let mut layers = vec![Layer::default_environment(&sources.environment, &defaults)?];
+        let mut layers = vec![Layer::from_default_environment(&sources.environment, &defaults)?];
         if let Some(path) = &file {
-            layers.push(Layer::file(path, sources.expand_env, &sources.environment, &defaults)?);
+            layers.push(Layer::from_file(path, sources.expand_env, &sources.environment, &defaults)?);
         }
-        layers.push(Layer::environment(&sources.environment, &defaults)?);
-        layers.push(Layer::flags(&sources.flags, &defaults)?);
+        layers.push(Layer::from_environment(&sources.environment, &defaults)?);
+        layers.push(Layer::from_flags(&sources.flags, &defaults)?);
         let is_overridden = |pointer| layers.iter().any(|(layer, _)| layer.overrides(pointer));
         let shares_loki_store =
-            layers.iter().any(|(layer, _)| layer.names_loki_store) && !is_overridden(layer::PREFIX_POINTER);
+            layers.iter().any(|(layer, _)| layer.shares_loki_store) && !is_overridden(layer::PREFIX_POINTER);
         let uses_data_flag = sources.flags.iter().any(|flag| flag.name == "--data")
             && !is_overridden("/common/storage/filesystem/chunks_directory");
-        let mut unused = Vec::new();
+        let mut ignored = Vec::new();
         let mut figment = Figment::from(Serialized::defaults(Config::default()));
-        for (layer, without_effect) in &layers {
+        for (layer, layer_ignored) in &layers {
             figment = figment.merge(layer);
-            unused.extend_from_slice(without_effect);
+            ignored.extend_from_slice(layer_ignored);
         }
-        let extract = |figment: &Figment| figment.extract::<Config>().map_err(|e| Error(layer::explain(e)));
+        let extract =
+            |figment: &Figment| figment.extract::<Config>().map_err(|e| Error(layer::format_errors(e)));
         let mut config = extract(&figment)?;
         let limit = match config.common.memory_limit {
-            0 => sources.cgroup_limit.map(memory::Limit::Detected),
-            bytes => Some(memory::Limit::Configured(bytes)),
+            0 => sources.cgroup_limit.map(memory::MemoryLimit::Detected),
+            bytes => Some(memory::MemoryLimit::Configured(bytes)),
         };
         if let Some(limit) = limit {
             let is_set = |key: &str| layers.iter().any(|(layer, _)| layer.sets(key));
-            let budgets = memory::derive(limit, &target_roles(&config.target), &as_tree(&config), is_set);
+            let budgets =
+                memory::derive_budgets(limit, &target_roles(&config.target), &to_tree(&config), is_set);
             config = extract(&budgets.into_iter().fold(figment, |figment, budget| figment.merge(budget)))?;
         }
-        let memory_limit =
-            limit.map(|(memory::Limit::Configured(bytes) | memory::Limit::Detected(bytes))| bytes);
+        let memory_limit = limit
+            .map(|(memory::MemoryLimit::Configured(bytes) | memory::MemoryLimit::Detected(bytes))| bytes);
         if shares_loki_store {
             loki_file::separate_tables(&mut config.common, uses_data_flag);
         }
-        config.fill_in();
+        config.derive_defaults();
         config.validate()?;
-        Ok(LoadedConfig { config, unused, file, memory_limit })
+        Ok(LoadedConfig { config, ignored, file, memory_limit })
     }
 
-    /// Returns the bytes of memory that this process uses if all its budgets are full.
+    /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
     pub(crate) fn peak_memory_bytes(&self) -> u64 {
-        memory::peak_bytes(&target_roles(&self.target), &as_tree(self))
+        memory::peak_bytes(&target_roles(&self.target), &to_tree(self))
     }
 
     /// Returns the configuration as YAML, with secrets masked.
     pub(crate) fn to_yaml(&self) -> String {
-        yaml_of(&secrets::masked(as_tree(self)))
+        tree_to_yaml(&secrets::mask(to_tree(self)))
     }
 
     /// Returns the keys that differ from the defaults as YAML.
     pub(crate) fn diff_to_yaml(&self) -> String {
-        yaml_of(&self.diff())
+        tree_to_yaml(&self.diff())
     }
 
     /// Returns the keys that differ from the defaults as `key=value` pairs, separated by commas, for the log.
     pub(crate) fn diff_to_line(&self) -> String {
         let mut pairs = Vec::new();
-        pairs_of(&self.diff(), "", &mut pairs);
+        collect_pairs(&self.diff(), "", &mut pairs);
         pairs.join(", ")
     }
 
     fn diff(&self) -> Value {
         let mut defaults = Config::default();
-        defaults.fill_in();
-        let changed = difference(&as_tree(self), &as_tree(&defaults));
-        secrets::masked(changed.unwrap_or_else(|| Value::Object(serde_json::Map::new())))
+        defaults.derive_defaults();
+        let changed = difference(&to_tree(self), &to_tree(&defaults));
+        secrets::mask(changed.unwrap_or_else(|| Value::Object(serde_json::Map::new())))
     }
 
-    /// Returns true if this process is one of several: it names members to join, or it leaves roles to others and has
-    /// settings of `memberlist`. The first process of a cluster may name itself.
+    /// Returns `true` if this process is part of a cluster: either it lists members to join (the first
+    /// process may list itself), or it runs only some roles and sets any `memberlist` key.
     pub(crate) fn is_clustered(&self) -> bool {
         !self.memberlist.join_members.is_empty()
             || (self.memberlist != skald_cluster::MemberlistConfig::default()
                 && !crate::node::is_all(&self.target))
     }
 
-    /// Sets keys that follow from others: paths lie below `common.path_prefix`, and a cluster keeps three copies.
-    pub(crate) fn fill_in(&mut self) {
+    /// Fills in defaults that depend on other keys: paths under `common.path_prefix`, the replication factor
+    /// (3 in a cluster), and S3 credentials from the endpoint URL.
+    pub(crate) fn derive_defaults(&mut self) {
         if self.common.replication_factor == 0 {
             self.common.replication_factor = if self.is_clustered() { 3 } else { 1 };
         }
@@ -274,7 +280,7 @@ impl Config {
         if cache.as_os_str().is_empty() {
             *cache = prefix.join("cache");
         }
-        secrets::take_credentials(&mut self.common.storage.s3);
+        secrets::extract_credentials(&mut self.common.storage.s3);
         let tables = &mut self.common.storage.filesystem.chunks_directory;
         if tables.as_os_str().is_empty() {
             *tables = prefix.join("tables");
@@ -282,7 +288,7 @@ impl Config {
     }
 
     fn validate(&self) -> Result<(), Error> {
-        let fail = |text: String| Err(Error(text));
+        let fail = |message: String| Err(Error(message));
         if let Err(e) = skald_model::TenantId::new(&self.no_auth_tenant) {
             return fail(format!("no_auth_tenant: {e}"));
         }
@@ -292,18 +298,18 @@ impl Config {
         let prefix = &self.server.http_path_prefix;
         if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.ends_with('/')) {
             return fail(format!(
-                "server.http_path_prefix is {prefix:?}; it begins with / and does not end with it"
+                "invalid server.http_path_prefix {prefix:?}: must start with / and must not end with /"
             ));
         }
         if self.ingester.flush_interval.is_zero() {
-            return fail("ingester.flush_interval is 0; it must be longer".into());
+            return fail("ingester.flush_interval must be greater than 0".into());
         }
         if self.ingester.memory_budget < 1 << 20 {
-            return fail("ingester.memory_budget is below 1MB".into());
+            return fail("ingester.memory_budget must be at least 1MB".into());
         }
         if !(0.0..=1.0).contains(&self.tracing.sample_ratio) {
             return fail(format!(
-                "tracing.sample_ratio is {}; it lies between 0 and 1",
+                "invalid tracing.sample_ratio: expected a value between 0 and 1, got {}",
                 self.tracing.sample_ratio
             ));
         }
@@ -319,36 +325,36 @@ impl Config {
         self.compactor.compaction.validate().map_err(Error)?;
         if let Some(archive) = self.compactor.archive() {
             archive.validate("compactor.archive").map_err(Error)?;
-            let (place, tables) = (archive.place(), self.common.storage.place());
-            let within = |a: &str, b: &str| {
+            let (archive_location, tables) = (archive.location(), self.common.storage.location());
+            let is_within = |a: &str, b: &str| {
                 a.strip_prefix(b).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             };
-            if within(&place, &tables) || within(&tables, &place) {
+            if is_within(&archive_location, &tables) || is_within(&tables, &archive_location) {
                 return Err(Error(format!(
-                    "compactor.archive is {place}, and the tables lie in {tables} (common.storage); an archive needs another \
-                     place"
+                    "compactor.archive ({archive_location}) must not overlap common.storage ({tables})"
                 )));
             }
         }
-        let (delay, abandon) =
+        let (delay, abandon_after) =
             (self.compactor.compaction.retention_delete_delay, self.ingester.flush_abandon_after);
-        if abandon * 4 > delay {
+        if abandon_after * 4 > delay {
             return Err(Error(format!(
-                "compactor.retention_delete_delay is {delay:?}; it must be at least four times \
-                 ingester.flush_abandon_after ({abandon:?}), because a flush may commit a file for that long"
+                "compactor.retention_delete_delay ({delay:?}) must be at least 4 * ingester.flush_abandon_after \
+                 ({abandon_after:?}), because a flush may take that long to commit a file"
             )));
         }
-        let commit = self.table.commit_timeout;
-        if (abandon + commit * 2) * 2 > delay {
+        let commit_timeout = self.table.commit_timeout;
+        if (abandon_after + commit_timeout * 2) * 2 > delay {
             return Err(Error(format!(
-                "compactor.retention_delete_delay is {delay:?}; it must be at least twice \
-                 ingester.flush_abandon_after ({abandon:?}) and four times table.commit_timeout ({commit:?}) together"
+                "compactor.retention_delete_delay ({delay:?}) must be at least 2 * ingester.flush_abandon_after \
+                 ({abandon_after:?}) + 4 * table.commit_timeout ({commit_timeout:?})"
             )));
         }
         Ok(())
     }
 
-    /// Checks the settings of TLS without looking at files, so that a configuration can be checked on another machine.
+    /// Validates the TLS settings without reading files, so that a configuration can be checked on another
+    /// machine.
     fn validate_tls(&self) -> Result<(), TlsError> {
         self.server.http_tls_config.validate(HTTP_TLS)?;
         self.server.grpc_tls_config.validate(GRPC_TLS)?;
@@ -357,21 +363,21 @@ impl Config {
     }
 }
 
-/// Returns the configuration as a tree, which shows all keys.
-fn as_tree(config: &Config) -> Value {
-    serde_json::to_value(config).expect("a configuration is plain data")
+/// Serializes the configuration to a JSON tree that contains every key.
+fn to_tree(config: &Config) -> Value {
+    serde_json::to_value(config).expect("configuration serializes to JSON")
 }
 
-fn yaml_of(tree: &Value) -> String {
-    serde_yaml_ng::to_string(tree).expect("a tree of JSON is YAML")
+fn tree_to_yaml(tree: &Value) -> String {
+    serde_yaml_ng::to_string(tree).expect("JSON serializes to YAML")
 }
 
-fn pairs_of(tree: &Value, parent: &str, out: &mut Vec<String>) {
+fn collect_pairs(tree: &Value, parent: &str, out: &mut Vec<String>) {
     match tree {
         Value::Object(map) => {
             for (key, value) in map {
                 let path = if parent.is_empty() { key.clone() } else { format!("{parent}.{key}") };
-                pairs_of(value, &path, out);
+                collect_pairs(value, &path, out);
             }
         }
         Value::String(text) => out.push(format!("{parent}={text}")),
@@ -402,6 +408,6 @@ fn first_existing(files: &[PathBuf]) -> Result<Option<PathBuf>, Error> {
     }
 }
 
-fn read(path: &Path) -> Result<String, Error> {
+fn read_file(path: &Path) -> Result<String, Error> {
     std::fs::read_to_string(path).map_err(|e| Error(format!("failed to read {}: {e}", path.display())))
 }

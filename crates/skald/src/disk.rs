@@ -1,4 +1,4 @@
-//! Metrics of the disk on which this process stores data.
+//! Disk usage metrics for the data directory.
 
 use std::path::PathBuf;
 
@@ -6,43 +6,44 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Registry};
 
-/// Registers `loki_storage_bytes_used` and `loki_storage_bytes_total` for the disk that has `directory`.
+/// Registers `loki_storage_bytes_used` and `loki_storage_bytes_total` for the file system that contains
+/// `directory`.
 ///
 /// # Errors
-/// Fails if metrics of these names are registered already.
+/// Fails if metrics with these names are already registered.
 pub(crate) fn register(registry: &Registry, directory: PathBuf) -> prometheus::Result<()> {
-    registry.register(Box::new(Disk {
+    registry.register(Box::new(DiskUsageCollector {
         directory,
-        used: IntGauge::new("loki_storage_bytes_used", "Bytes in use on the disk that has the data.")?,
-        total: IntGauge::new("loki_storage_bytes_total", "Bytes that this disk can hold.")?,
+        used: IntGauge::new("loki_storage_bytes_used", "Bytes used on the data disk.")?,
+        total: IntGauge::new("loki_storage_bytes_total", "Capacity of the data disk in bytes.")?,
     }))
 }
 
-struct Disk {
+struct DiskUsageCollector {
     directory: PathBuf,
     used: IntGauge,
     total: IntGauge,
 }
 
-impl Disk {
-    /// Reads the values anew. If the disk does not answer, they stay as they are.
-    fn read(&self) {
-        let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return };
-        let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(disk.f_frsize)).unwrap_or(i64::MAX);
-        let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+impl DiskUsageCollector {
+    /// Updates the gauges. They keep their previous values if `statvfs` fails.
+    fn refresh(&self) {
+        let Ok(stats) = rustix::fs::statvfs(&self.directory) else { return };
+        let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stats.f_frsize)).unwrap_or(i64::MAX);
+        let used = stats.f_blocks.saturating_sub(stats.f_bfree);
         self.used.set(bytes(used));
-        // What is reserved for root is never ours. Without it, a full disk gives a quotient of one, as `df` shows it.
-        self.total.set(bytes(used.saturating_add(disk.f_bavail)));
+        // Exclude the blocks reserved for root, so that used / total is 1 on a full disk, as in `df`.
+        self.total.set(bytes(used.saturating_add(stats.f_bavail)));
     }
 }
 
-impl Collector for Disk {
+impl Collector for DiskUsageCollector {
     fn desc(&self) -> Vec<&Desc> {
         [&self.used, &self.total].into_iter().flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        self.read();
+        self.refresh();
         [&self.used, &self.total].into_iter().flat_map(Collector::collect).collect()
     }
 }
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_never_fuller_than_full() {
+    fn used_bytes_do_not_exceed_total() {
         let registry = Registry::new();
         let directory = tempfile::tempdir().unwrap();
         register(&registry, directory.path().to_owned()).unwrap();

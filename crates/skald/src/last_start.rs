@@ -1,4 +1,7 @@
-//! Records where an ingester keeps its tables, so that a changed storage setting cannot hide them.
+//! Detects a changed storage location at startup.
+//!
+//! An ingester records where its tables are stored, so that a changed storage setting cannot silently hide
+//! them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,23 +16,24 @@ use skald_storage::table::Catalog;
 use crate::config::{Config, Storage};
 use crate::stores::{self, Access, TableVersion};
 
-/// The file in the directory of the write-ahead log.
-const FILE: &str = "last-start.json";
+/// Stored in the WAL directory.
+const FILE_NAME: &str = "last-start.json";
 
-const CONCURRENT_TABLES: usize = 16;
+const MAX_CONCURRENT_TABLES: usize = 16;
 
-/// The settings with which the ingester of a volume last started.
+/// The settings that the ingester on this volume last started with.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastStart {
     tables: Location,
-    /// The HTTP address, at which `skald backup` requests a flush.
+    /// The HTTP address, which `skald backup` uses to request a flush.
     pub(crate) address: SocketAddr,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Location {
-    /// Relative to `common.path_prefix` if it lies below that, so that the data directory can be moved or copied.
+    /// Relative to `common.path_prefix` if it is inside that directory, so that the data directory can be
+    /// moved or copied.
     Directory(PathBuf),
     Bucket(String),
 }
@@ -37,8 +41,11 @@ enum Location {
 impl Location {
     fn from_config(config: &Config) -> Self {
         let storage = &config.common.storage;
-        let Some(directory) = storage.directory() else { return Self::Bucket(stores::identity(storage)) };
-        let (directory, data) = (stores::absolute(&directory), stores::absolute(&config.common.path_prefix));
+        let Some(directory) = storage.directory() else {
+            return Self::Bucket(stores::canonical_location(storage));
+        };
+        let directory = stores::absolute_path(&directory);
+        let data = stores::absolute_path(&config.common.path_prefix);
         Self::Directory(directory.strip_prefix(data).unwrap_or(&directory).to_owned())
     }
 }
@@ -46,13 +53,13 @@ impl Location {
 impl LastStart {
     /// Returns `None` if the record is missing or corrupt.
     pub(crate) fn read(config: &Config) -> Option<Self> {
-        checksum::from_json(&std::fs::read(config.ingester.wal.dir.join(FILE)).ok()?, 0).ok()
+        checksum::from_json(&std::fs::read(config.ingester.wal.dir.join(FILE_NAME)).ok()?, 0).ok()
     }
 
-    /// Records this start. The process must hold the lock on the write-ahead log.
+    /// Records the current settings. The process must hold the WAL lock.
     pub(crate) fn record(config: &Config, address: SocketAddr) -> Result<()> {
-        let (start, path) =
-            (Self { tables: Location::from_config(config), address }, config.ingester.wal.dir.join(FILE));
+        let start = Self { tables: Location::from_config(config), address };
+        let path = config.ingester.wal.dir.join(FILE_NAME);
         if !config.ingester.wal.enabled || Self::read(config).as_ref() == Some(&start) {
             return Ok(());
         }
@@ -61,7 +68,8 @@ impl LastStart {
     }
 }
 
-/// Returns the directory in which the last start kept its tables, if the storage has changed since and the directory is not abandoned.
+/// Returns the table directory of the last start, if it still exists, the storage location has changed since,
+/// and `common.abandon_previous_storage` is not set.
 pub(crate) fn previous_directory(config: &Config) -> Option<Storage> {
     let location = LastStart::read(config)?.tables;
     let has_moved = location != Location::from_config(config) && !config.common.abandon_previous_storage;
@@ -70,7 +78,8 @@ pub(crate) fn previous_directory(config: &Config) -> Option<Storage> {
     (has_moved && directory.exists()).then(|| Storage::from_directory(directory))
 }
 
-/// Fails if the previous storage location has a table, or a version of one, that `catalog` lacks, or if the store was emptied.
+/// Fails if the previous storage location has a table or table version that is missing from `catalog`, or if
+/// the store was emptied.
 pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<()> {
     let common = &config.common;
     let flushed = || {
@@ -79,92 +88,108 @@ pub(crate) async fn check_storage(config: &Config, catalog: &Catalog) -> Result<
     };
     match LastStart::read(config).map(|start| start.tables) {
         _ if common.abandon_previous_storage => Ok(()),
-        Some(location) if location == Location::from_config(config) => require_any(config, catalog).await,
-        // The credentials of that bucket are gone, but the log knows what it has flushed there.
-        Some(Location::Bucket(bucket)) => require(config, catalog, &bucket, flushed()).await,
+        Some(location) if location == Location::from_config(config) => {
+            ensure_not_emptied(config, catalog).await
+        }
+        // The old bucket's credentials are no longer available, but the WAL records which versions were
+        // flushed to it.
+        Some(Location::Bucket(bucket)) => ensure_tables_present(config, catalog, &bucket, flushed()).await,
         Some(Location::Directory(directory)) => {
             let previous = Storage::from_directory(common.path_prefix.join(directory));
-            require_all(config, catalog, &previous).await?;
-            require_rules(config, catalog, &previous).await
+            ensure_tables_copied(config, catalog, &previous).await?;
+            ensure_rules_copied(config, catalog, &previous).await
         }
-        // Without a record, the likely locations are searched.
+        // There is no record, so search the likely locations.
         None => {
-            require_all(config, catalog, &Storage::from_directory(common.path_prefix.join("tables"))).await?;
+            ensure_tables_copied(
+                config,
+                catalog,
+                &Storage::from_directory(common.path_prefix.join("tables")),
+            )
+            .await?;
             if !catalog.tenants().await?.is_empty() {
                 return Ok(());
             }
             if let Some(storage) = &common.loki_storage {
-                let hint = "with a configuration of Loki's, tables have a location of their own unless common.storage.prefix is set (it may be empty)";
-                require_all(config, catalog, storage).await.context(hint)?;
+                let hint = "with a Loki configuration, tables are stored apart from Loki's data unless common.storage.prefix is set (it may be empty)";
+                ensure_tables_copied(config, catalog, storage).await.context(hint)?;
             }
-            require(config, catalog, "the previous location", flushed()).await
+            ensure_tables_present(config, catalog, "the previous location", flushed()).await
         }
     }
 }
 
-/// Compares the tables with the versions that the write-ahead log has seen.
+/// Reports tables whose version is older than the last flushed version recorded in the WAL.
 pub(crate) async fn report_lost_commits(config: &Config, catalog: &Catalog) {
-    // A table that cannot be read is reported when it is used.
+    // Ignore errors here: an unreadable table is reported when it is used.
     let compare = |(tenant, version)| async move { drop(catalog.expect_version(&tenant, version).await) };
     stream::iter(flushed_versions(&config.ingester.wal.dir))
-        .for_each_concurrent(CONCURRENT_TABLES, compare)
+        .for_each_concurrent(MAX_CONCURRENT_TABLES, compare)
         .await;
 }
 
-/// Fails if the store has no table at all although this ingester has flushed to it.
-async fn require_any(config: &Config, catalog: &Catalog) -> Result<()> {
+/// Fails if the store has no tables although this ingester has flushed to it.
+async fn ensure_not_emptied(config: &Config, catalog: &Catalog) -> Result<()> {
     if !flushed_versions(&config.ingester.wal.dir).is_empty() && catalog.tenants().await?.is_empty() {
         bail!(
             "{} is empty, but this ingester has flushed entries there. Mount it, or run `skald restore`. To start without that \
              data, set common.abandon_previous_storage=true",
-            config.common.storage.place()
+            config.common.storage.location()
         );
     }
     Ok(())
 }
 
-async fn require_rules(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
-    let has_own_store = config.ruler_storage.files().is_some() || config.ruler_storage.bucket().is_some();
+async fn ensure_rules_copied(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
+    let has_own_store =
+        config.ruler_storage.local_directory().is_some() || config.ruler_storage.bucket().is_some();
     if let Ok(tables) = stores::open(config, previous, Access::Read).await
         && !has_own_store
         && let Some(path) = crate::backup::find_missing_rule(&tables, catalog).await?
     {
-        return Err(storage_changed(config, &previous.place(), &format!("the rule group {path}")));
+        return Err(storage_changed_error(config, &previous.location(), &format!("the rule group {path}")));
     }
     Ok(())
 }
 
-async fn require_all(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
-    if stores::identity(previous) == stores::identity(&config.common.storage) {
+async fn ensure_tables_copied(config: &Config, catalog: &Catalog, previous: &Storage) -> Result<()> {
+    if stores::canonical_location(previous) == stores::canonical_location(&config.common.storage) {
         return Ok(());
     }
-    let tables = async { stores::tables(&stores::open(config, previous, Access::Read).await?).await };
+    let tables = async { stores::list_tables(&stores::open(config, previous, Access::Read).await?).await };
     let tables = Box::pin(tables)
         .await
         .inspect_err(|error| tracing::debug!(%error, "found no tables at a previous location"));
-    require(config, catalog, &previous.place(), tables.unwrap_or_default()).await
+    ensure_tables_present(config, catalog, &previous.location(), tables.unwrap_or_default()).await
 }
 
-async fn require(
+/// Fails unless `catalog` contains each of `tables`, at the same or a later version.
+async fn ensure_tables_present(
     config: &Config,
     catalog: &Catalog,
     previous: &str,
     tables: Vec<TableVersion>,
 ) -> Result<()> {
     for table in tables {
-        if !TableVersion::read(catalog, &table.tenant).await?.is_some_and(|current| current.continues(&table))
+        if !TableVersion::read(catalog, &table.tenant)
+            .await?
+            .is_some_and(|current| current.is_same_or_newer(&table))
         {
-            return Err(storage_changed(config, previous, &format!("data of tenant {}", table.tenant)));
+            return Err(storage_changed_error(
+                config,
+                previous,
+                &format!("data for tenant {}", table.tenant),
+            ));
         }
     }
     Ok(())
 }
 
-fn storage_changed(config: &Config, previous: &str, missing: &str) -> anyhow::Error {
+fn storage_changed_error(config: &Config, previous: &str, missing: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "the storage location has changed to {}, but {previous} holds {missing} that is not there. Point common.storage at it again, or \
+        "the storage location has changed to {}, which is missing {missing} from {previous}. Point common.storage at the old location, or \
          copy the data: `skald restore --from OLD` with the new settings, or `skald backup --to NEW` with the old ones. To start \
          without that data, set common.abandon_previous_storage=true",
-        config.common.storage.place()
+        config.common.storage.location()
     )
 }

@@ -1,14 +1,14 @@
-//! The skald binary: the command line, the configuration, and the composition of roles.
+//! The `skald` binary: command-line interface, configuration loading, and wiring of roles.
 
-#![expect(clippy::print_stdout, reason = "commands answer on standard output")]
+#![expect(clippy::print_stdout, reason = "commands write their results to standard output")]
 
 mod backup;
 mod build_info;
 mod cli;
 mod config;
 mod demo;
-mod descriptors;
 mod disk;
+mod fd_limit;
 mod health;
 mod inspect;
 mod last_start;
@@ -25,34 +25,34 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 
 use cli::{AuthCommand, BlockCommand, Cli, Command, ConfigCommand, RetentionCommand, ServeArgs};
-use config::{Config, LoadedConfig, Losses, Sources};
+use config::{Config, IgnoredSummary, LoadedConfig, Sources};
 
-/// mimalloc is quicker than the system's allocator when many threads work, and gives freed memory back sooner.
+/// mimalloc is faster than the system allocator under concurrency, and returns freed memory to the OS sooner.
 #[global_allocator]
 static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 
 fn main() -> ExitCode {
-    skald_allocator::give_memory_back_soon();
-    let cli = Cli::parse_from(cli::normalise(std::env::args()));
+    skald_allocator::configure();
+    let cli = Cli::parse_from(cli::normalize_args(std::env::args()));
     if let Command::Client(command) = &cli.command {
         return skald_client::run(command);
     }
-    let outcome = match cli.command {
+    let result = match cli.command {
         Command::Collect { arguments } => {
-            let variable = |name: &str| {
-                config::environment().into_iter().find(|(known, _)| known == name).map(|(_, value)| value)
+            let env_var = |name: &str| {
+                config::environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
             };
-            return skald_collector::run(arguments, variable);
+            return skald_collector::run(arguments, env_var);
         }
         Command::Rules(command) => rules::run(*command),
         command => run(command).map(|()| ExitCode::SUCCESS),
     };
-    match outcome {
+    match result {
         Ok(code) => code,
         Err(error) => {
-            #[expect(clippy::print_stderr, reason = "the log may not run yet, and people read this")]
+            #[expect(clippy::print_stderr, reason = "logging may not be initialized yet")]
             {
-                eprintln!("error: {}", skald_runtime::with_causes(error.as_ref()));
+                eprintln!("error: {}", skald_runtime::format_error_chain(error.as_ref()));
             }
             ExitCode::FAILURE
         }
@@ -66,11 +66,11 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Config(ConfigCommand::Check { file, expand_env }) => {
             let environment = config::environment();
             let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-            println!("{}", verdict(&Config::load(&sources)?));
+            println!("{}", validation_report(&Config::load(&sources)?));
             Ok(())
         }
         Command::Config(ConfigCommand::Show(args)) => {
-            print!("{}", load(&args)?.config.to_yaml());
+            print!("{}", load_config(&args)?.config.to_yaml());
             Ok(())
         }
         Command::Block(BlockCommand::Inspect { file }) => {
@@ -78,21 +78,24 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Retention(RetentionCommand::Plan { tenants, args }) => {
-            print!("{}", runtime()?.block_on(retention::describe(load(&args)?.config, &tenants))?);
+            print!(
+                "{}",
+                build_runtime()?.block_on(retention::describe(load_config(&args)?.config, &tenants))?
+            );
             Ok(())
         }
-        Command::Table(command) => runtime()?.block_on(table::run(command)),
-        Command::Backup(args) => runtime()?.block_on(backup::backup(&args)),
-        Command::Restore(args) => runtime()?.block_on(backup::restore(&args)),
-        Command::Auth(AuthCommand::Hash { token }) => hash(token),
+        Command::Table(command) => build_runtime()?.block_on(table::run(command)),
+        Command::Backup(args) => build_runtime()?.block_on(backup::backup(&args)),
+        Command::Restore(args) => build_runtime()?.block_on(backup::restore(&args)),
+        Command::Auth(AuthCommand::Hash { token }) => print_secret_hash(token),
         Command::Health { url, tls } => health::check(&url, &tls),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "skald", &mut script);
             match std::io::stdout().write_all(&script) {
-                // The reader wants no more, as `head` does.
+                // The reader closed the pipe early, as `head` does.
                 Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-                written => Ok(written?),
+                result => Ok(result?),
             }
         }
         Command::Man { directory } => {
@@ -103,36 +106,37 @@ fn run(command: Command) -> anyhow::Result<()> {
             write().with_context(|| format!("failed to write to {}", directory.display()))
         }
         Command::Version => {
-            println!("{}", build_info::line());
+            println!("{}", build_info::version_line());
             Ok(())
         }
-        // These commands have exit codes of their own; see above.
+        // `main` dispatches these commands, because they have their own exit codes.
         Command::Client(_) | Command::Collect { .. } | Command::Rules(_) => Ok(()),
     }
 }
 
-/// Prints the hash of the secret on the first line of standard input.
-fn hash(token: bool) -> anyhow::Result<()> {
+/// Reads a password or token from the first line of standard input and prints its hash.
+fn print_secret_hash(is_token: bool) -> anyhow::Result<()> {
     let mut secret = String::new();
     std::io::stdin().read_line(&mut secret).map_err(|e| anyhow::anyhow!("failed to read the secret: {e}"))?;
     let secret = secret.trim_end_matches(['\r', '\n']);
-    let (name, hash) = match token {
-        true => ("sha256", skald_api::auth::hash_token(secret)),
-        false => ("password", skald_api::auth::hash_password(secret)),
+    let (name, hash) = if is_token {
+        ("sha256", skald_api::auth::hash_token(secret))
+    } else {
+        ("password", skald_api::auth::hash_password(secret))
     };
     println!("{name}: \"{}\"", hash.map_err(anyhow::Error::msg)?);
     Ok(())
 }
 
-pub(crate) fn load(args: &ServeArgs) -> anyhow::Result<LoadedConfig> {
+pub(crate) fn load_config(args: &ServeArgs) -> anyhow::Result<LoadedConfig> {
     let sources = args.sources().map_err(anyhow::Error::msg)?;
     Ok(Config::load(&sources)?)
 }
 
-/// Says that a configuration is valid, and which keys have no effect.
-fn verdict(loaded: &LoadedConfig) -> String {
+/// Formats the report for a valid configuration, which lists the keys that have no effect.
+fn validation_report(loaded: &LoadedConfig) -> String {
     let mut lines = vec!["the configuration is valid".to_owned()];
-    lines.extend(Losses::of(&loaded.unused).lines());
+    lines.extend(IgnoredSummary::new(&loaded.ignored).lines());
     lines.join("\n")
 }
 
@@ -141,30 +145,30 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
         println!("{}", node::target_names().join("\n"));
         return Ok(());
     }
-    let loaded = load(args)?;
+    let loaded = load_config(args)?;
     if args.verify_config {
         node::verify(&loaded.config)?;
-        println!("{}", verdict(&loaded));
+        println!("{}", validation_report(&loaded));
         return Ok(());
     }
     if args.print_config {
-        #[expect(clippy::print_stderr, reason = "that is where it was asked for")]
+        #[expect(clippy::print_stderr, reason = "requested by --print-config-stderr")]
         {
             eprint!("{}", loaded.config.to_yaml());
         }
     }
-    descriptors::raise_limit();
-    let runtime = runtime()?;
-    let outcome = runtime.block_on(node::run(loaded));
-    // Work on blocking threads can take long, and nobody waits for its result any more.
+    fd_limit::raise_limit();
+    let runtime = build_runtime()?;
+    let result = runtime.block_on(node::run(loaded));
+    // Do not wait for blocking tasks: they can run for a long time, and their results are no longer needed.
     runtime.shutdown_background();
-    outcome
+    result
 }
 
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+fn build_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("skald")
         .build()
-        .map_err(|e| anyhow::anyhow!("failed to start threads: {e}"))
+        .map_err(|e| anyhow::anyhow!("failed to start async runtime: {e}"))
 }

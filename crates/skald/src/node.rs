@@ -1,17 +1,17 @@
-//! The life of a process: it listens, starts its roles, serves, and stops in order.
+//! Process lifecycle: bind the listeners, start the roles, serve, and shut down gracefully.
 //!
-//! In one process the roles call each other's traits directly, without a socket. In a cluster they call the same traits
-//! across processes.
+//! Roles call each other through traits. Within a process these are direct calls; across processes they use
+//! gRPC.
 
-mod alone;
 mod bootstrap;
 mod cluster;
-mod foundation;
+mod context;
 mod lifecycle;
 mod process;
 mod roles;
+mod routes;
 mod safeguards;
-mod surface;
+mod standalone;
 mod target;
 
 use std::net::SocketAddr;
@@ -26,8 +26,8 @@ use prometheus::Registry;
 use skald_api::auth::Auth;
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
-use skald_runtime::http::{ConnectionLimits, OpenPort, Server, ServerMetrics};
-use skald_runtime::patience::Patience;
+use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetrics};
+use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::telemetry::{LogConfig, LogLevel, Telemetry};
 use skald_runtime::tls::{ClientTls, ServerTls};
 use skald_runtime::{CancellationToken, Tasks};
@@ -37,52 +37,53 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tower::ServiceExt as _;
 
-use crate::config::{self, Config, LoadedConfig, Losses};
+use crate::config::{self, Config, IgnoredSummary, LoadedConfig};
 use crate::last_start::LastStart;
-use crate::{build_info, descriptors};
-use cluster::Cluster;
-use foundation::Foundation;
-use lifecycle::Departure;
-use process::{Phase, Process};
+use crate::{build_info, fd_limit};
+use cluster::{Cluster, NetworkOptions};
+use context::NodeContext;
+use lifecycle::ShutdownHandler;
+use process::{Phase, ProcessStatus};
 use roles::Roles;
 use target::{Role, Targets};
 pub(crate) use target::{is_all, names as target_names, roles as target_roles};
 
-/// The longest time for sending the last traces.
-const TRACES_DEADLINE: Duration = Duration::from_secs(5);
-/// The longest time for the end of background tasks.
-const TASKS_DEADLINE: Duration = Duration::from_secs(5);
-/// The part of the time for a shutdown that is kept for what comes after the open requests: one of so many.
-const KEPT_FOR_THE_END: u32 = 6;
+/// Timeout for exporting the remaining traces at shutdown.
+const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for background tasks to stop.
+const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// One sixth of `server.graceful_shutdown_timeout` is reserved for the steps that follow the draining of
+/// requests.
+const POST_DRAIN_DIVISOR: u32 = 6;
 
-/// Most requests at a time on one connection with HTTP/2.
-const HTTP_STREAMS_MAX: u32 = 250;
-/// The time in which a refusal must have reached its client.
-const LATE_REFUSAL: Duration = Duration::from_secs(5);
-/// The paths that are answered even if there are too many connections.
-const VITAL_PATHS: [&str; 4] = ["/ready", "/metrics", "/flush", "/ingester/shutdown"];
+/// Maximum number of concurrent HTTP/2 streams per connection.
+const MAX_HTTP_STREAMS: u32 = 250;
+/// Extra time for a rejection to reach a slow client before its connection is closed.
+const REJECTION_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Paths that are served even when the connection limit is reached.
+const PRIORITY_PATHS: [&str; 4] = ["/ready", "/metrics", "/flush", "/ingester/shutdown"];
 
-/// Runs the server until a signal ends it.
+/// Runs the server until a signal or a shutdown request stops it.
 ///
 /// # Errors
-/// Fails if the server cannot start. Nothing stored has changed then.
+/// Fails if the server cannot start.
 pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
-    let started = Instant::now();
+    let start_time = Instant::now();
     let mut signals = Signals::new().context("failed to listen for signals")?;
     let registry = Registry::new();
     let log =
         LogConfig { level: loaded.config.server.log_level.clone(), format: loaded.config.server.log_format };
     let telemetry = Telemetry::start(&log, &loaded.config.tracing, &registry)?;
     skald_runtime::metrics::register(&registry, &build_info::INFO)?;
-    announce(&loaded);
-    let process = Arc::new(Process::new(&loaded.config, telemetry.level()));
+    log_startup(&loaded);
+    let process = Arc::new(ProcessStatus::new(&loaded.config, telemetry.level()));
 
     let terminate = Arc::new(Notify::new());
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
-    let outcome = tokio::select! {
-        begun = Box::pin(node.start_roles(loaded.config, registry, terminate.clone())) => match begun {
+    let result = tokio::select! {
+        startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone())) => match startup {
             Ok(()) => {
-                tracing::info!(after = ?started.elapsed(), "ready");
+                tracing::info!(after = ?start_time.elapsed(), "ready");
                 tokio::select! {
                     name = signals.next() => Ok(name),
                     () = terminate.notified() => Ok("a request"),
@@ -90,33 +91,36 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
             }
             Err(error) => Err(error),
         },
-        // The start may be dropped at any point.
+        // Startup is cancellation safe.
         name = signals.next() => Ok(name),
     };
-    if let Ok(signal) = &outcome {
-        tracing::info!(signal, "shutting down; a second signal ends the process at once");
-        #[expect(clippy::disallowed_methods, reason = "it waits for a signal as long as the process lives")]
+    if let Ok(signal) = &result {
+        tracing::info!(signal, "shutting down; send a second signal to exit immediately");
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the signal listener must live as long as the process"
+        )]
         tokio::spawn(async move {
             let signal = signals.next().await;
-            tracing::error!(signal, "ended before the shutdown was complete");
+            tracing::error!(signal, "exiting before graceful shutdown completed");
             std::process::exit(1);
         });
     }
     node.stop().await;
     tracing::info!("stopped");
-    telemetry.shutdown(TRACES_DEADLINE).await;
-    outcome.map(drop)
+    telemetry.shutdown(TRACE_FLUSH_TIMEOUT).await;
+    result.map(drop)
 }
 
-/// Checks what the start would refuse, without touching the data or the network: roles, users, limits of tenants, and
-/// certificates.
+/// Validates the roles, users, tenant overrides and certificates, without accessing stored data or the
+/// network.
 ///
 /// # Errors
-/// Fails as the start would, and also on a tenant's invalid limits, which the start only logs.
+/// Fails with the same errors as startup, and also on invalid tenant overrides, which startup only logs.
 pub(crate) fn verify(config: &Config) -> Result<()> {
     let targets = Targets::parse(&config.target)?;
     if !config.is_clustered() {
-        targets.check_alone(&config.target)?;
+        targets.check_standalone(&config.target)?;
     }
     config::Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())
         .and_then(|overrides| overrides.verify())
@@ -129,26 +133,28 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Runs a server without a log as long as `work` takes, which gets its address. Returns the outcome of the work.
+/// Starts a server without logging, calls `work` with its HTTP address, stops the server, and returns the
+/// result of `work`.
 ///
 /// # Errors
 /// Fails if the server cannot start.
-pub(crate) async fn run_for<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(SocketAddr) -> T) -> Result<T> {
+pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(SocketAddr) -> T) -> Result<T> {
     let registry = Registry::new();
-    let process = Arc::new(Process::new(&loaded.config, LogLevel::new(&loaded.config.server.log_level)?));
+    let process =
+        Arc::new(ProcessStatus::new(&loaded.config, LogLevel::new(&loaded.config.server.log_level)?));
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
     let address = node.address;
-    let outcome = match Box::pin(node.start_roles(loaded.config, registry, Arc::default())).await {
+    let result = match Box::pin(node.start_roles(loaded.config, registry, Arc::default())).await {
         Ok(()) => Ok(work(address).await),
         Err(error) => Err(error),
     };
     node.stop().await;
-    outcome
+    result
 }
 
-/// Logs once how this process is built and configured.
-fn announce(loaded: &LoadedConfig) {
-    let LoadedConfig { config, unused, file, memory_limit } = loaded;
+/// Logs the build information, the configuration, and warnings about it.
+fn log_startup(loaded: &LoadedConfig) {
+    let LoadedConfig { config, ignored, file, memory_limit } = loaded;
     tracing::info!(
         version = build_info::VERSION,
         revision = build_info::INFO.revision,
@@ -157,19 +163,19 @@ fn announce(loaded: &LoadedConfig) {
         pid = std::process::id(),
         "starting skald"
     );
-    tracing::info!(changed = config.diff_to_line(), "configuration, where it differs from the defaults");
-    let losses = Losses::of(unused);
-    if !losses.nothing.is_empty() {
-        tracing::info!(keys = losses.nothing, "Skald does not need these settings of Loki");
+    tracing::info!(changed = config.diff_to_line(), "non-default configuration");
+    let summary = IgnoredSummary::new(ignored);
+    if !summary.unneeded.is_empty() {
+        tracing::info!(keys = summary.unneeded, "ignoring Loki settings that Skald does not need");
     }
-    if !losses.speed.is_empty() {
+    if !summary.tuning.is_empty() {
         tracing::warn!(
-            keys = losses.speed,
-            "these settings of Loki's speed have no effect; Skald has its own (docs/configuration.md)"
+            keys = summary.tuning,
+            "ignoring Loki performance settings; Skald has its own (docs/configuration.md)"
         );
     }
-    for (key, missing) in losses.features {
-        tracing::warn!(key, missing, "this setting of Loki asks for something that it does not get");
+    for (key, reason) in summary.unsupported {
+        tracing::warn!(key, reason, "ignoring unsupported Loki setting");
     }
     let budgets_bytes = config.peak_memory_bytes();
     if let Some(limit_bytes) = memory_limit.filter(|limit| *limit < budgets_bytes) {
@@ -180,62 +186,63 @@ fn announce(loaded: &LoadedConfig) {
         );
     }
     let limits = &config.limits_config.0;
-    let expires =
+    let has_retention =
         limits.retention_period > 0 || limits.retention_bytes > 0 || !limits.retention_stream.is_empty();
-    if expires && !config.compactor.removal.retention_enabled {
-        tracing::warn!("nothing expires, whatever limits_config says: compactor.retention_enabled is off");
+    if has_retention && !config.compactor.removal.retention_enabled {
+        tracing::warn!("ignoring retention limits because compactor.retention_enabled is false");
     }
     if config.common.replication_factor > 1 && !config.is_clustered() {
         tracing::warn!(
             replication_factor = config.common.replication_factor,
-            "one process keeps one copy, whatever common.replication_factor says"
+            "ignoring common.replication_factor because a standalone process stores a single replica"
         );
     }
 }
 
-/// A process that listens, and its roles once they run.
+/// The listeners of this process, and its roles once they have started.
 struct Node {
-    process: Arc<Process>,
+    process: Arc<ProcessStatus>,
     metrics: ServerMetrics,
     tasks: Tasks,
-    /// The address that HTTP listens on.
+    /// The HTTP listen address.
     address: SocketAddr,
     http: ServerTask,
-    /// The clients that have to take answers.
-    answer_clients: Patience,
-    /// The server for gRPC, until the roles have started.
+    /// Tracks clients that read responses slowly, so that they can be evicted.
+    slow_readers: SlowClients,
+    /// The bound gRPC listener. It is taken and served once the roles have started.
     grpc: Option<Server>,
-    /// The routes of the roles, once these have started. Until then every request learns that the process is not ready.
+    /// Set once the roles have started. Until then, every request gets a 503 response.
     router: Arc<OnceLock<Router>>,
-    started: Option<StartedParts>,
-    /// The longest time for open requests.
-    drain: Duration,
-    /// The longest time for the whole shutdown, once the process has left the cluster.
-    end: Duration,
+    running: Option<RunningState>,
+    /// Timeout for draining in-flight requests.
+    drain_timeout: Duration,
+    /// Timeout for the rest of the shutdown after the process has left the cluster.
+    shutdown_timeout: Duration,
 }
 
-/// The parts of a process that exist once its roles have started.
-struct StartedParts {
-    /// `None` in a process that is alone.
+/// State that exists only after the roles have started.
+struct RunningState {
+    /// `None` in standalone mode.
     cluster: Option<Arc<Cluster>>,
     roles: Roles,
     grpc: Option<ServerTask>,
-    departure: Arc<Departure>,
+    shutdown_handler: Arc<ShutdownHandler>,
 }
 
-/// A server at work, and the task that owns its connections.
+/// A running server and the task that owns its connections.
 struct ServerTask {
-    stop: CancellationToken,
-    done: JoinHandle<bool>,
+    token: CancellationToken,
+    handle: JoinHandle<bool>,
 }
 
 impl Node {
-    /// Takes the ports before anything on disk is touched, and answers that the process is starting.
-    async fn listen(config: &Config, registry: &Registry, process: Arc<Process>) -> Result<Self> {
+    /// Binds the ports before anything on disk is modified, and starts serving "not ready" responses.
+    async fn listen(config: &Config, registry: &Registry, process: Arc<ProcessStatus>) -> Result<Self> {
         let server = &config.server;
         let targets = Targets::parse(&config.target)?;
         let tasks = Tasks::new();
-        tasks.spawn_every("allocator", skald_allocator::SWEEP_EVERY, || async { skald_allocator::sweep() });
+        tasks
+            .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
         let load_tls = |section, config| -> Result<Option<ServerTls>> {
             let tls = ServerTls::load(section, config, &server.tls_policy())?;
             if let Some(tls) = &tls {
@@ -262,40 +269,51 @@ impl Node {
         let router = Arc::new(OnceLock::new());
         let gate = Router::new()
             .fallback(dispatch)
-            .with_state(Gate { router: router.clone(), process: process.clone() });
-        let answer_clients = Patience::default();
+            .with_state(StartupGate { router: router.clone(), process: process.clone() });
+        let slow_readers = SlowClients::default();
         let limits = ConnectionLimits {
-            connections: connections_max(server.http_listen_conn_limit, 2),
-            first_byte: server.http_server_read_timeout,
-            head: server.http_server_idle_timeout,
-            streams: HTTP_STREAMS_MAX,
-            open_port: Some(OpenPort {
-                // The handler of a request refuses a late body first, and says why.
-                stall: server.http_server_read_timeout + LATE_REFUSAL,
-                answer_bytes_max: server.answer_bytes_max,
-                answer_clients: answer_clients.clone(),
-                head_bytes_max: server.head_bytes_max,
-                vital: &VITAL_PATHS,
-                settings: [
+            max_connections: max_connections(server.http_listen_conn_limit, 2),
+            first_byte_timeout: server.http_server_read_timeout,
+            idle_timeout: server.http_server_idle_timeout,
+            max_concurrent_streams: MAX_HTTP_STREAMS,
+            public_port: Some(PublicPortLimits {
+                // The request handler times out a slow body first, so that the client gets an error message.
+                max_lag: server.http_server_read_timeout + REJECTION_GRACE_PERIOD,
+                max_response_bytes: server.max_response_bytes,
+                slow_readers: slow_readers.clone(),
+                max_inflight_header_bytes: server.max_inflight_header_bytes,
+                priority_paths: &PRIORITY_PATHS,
+                setting_names: [
                     "server.http_listen_conn_limit",
-                    "server.answer_bytes_max",
-                    "server.head_bytes_max",
+                    "server.max_response_bytes",
+                    "server.max_inflight_header_bytes",
                 ],
             }),
             ..ConnectionLimits::default()
         };
-        let mut end = server.graceful_shutdown_timeout;
-        let drain = end - end / KEPT_FOR_THE_END;
-        if targets.has(Role::Ingester) && config.ingester.flushes_at_end() {
-            end += roles::ingester::STOP_DEADLINE;
+        let mut shutdown_timeout = server.graceful_shutdown_timeout;
+        let drain_timeout = shutdown_timeout - shutdown_timeout / POST_DRAIN_DIVISOR;
+        if targets.has(Role::Ingester) && config.ingester.should_flush_on_shutdown() {
+            shutdown_timeout += roles::ingester::STOP_TIMEOUT;
         }
         let address = http.address();
-        let http = serve(http, gate, limits, &metrics, drain);
-        let started = None;
-        Ok(Self { process, metrics, tasks, address, http, answer_clients, grpc, router, started, drain, end })
+        let http = serve(http, gate, limits, &metrics, drain_timeout);
+        Ok(Self {
+            process,
+            metrics,
+            tasks,
+            address,
+            http,
+            slow_readers,
+            grpc,
+            router,
+            running: None,
+            drain_timeout,
+            shutdown_timeout,
+        })
     }
 
-    /// Starts the roles, which replays the write-ahead log, and opens the gate.
+    /// Starts the roles, which includes WAL replay, and then routes requests to them.
     async fn start_roles(
         &mut self,
         config: Config,
@@ -312,63 +330,64 @@ impl Node {
             tls.watch(&self.tasks, config.server.tls_reload_period);
         }
 
-        let (http_port, tasks) = (self.address.port(), self.tasks.clone());
-        let memory = QueryMemory::with_clients(&config.querier.query_memory(), self.answer_clients.clone());
-        let foundation =
-            Foundation::lay(&config, &self.process, (http_port, client_tls), limits, memory, registry, tasks)
-                .await?;
-        let roles = Roles::start(&config, &foundation).await?;
-        foundation.publish(roles.offers.services.clone());
+        let network = NetworkOptions { http_port: self.address.port(), client_tls };
+        let tasks = self.tasks.clone();
+        let memory =
+            QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
+        let context =
+            NodeContext::new(&config, &self.process, network, limits, memory, registry, tasks).await?;
+        let roles = Roles::start(&config, &context).await?;
+        context.publish(roles.handles.services.clone());
 
-        let (cluster, ingester) = (foundation.cluster.clone(), roles.offers.ingester.clone());
+        let (cluster, ingester) = (context.cluster.clone(), roles.handles.ingester.clone());
         if ingester.is_some() {
             LastStart::record(&config, self.address)?;
         }
-        safeguards::start(&config, &foundation, ingester.as_ref())?;
+        safeguards::start(&config, &context, ingester.as_ref())?;
         if let Some(ingester) = ingester.as_ref().filter(|_| cluster.is_some()) {
-            ingester.wait_to_take_pushes();
+            ingester.begin_joining();
         }
         self.process.set_running(cluster.clone(), ingester.clone());
-        let departure =
-            Arc::new(Departure::new(ingester.clone(), cluster.clone(), &config.ingester, terminate));
-        let router = surface::http(
+        let shutdown_handler =
+            Arc::new(ShutdownHandler::new(ingester.clone(), cluster.clone(), &config.ingester, terminate));
+        let router = routes::http_router(
             &config,
-            &foundation,
-            roles.offers.clone(),
+            &context,
+            roles.handles.clone(),
             self.process.clone(),
             self.address,
             auth,
-            departure.clone(),
+            shutdown_handler.clone(),
         )?;
         let grpc = self.grpc.take().map(|server| {
             let port = server.address().port();
-            let serving = self.serve_grpc(
+            let task = self.serve_grpc(
                 &config.server,
                 server,
-                roles.offers.services.clone(),
-                foundation.member_name(),
+                roles.handles.services.clone(),
+                context.member_name(),
             );
             if let Some(cluster) = cluster.clone() {
                 self.tasks.spawn("cluster-activate", move |token| cluster.activate(port, ingester, token));
             }
-            serving
+            task
         });
-        self.started = Some(StartedParts { cluster, roles, grpc, departure });
-        self.process.set(Phase::Running);
-        // Nobody else sets the router.
+        self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler });
+        self.process.set_phase(Phase::Running);
+        // This is the only writer, so `set` cannot fail.
         let _ = self.router.set(router);
         Ok(())
     }
 
     fn load_auth(&self, config: &Config) -> Result<Option<Arc<Auth>>> {
         let auth = Auth::load(&config.auth).context("auth.file")?;
-        let is_open =
-            !self.address.ip().is_loopback() && !config.server.http_tls_config.requires_certificates();
+        let is_exposed =
+            !self.address.ip().is_loopback() && !config.server.http_tls_config.requires_client_cert();
         match &auth {
             Some(auth) => auth.watch(&self.tasks),
-            None if is_open => tracing::warn!(
+            None if is_exposed => tracing::warn!(
                 address = %self.address,
-                "everybody who reaches this address may read and write; set auth.file, or put a proxy before it"
+                "authentication is disabled on a non-loopback address; set auth.file or use an authenticating proxy"
             ),
             None => {}
         }
@@ -382,61 +401,59 @@ impl Node {
         services: Services,
         name: &str,
     ) -> ServerTask {
-        let connections = ConnectionLimits {
-            connections: connections_max(config.grpc_listen_conn_limit, 4),
-            streams: config.grpc_server_max_concurrent_streams,
+        let limits = ConnectionLimits {
+            max_connections: max_connections(config.grpc_listen_conn_limit, 4),
+            max_concurrent_streams: config.grpc_server_max_concurrent_streams,
             ..ConnectionLimits::default()
         };
-        serve(server, surface::grpc(config, services, name), connections, &self.metrics, self.drain)
+        serve(server, routes::grpc_router(config, services, name), limits, &self.metrics, self.drain_timeout)
     }
 
-    /// Stops in the order in which work flows: the cluster learns that this process goes, no new requests come in, the open
-    /// ones are answered, what they wrote is brought to rest, and then everything else ends.
+    /// Shuts down gracefully, in the order of the data flow: leave the cluster, stop accepting requests,
+    /// drain in-flight requests, stop the roles so that they persist their data, and cancel background tasks.
     async fn stop(self) {
-        let Self { process, tasks, http, started, end, .. } = self;
-        process.set(Phase::Stopping);
-        if let Some(StartedParts { departure, .. }) = &started {
-            departure.at_end().await;
+        let Self { process, tasks, http, running, shutdown_timeout, .. } = self;
+        process.set_phase(Phase::Stopping);
+        if let Some(RunningState { shutdown_handler, .. }) = &running {
+            shutdown_handler.on_exit().await;
         }
-        exit_after(end);
-        http.stop.cancel();
-        if let Some(StartedParts { grpc, roles, .. }) = &started {
-            grpc.iter().for_each(|grpc| grpc.stop.cancel());
-            roles.end_streams();
+        exit_after(shutdown_timeout);
+        http.token.cancel();
+        if let Some(RunningState { grpc, roles, .. }) = &running {
+            grpc.iter().for_each(|grpc| grpc.token.cancel());
+            roles.close_streams();
         }
-        tracing::debug!("waiting for open requests");
-        let _ = http.done.await;
-        if let Some(StartedParts { grpc, roles, cluster, .. }) = started {
+        tracing::debug!("draining in-flight requests");
+        let _ = http.handle.await;
+        if let Some(RunningState { grpc, roles, cluster, .. }) = running {
             if let Some(grpc) = grpc {
-                let _ = grpc.done.await;
+                let _ = grpc.handle.await;
             }
             roles.stop().await;
             if let Some(cluster) = cluster {
                 cluster.stop();
             }
         }
-        tasks.shutdown(TASKS_DEADLINE).await;
+        tasks.shutdown(TASK_SHUTDOWN_TIMEOUT).await;
     }
 }
 
-/// Returns the most connections of a server that may have one `part`-th of the files that this process can open. The rest is for
-/// tables, logs, and calls to others.
-fn connections_max(configured: usize, part: usize) -> usize {
-    let most = descriptors::limit() / part;
-    if configured == 0 { most } else { configured.min(most) }
+/// Caps the `configured` connection limit (0 means unlimited) at `1 / divisor` of the file descriptor limit.
+/// The remaining descriptors are left for tables, the WAL and outgoing connections.
+fn max_connections(configured: usize, divisor: usize) -> usize {
+    let available = fd_limit::soft_limit() / divisor;
+    if configured == 0 { available } else { configured.min(available) }
 }
 
-/// Ends the process when this time has passed, whatever keeps it. The log of an ingester has everything that it needs to go on.
-fn exit_after(time: Duration) {
+/// Starts a watchdog thread that exits the process after `timeout`. The ingester then recovers from its WAL
+/// at the next start.
+fn exit_after(timeout: Duration) {
     let exit = move || {
-        std::thread::sleep(time);
-        tracing::error!(
-            ?time,
-            "ended before the shutdown was complete, because it took too long (server.graceful_shutdown_timeout)"
-        );
+        std::thread::sleep(timeout);
+        tracing::error!(?timeout, "graceful shutdown timed out, exiting (server.graceful_shutdown_timeout)");
         std::process::exit(1);
     };
-    #[expect(clippy::disallowed_methods, reason = "it must work even if no other thread does")]
+    #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
     std::thread::spawn(exit);
 }
 
@@ -445,41 +462,38 @@ fn serve(
     router: Router,
     limits: ConnectionLimits,
     metrics: &ServerMetrics,
-    drain: Duration,
+    drain_timeout: Duration,
 ) -> ServerTask {
     let address: SocketAddr = server.address();
     tracing::info!(protocol = server.protocol(), tls = server.has_tls().then_some(true), %address, "listening");
-    let stop = CancellationToken::new();
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "`ServerTask` owns it, and the end of the process waits for it"
-    )]
-    let done = tokio::spawn(server.serve(router, limits, metrics.clone(), stop.clone(), drain));
-    ServerTask { stop, done }
+    let token = CancellationToken::new();
+    #[expect(clippy::disallowed_methods, reason = "`ServerTask` owns the task, and shutdown awaits it")]
+    let handle = tokio::spawn(server.serve(router, limits, metrics.clone(), token.clone(), drain_timeout));
+    ServerTask { token, handle }
 }
 
-/// The first thing that a request meets.
+/// Rejects HTTP requests until the roles have started.
 #[derive(Clone)]
-struct Gate {
+struct StartupGate {
     router: Arc<OnceLock<Router>>,
-    process: Arc<Process>,
+    process: Arc<ProcessStatus>,
 }
 
-/// Hands requests to the routes of the roles, once these have started.
-async fn dispatch(State(gate): State<Gate>, request: Request) -> Response {
+/// Forwards the request to the roles' router, or responds with 503 during startup.
+async fn dispatch(State(gate): State<StartupGate>, request: Request) -> Response {
     match gate.router.get() {
         Some(router) => match router.clone().oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         },
         None => {
-            let reason = skald_api::Node::unready(&*gate.process).unwrap_or_default();
+            let reason = skald_api::Node::not_ready_reason(&*gate.process).unwrap_or_default();
             (http::StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
         }
     }
 }
 
-/// The signals SIGTERM and SIGINT.
+/// Listens for SIGTERM and SIGINT.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -1,4 +1,4 @@
-//! `skald rules`: rules as code. They are checked and tested before anybody relies on them, and brought to a server.
+//! `skald rules`: lints, tests and deploys alerting and recording rules.
 
 mod backfill;
 mod check;
@@ -19,43 +19,44 @@ use skald_client::{Connection, Session};
 
 use report::{Report, ReportFormat};
 
-/// What can be done with rules.
+/// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RulesCommand {
-    /// Read rule files, and say what is wrong with them and what is probably not meant.
+    /// Validate rule files and warn about likely errors.
     Check(check::Args),
-    /// Run tests of rules: logs that come in, and the alerts that they shall give. No server is needed.
+    /// Run unit tests that check the alerts produced by given input logs. No server is needed.
     Test(unit::Args),
-    /// Say what sync would change.
+    /// Show the changes that sync would make.
     Diff(sync::Args),
-    /// Make the rules of a server those of the files.
+    /// Update the rules on a server to match the files.
     Sync(sync::Args),
-    /// Show which alerts the rules would have given in the past, with the logs of a server.
+    /// Evaluate alerting rules against a server's historical logs and show which alerts would have fired.
     Eval(eval::Args),
-    /// Evaluate recording rules over the past, and write the series to a receiver of Prometheus' remote write.
+    /// Evaluate recording rules over a past time range and send the series to a Prometheus remote write
+    /// endpoint.
     Backfill(backfill::Args),
 }
 
-/// The files with rules.
+/// The rule files to read.
 #[derive(Clone, Debug, Args)]
 struct RuleFiles {
-    /// Rule files, or manifests with PrometheusRule, AlertingRule and RecordingRule
+    /// Rule files, or PrometheusRule, AlertingRule and RecordingRule manifests
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
-/// The format of what a command finds.
+/// Report options.
 #[derive(Clone, Debug, Args)]
 struct ReportArgs {
-    /// For people, or for programs
+    /// The output format
     #[arg(long, value_enum, default_value_t = ReportFormat::Text)]
     format: ReportFormat,
 }
 
-/// Runs a command. The exit code is 0 if everything is good, and 1 otherwise.
+/// Runs a subcommand. The exit code is 0 on success, and 1 if a check or test fails.
 pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
-    let runtime = crate::runtime()?;
-    let is_good = runtime.block_on(async {
+    let runtime = crate::build_runtime()?;
+    let is_success = runtime.block_on(async {
         match command {
             RulesCommand::Check(args) => check::run(&args).await,
             RulesCommand::Test(args) => Box::pin(unit::run(&args)).await,
@@ -66,16 +67,15 @@ pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
         }
     });
     runtime.shutdown_background();
-    Ok(if is_good? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_success? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints a report and returns whether everything in it is good.
-fn finish(report: &Report, format: &ReportArgs) -> bool {
-    print!("{}", report.print(format.format));
-    report.is_good()
+/// Prints a report. Returns `true` if it contains no errors.
+fn print_report(report: &Report, format: &ReportArgs) -> bool {
+    print!("{}", report.render(format.format));
+    report.is_success()
 }
 
-/// Connects to a server.
 fn connect(connection: &Connection) -> Result<Session> {
     Session::new(connection)
 }

@@ -1,7 +1,9 @@
-//! Goal: an answer does not depend on the place of the entries, be it memory, one block, many blocks that overlap, or parts
-//! of each. Method: the same random pushes, some of them repeated, go to servers that flush at different times, and all of
-//! them answer the same queries.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+//! Differential test: query results must not depend on whether entries are in memory, in one block, in
+//! overlapping blocks, or in a mix of these.
+//!
+//! The same random pushes, including duplicates, are sent to servers with different flush schedules. All
+//! servers must return the same results.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod support;
 
@@ -9,10 +11,10 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use serde_json::{Value, json};
-use support::{Server, now};
+use support::{Server, now, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
-/// All entries lie inside of the out-of-order window, so that every server takes them.
+/// Fits within the out-of-order window, so that every server accepts all entries.
 const SPAN: i64 = 45 * 60 * SECOND;
 const PUSHES: usize = 24;
 const ENTRIES_PER_PUSH: usize = 60;
@@ -26,22 +28,22 @@ struct Entry {
     trace: Option<u64>,
 }
 
-fn entry(r: &mut Rng, time: i64) -> Entry {
-    let level = ["debug", "info", "warn", "error"][r.usize(..4)];
-    let (app, line) = match r.u64(..3) {
+fn random_entry(rng: &mut Rng, time: i64) -> Entry {
+    let level = ["debug", "info", "warn", "error"][rng.usize(..4)];
+    let (app, line) = match rng.u64(..3) {
         0 => (
             "api",
-            json!({"level": level, "status": 200 + 100 * r.u64(..4), "latency_ms": r.u64(..900),
-                "request": {"path": (["/a", "/b"][r.usize(..2)]), "id": format!("{:016x}", r.u64(..))}})
+            json!({"level": level, "status": 200 + 100 * rng.u64(..4), "latency_ms": rng.u64(..900),
+                "request": {"path": (["/a", "/b"][rng.usize(..2)]), "id": format!("{:016x}", rng.u64(..))}})
             .to_string(),
         ),
         1 => (
             "billing",
             format!(
                 "level={level} duration={}ms size={}KB msg=\"charge {}\"",
-                r.u64(..1500),
-                r.u64(..90),
-                ["accepted", "refused", "timed out"][r.usize(..3)]
+                rng.u64(..1500),
+                rng.u64(..90),
+                ["accepted", "refused", "timed out"][rng.usize(..3)]
             ),
         ),
         _ => (
@@ -49,41 +51,42 @@ fn entry(r: &mut Rng, time: i64) -> Entry {
             format!(
                 "{} Task {} {}",
                 level.to_uppercase(),
-                r.u64(..50),
-                ["finished", "OOMKilled", "retried"][r.usize(..3)]
+                rng.u64(..50),
+                ["finished", "OOMKilled", "retried"][rng.usize(..3)]
             ),
         ),
     };
-    let trace = (r.u64(..3) == 0).then(|| r.u64(..5));
-    Entry { app, pod: r.u64(..3), time, line, trace }
+    let trace = (rng.u64(..3) == 0).then(|| rng.u64(..5));
+    Entry { app, pod: rng.u64(..3), time, line, trace }
 }
 
-/// Makes pushes that are mostly in order of time. Some entries come again later, as from clients that got no answer.
-fn pushes(seed: u64, start: i64) -> Vec<Vec<Entry>> {
-    let mut r = Rng::with_seed(seed);
-    let mut all: Vec<Vec<Entry>> = Vec::new();
+/// Generates pushes in roughly ascending time order. Some entries are repeated later, as if a client had
+/// retried.
+fn random_pushes(seed: u64, start: i64) -> Vec<Vec<Entry>> {
+    let mut rng = Rng::with_seed(seed);
+    let mut pushes: Vec<Vec<Entry>> = Vec::new();
     let count = (PUSHES * ENTRIES_PER_PUSH) as i64;
-    for p in 0..PUSHES {
+    for push_index in 0..PUSHES {
         let mut push = Vec::new();
         for i in 0..ENTRIES_PER_PUSH {
-            let again = p > 0 && r.u64(..8) == 0;
-            if again {
-                let earlier = &all[r.usize(..p)];
-                push.push(earlier[r.usize(..earlier.len())].clone());
+            let is_retry = push_index > 0 && rng.u64(..8) == 0;
+            if is_retry {
+                let earlier = &pushes[rng.usize(..push_index)];
+                push.push(earlier[rng.usize(..earlier.len())].clone());
                 continue;
             }
-            // No two new entries have the same time, because their order would be undefined.
-            let nth = (p * ENTRIES_PER_PUSH + i) as i64;
-            let back = r.i64(0..5) * SPAN / 40;
-            let time = start + (nth * SPAN / count - back).max(0);
-            push.push(entry(&mut r, time - time % 1000 + nth % 1000));
+            // New entries get distinct timestamps, because the order of ties is undefined.
+            let nth = (push_index * ENTRIES_PER_PUSH + i) as i64;
+            let lag = rng.i64(0..5) * SPAN / 40;
+            let time = start + (nth * SPAN / count - lag).max(0);
+            push.push(random_entry(&mut rng, time - time % 1000 + nth % 1000));
         }
-        all.push(push);
+        pushes.push(push);
     }
-    all
+    pushes
 }
 
-fn body(push: &[Entry]) -> String {
+fn push_body(push: &[Entry]) -> String {
     let streams = push.iter().map(|e| {
         let metadata = e.trace.map_or(json!({}), |t| json!({"trace": t.to_string()}));
         json!({"stream": {"app": e.app, "pod": e.pod.to_string()}, "values": [[e.time.to_string(), e.line, metadata]]})
@@ -91,7 +94,7 @@ fn body(push: &[Entry]) -> String {
     json!({"streams": streams.collect::<Vec<_>>()}).to_string()
 }
 
-const LOGS: &[&str] = &[
+const LOG_QUERIES: &[&str] = &[
     r#"{app=~".+"}"#,
     r#"{app="api"} |= "error""#,
     r#"{app="batch"} |= "OOMKilled""#,
@@ -106,7 +109,7 @@ const LOGS: &[&str] = &[
     r#"{app="batch"} | pattern "<level> Task <task> <state>" | task > 40"#,
 ];
 
-const METRICS: &[&str] = &[
+const METRIC_QUERIES: &[&str] = &[
     r#"sum by (app) (count_over_time({app=~".+"}[5m]))"#,
     r#"count_over_time({app=~".+"}[10m])"#,
     r#"sum(rate({app="batch"} |= "OOMKilled" [3m]))"#,
@@ -122,52 +125,53 @@ const METRICS: &[&str] = &[
     r#"absent_over_time({app="batch"} |= "no such text" [10m])"#,
 ];
 
-/// Returns all answers of a server by query, in a form that can be compared.
-fn answers(server: &Server, start: i64) -> BTreeMap<String, Value> {
-    let mut answers = BTreeMap::new();
+/// Runs all queries and returns their normalized results, keyed by query.
+fn run_queries(server: &Server, start: i64) -> BTreeMap<String, Value> {
+    let mut results = BTreeMap::new();
     let end = start + SPAN + 60 * SECOND;
-    let mut ask = |name: String, path: String| {
+    let mut run = |name: String, path: String| {
         let (status, body) = server.get(&path);
         assert_eq!(status, 200, "{name}: {body}");
-        let answer: Value = serde_json::from_str(&body).unwrap();
-        let data = answer["data"].get("result").unwrap_or(&answer["data"]);
-        answers.insert(name, comparable(data));
+        let response: Value = serde_json::from_str(&body).unwrap();
+        let data = response["data"].get("result").unwrap_or(&response["data"]);
+        results.insert(name, normalize(data));
     };
-    for query in LOGS {
+    for query in LOG_QUERIES {
         for (direction, limit) in [("backward", 5000), ("forward", 37), ("backward", 37)] {
-            ask(
+            run(
                 format!("{query} {direction} {limit}"),
                 format!(
                     "/loki/api/v1/query_range?query={}&start={start}&end={end}&direction={direction}&limit={limit}",
-                    encode(query)
+                    url_encode(query)
                 ),
             );
         }
     }
-    for query in METRICS {
-        ask(
+    for query in METRIC_QUERIES {
+        run(
             format!("{query} over time"),
-            format!("/loki/api/v1/query_range?query={}&start={start}&end={end}&step=120", encode(query)),
+            format!("/loki/api/v1/query_range?query={}&start={start}&end={end}&step=120", url_encode(query)),
         );
-        ask(query.to_string(), format!("/loki/api/v1/query?query={}&time={end}", encode(query)));
+        run(query.to_string(), format!("/loki/api/v1/query?query={}&time={end}", url_encode(query)));
     }
     for path in ["labels?", "label/pod/values?", "series?match[]=%7Bapp%3D%22api%22%7D&"] {
-        ask(path.to_owned(), format!("/loki/api/v1/{path}start={start}&end={end}"));
+        run(path.to_owned(), format!("/loki/api/v1/{path}start={start}&end={end}"));
     }
-    answers
+    results
 }
 
-/// Removes what has no defined order, and rounds numbers to nine digits, because sums depend on the order of adding.
-fn comparable(value: &Value) -> Value {
+/// Sorts unordered arrays, and rounds floats to ten significant digits, because sums depend on the order of
+/// addition.
+fn normalize(value: &Value) -> Value {
     match value {
-        Value::Array(all) => {
-            let mut all: Vec<Value> = all.iter().map(comparable).collect();
-            if all.iter().all(Value::is_object) {
-                all.sort_by_key(Value::to_string);
+        Value::Array(items) => {
+            let mut items: Vec<Value> = items.iter().map(normalize).collect();
+            if items.iter().all(Value::is_object) {
+                items.sort_by_key(Value::to_string);
             }
-            Value::Array(all)
+            Value::Array(items)
         }
-        Value::Object(fields) => fields.iter().map(|(k, v)| (k.clone(), comparable(v))).collect(),
+        Value::Object(fields) => fields.iter().map(|(k, v)| (k.clone(), normalize(v))).collect(),
         Value::String(text) => match text.parse::<f64>() {
             Ok(number) if text.contains('.') => json!(format!("{number:.9e}")),
             _ => value.clone(),
@@ -176,49 +180,46 @@ fn comparable(value: &Value) -> Value {
     }
 }
 
-fn encode(text: &str) -> String {
-    text.bytes().map(|b| format!("%{b:02X}")).collect()
-}
-
 #[test]
-fn answers_do_not_depend_on_where_entries_lie() {
+fn results_are_independent_of_flush_schedule() {
     let start = now() - SPAN;
     for seed in [1, 2] {
-        let pushes = pushes(seed, start);
+        let pushes = random_pushes(seed, start);
         let limits = tempfile::tempdir().unwrap();
         let file = limits.path().join("limits.yaml");
         std::fs::write(&file, "limits_config:\n  discover_log_levels: false\n").unwrap();
         let config = ["--config.file", file.to_str().unwrap()];
         let mut expected: Option<BTreeMap<String, Value>> = None;
-        // Tells after which of the pushes a server flushes.
-        type Flushes = fn(usize) -> bool;
-        let servers: [(&str, Flushes); 4] = [
+        // Returns whether to flush after the push with the given index.
+        type FlushSchedule = fn(usize) -> bool;
+        let servers: [(&str, FlushSchedule); 4] = [
             ("memory", |_| false),
-            ("one block", |p| p == PUSHES - 1),
-            ("many blocks", |p| p % 3 == 2),
-            ("blocks and memory", |p| p % 5 == 4 && p < PUSHES - 4),
+            ("one block", |push_index| push_index == PUSHES - 1),
+            ("many blocks", |push_index| push_index % 3 == 2),
+            ("blocks and memory", |push_index| push_index % 5 == 4 && push_index < PUSHES - 4),
         ];
-        for (name, flushes) in servers {
+        for (name, should_flush) in servers {
             let data = tempfile::tempdir().unwrap();
             let server = Server::start(data.path(), &config);
-            for (p, push) in pushes.iter().enumerate() {
-                let answer = server.post("/loki/api/v1/push", "application/json", &body(push));
-                assert_eq!(answer.0, 204, "{answer:?}");
-                if flushes(p) {
-                    let answer = server.post("/flush/tenant", "text/plain", "");
-                    assert_eq!(answer.0, 204, "{answer:?}");
+            for (push_index, push) in pushes.iter().enumerate() {
+                let response = server.post("/loki/api/v1/push", "application/json", &push_body(push));
+                assert_eq!(response.0, 204, "{response:?}");
+                if should_flush(push_index) {
+                    let response = server.post("/flush/tenant", "text/plain", "");
+                    assert_eq!(response.0, 204, "{response:?}");
                 }
             }
-            let found = answers(&server, start);
+            let actual = run_queries(&server, start);
             match &expected {
                 None => {
-                    let first = found[&format!("{} backward 5000", LOGS[0])].as_array().unwrap().len();
-                    assert!(first > 20, "the questions have answers");
-                    expected = Some(found);
+                    let stream_count =
+                        actual[&format!("{} backward 5000", LOG_QUERIES[0])].as_array().unwrap().len();
+                    assert!(stream_count > 20, "baseline result is too small");
+                    expected = Some(actual);
                 }
                 Some(expected) => {
-                    for (question, answer) in expected {
-                        assert_eq!(&found[question], answer, "seed {seed}, {name}: {question}");
+                    for (query, result) in expected {
+                        assert_eq!(&actual[query], result, "seed {seed}, {name}: {query}");
                     }
                 }
             }

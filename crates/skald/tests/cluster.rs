@@ -1,8 +1,8 @@
-//! A cluster of real processes on one machine. Each entry is acknowledged by a quorum and read exactly once, whichever
-//! members die, come back or leave.
+//! Multi-process cluster tests on one machine. Each entry is acknowledged by a quorum and read exactly once,
+//! even when members crash, restart or leave.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
@@ -12,20 +12,20 @@ use std::path::Path;
 use std::time::Instant;
 
 use serde_json::Value;
-use support::{DEADLINE, Server, failure, files, now, skald};
+use support::{Server, WAIT_TIMEOUT, expect_failure, list_files, now, skald};
 
-/// The things that all processes of a cluster share.
+/// State shared by all processes of a test cluster.
 struct Cluster {
     dir: tempfile::TempDir,
-    /// The port that the first member gossips at.
-    seed: u16,
+    /// The gossip port of the seed member.
+    seed_port: u16,
 }
 
 impl Cluster {
     fn new() -> Self {
-        // This port was free a moment ago, and nothing else here takes ports by number.
-        let seed = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        Self { dir: tempfile::tempdir().unwrap(), seed }
+        // The port is released again, but other tests bind only ephemeral ports, so a collision is unlikely.
+        let seed_port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        Self { dir: tempfile::tempdir().unwrap(), seed_port }
     }
 
     fn data(&self, name: &str) -> std::path::PathBuf {
@@ -45,7 +45,7 @@ impl Cluster {
             set("server.grpc_listen_port", "0".into()),
             set("memberlist.node_name", name.into()),
             set("memberlist.bind_port", gossip_port.to_string()),
-            set("memberlist.join_members", format!("127.0.0.1:{}", self.seed)),
+            set("memberlist.join_members", format!("127.0.0.1:{}", self.seed_port)),
             set("memberlist.gossip_interval", "50ms".into()),
             set("memberlist.failure_timeout", "2s".into()),
             set("ingester.lifecycler.join_after", "100ms".into()),
@@ -54,135 +54,148 @@ impl Cluster {
     }
 }
 
-fn json(server: &Server, path: &str) -> Value {
-    let (status, body) = server.get_with(path, &[("Accept", "application/json")]);
+fn get_json(server: &Server, path: &str) -> Value {
+    let (status, body) = server.get_with_headers(path, &[("Accept", "application/json")]);
     assert_eq!(status, 200, "{path}: {body}");
     serde_json::from_str(&body).unwrap()
 }
 
-/// Returns the ring as `server` sees it: the state of each ingester.
+/// Returns the state of each ingester in `server`'s view of the ring.
 fn ring(server: &Server) -> BTreeMap<String, String> {
-    let text = |v: &Value| v.as_str().unwrap().to_owned();
-    let shards = json(server, "/ring")["shards"].as_array().unwrap().clone();
-    shards.iter().map(|s| (text(&s["id"]), text(&s["state"]))).collect()
+    let as_string = |v: &Value| v.as_str().unwrap().to_owned();
+    let shards = get_json(server, "/ring")["shards"].as_array().unwrap().clone();
+    shards.iter().map(|s| (as_string(&s["id"]), as_string(&s["state"]))).collect()
 }
 
-fn await_ring(server: &Server, expected: &[(&str, &str)]) {
+fn wait_for_ring(server: &Server, expected: &[(&str, &str)]) {
     let expected = expected.iter().map(|(n, s)| ((*n).to_owned(), (*s).to_owned())).collect();
-    let end = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while ring(server) != expected {
-        assert!(Instant::now() < end, "{:?} is not {expected:?}\n{}", ring(server), server.log());
+        assert!(
+            Instant::now() < deadline,
+            "expected ring {expected:?}, got {:?}\n{}",
+            ring(server),
+            server.log()
+        );
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }
 
-fn count(server: &Server) -> u64 {
+fn count_entries(server: &Server) -> u64 {
     let path = "/loki/api/v1/query?query=sum(count_over_time(%7Bapp%3D%22test%22%7D%5B1h%5D))";
-    let answer = json(server, path);
-    answer["data"]["result"][0]["value"][1].as_str().unwrap().parse().unwrap()
+    let response = get_json(server, path);
+    response["data"]["result"][0]["value"][1].as_str().unwrap().parse().unwrap()
 }
 
-/// Pushes `n` more entries and checks that each is counted once and found once.
+/// Pushes `n` more entries and asserts that log and metric queries see every entry exactly once.
 fn push_and_check(server: &Server, pushed: &mut Vec<String>, n: usize) {
     let start = now();
     let lines: Vec<_> = (0..n).map(|i| format!("line {:06}", pushed.len() + i)).collect();
     let entries: Vec<_> = lines.iter().zip(start..).map(|(line, t)| (t, line.as_str())).collect();
     server.push(&entries);
     pushed.extend(lines);
-    assert_eq!(count(server), pushed.len() as u64);
+    assert_eq!(count_entries(server), pushed.len() as u64);
     assert_eq!(server.lines(), *pushed);
 }
 
-fn registered(dir: &Path) -> Vec<String> {
-    let names = files(&dir.join("tables/_skald/ingesters")).into_iter();
+fn registered_ingesters(dir: &Path) -> Vec<String> {
+    let names = list_files(&dir.join("tables/_skald/ingesters")).into_iter();
     names.map(|(path, _)| path.rsplit('/').next().unwrap().to_owned()).collect()
 }
 
 #[test]
-fn every_entry_is_read_once_while_ingesters_die_come_back_and_leave() {
+fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
     let cluster = Cluster::new();
-    let door = cluster.start("door", "distributor,query-frontend", cluster.seed);
+    let gateway = cluster.start("gateway", "distributor,query-frontend", cluster.seed_port);
     let querier = cluster.start("querier", "querier", 0);
     let [a, b, c] = ["a", "b", "c"].map(|name| cluster.start(name, "ingester", 0));
-    for server in [&door, &querier, &a, &b, &c] {
-        server.await_status("/ready", 200);
+    for server in [&gateway, &querier, &a, &b, &c] {
+        server.wait_for_status("/ready", 200);
     }
-    await_ring(&door, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
-    assert_eq!(registered(cluster.dir.path()), ["a.json", "b.json", "c.json"]);
-    assert_eq!(a.post("/loki/api/v1/push", "application/json", "{}").0, 404, "no distributor there");
-    assert_eq!(json(&b, "/memberlist")["members"].as_array().unwrap().len(), 5);
-    let tokens = json(&door, "/ring")["shards"][1]["tokens"].clone();
+    wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
+    assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json", "b.json", "c.json"]);
+    assert_eq!(
+        a.post("/loki/api/v1/push", "application/json", "{}").0,
+        404,
+        "ingester must not serve the push API"
+    );
+    assert_eq!(get_json(&b, "/memberlist")["members"].as_array().unwrap().len(), 5);
+    let tokens = get_json(&gateway, "/ring")["shards"][1]["tokens"].clone();
     let mut pushed = Vec::new();
-    push_and_check(&door, &mut pushed, 50);
+    push_and_check(&gateway, &mut pushed, 50);
 
     b.kill();
-    await_ring(&door, &[("a", "ACTIVE"), ("b", "Unhealthy"), ("c", "ACTIVE")]);
-    assert_eq!(door.get("/ready").0, 200, "others are no reason not to be ready");
-    push_and_check(&door, &mut pushed, 50);
-    // Each member finds out for itself.
-    await_ring(&a, &[("a", "ACTIVE"), ("b", "Unhealthy"), ("c", "ACTIVE")]);
+    wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "Unhealthy"), ("c", "ACTIVE")]);
+    assert_eq!(gateway.get("/ready").0, 200, "readiness must not depend on other members");
+    push_and_check(&gateway, &mut pushed, 50);
+    // Each member detects the failure independently.
+    wait_for_ring(&a, &[("a", "ACTIVE"), ("b", "Unhealthy"), ("c", "ACTIVE")]);
     let (status, page) = a.get("/ring");
     assert!(status == 200 && page.contains("value=\"b\">Forget"), "{page}");
 
     let b = cluster.start("b", "ingester", 0);
-    b.await_status("/ready", 200);
-    await_ring(&door, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
-    assert_eq!(json(&door, "/ring")["shards"][1]["tokens"], tokens, "it has its old places");
-    push_and_check(&door, &mut pushed, 50);
+    b.wait_for_status("/ready", 200);
+    wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
+    assert_eq!(get_json(&gateway, "/ring")["shards"][1]["tokens"], tokens, "tokens must survive a restart");
+    push_and_check(&gateway, &mut pushed, 50);
 
-    // This end is for good: the ingester writes everything, and nobody has to count on it any more.
+    // This shutdown is permanent: the ingester flushes everything and deregisters.
     let (status, log) = b.terminate();
     assert_eq!(status.code(), Some(0), "{log}");
-    assert_eq!(registered(cluster.dir.path()), ["a.json", "c.json"], "{log}");
-    push_and_check(&door, &mut pushed, 50);
-    assert_eq!(door.post("/flush", "text/plain", "").0, 204);
-    push_and_check(&door, &mut pushed, 50);
-    for server in [a, c, querier, door] {
+    assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json", "c.json"], "{log}");
+    push_and_check(&gateway, &mut pushed, 50);
+    assert_eq!(gateway.post("/flush", "text/plain", "").0, 204);
+    push_and_check(&gateway, &mut pushed, 50);
+    for server in [a, c, querier, gateway] {
         let (status, log) = server.terminate();
         assert_eq!(status.code(), Some(0), "{log}");
         assert!(!log.contains("level=error"), "{log}");
     }
-    assert!(registered(cluster.dir.path()).is_empty());
+    assert!(registered_ingesters(cluster.dir.path()).is_empty());
 }
 
 #[test]
-fn a_dead_ingester_is_forgotten_by_request_only_when_it_is_dead() {
+fn ring_forget_requires_unhealthy_ingester() {
     let cluster = Cluster::new();
     let start = |name: &str, target: &str, port| cluster.start(name, target, port);
-    let a = start("a", "all", cluster.seed);
+    let a = start("a", "all", cluster.seed_port);
     let b = start("b", "ingester", 0);
     for server in [&a, &b] {
-        server.await_status("/ready", 200);
+        server.wait_for_status("/ready", 200);
     }
-    await_ring(&a, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
+    wait_for_ring(&a, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
     let form = "application/x-www-form-urlencoded";
-    let (status, answer) = a.post("/ring", form, "forget=b");
-    assert!(status == 400 && answer.contains("is alive"), "{status} {answer}");
+    let (status, body) = a.post("/ring", form, "forget=b");
+    assert!(status == 400 && body.contains("is alive"), "{status} {body}");
     assert_eq!(a.post("/ring", form, "forget=nobody").0, 404);
     b.kill();
-    await_ring(&a, &[("a", "ACTIVE"), ("b", "Unhealthy")]);
-    // The answer leads back to the page.
+    wait_for_ring(&a, &[("a", "ACTIVE"), ("b", "Unhealthy")]);
+    // The response redirects to the ring page.
     assert_eq!(a.post("/ring", form, "forget=b").0, 200);
-    assert_eq!(registered(cluster.dir.path()), ["a.json"]);
-    let row = json(&a, "/ring")["shards"][1].clone();
+    assert_eq!(registered_ingesters(cluster.dir.path()), ["a.json"]);
+    let row = get_json(&a, "/ring")["shards"][1].clone();
     assert_eq!(row["registered_timestamp"], "1970-01-01T00:00:00Z", "{row}");
 }
 
 #[test]
-fn the_next_end_can_be_made_one_for_good() {
+fn prepare_shutdown_persists_and_flushes_on_exit() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &[]);
-    assert_eq!(ring(&server).values().collect::<Vec<_>>(), ["ACTIVE"], "alone it is its own ring");
+    assert_eq!(
+        ring(&server).values().collect::<Vec<_>>(),
+        ["ACTIVE"],
+        "standalone server must form a one-member ring"
+    );
     server.push(&[(now(), "one")]);
     assert_eq!(server.get("/ingester/prepare_shutdown"), (200, "unset\n".into()));
     assert_eq!(server.post("/ingester/prepare_shutdown", "text/plain", "").0, 204);
     assert_eq!(server.get("/ingester/prepare_shutdown").1, "set\n");
-    // The entries survive a death without warning.
+    // The marker and the entries survive a crash.
     server.kill();
     let server = Server::start(dir.path(), &[]);
     assert_eq!(server.get("/ingester/prepare_shutdown").1, "set\n");
     assert_eq!(server.terminate().0.code(), Some(0));
-    let blocks = || files(dir.path()).iter().filter(|(name, _)| name.ends_with(".parquet")).count();
+    let blocks = || list_files(dir.path()).iter().filter(|(name, _)| name.ends_with(".parquet")).count();
     assert_eq!(blocks(), 1);
     let server = Server::start(dir.path(), &[]);
     assert_eq!(server.get("/ingester/prepare_shutdown").1, "unset\n");
@@ -196,61 +209,61 @@ fn the_next_end_can_be_made_one_for_good() {
 }
 
 #[test]
-fn roles_that_need_others_say_how_to_find_them() {
-    let error = failure(&["serve", "--target", "distributor"]);
+fn reports_missing_or_invalid_join_members() {
+    let error = expect_failure(&["serve", "--target", "distributor"]);
     assert!(
         error.contains("distributor needs ingester") && error.contains("memberlist.join_members"),
         "{error}"
     );
-    let error = failure(&["serve", "--set", "memberlist.join_members=dnssrv+x"]);
+    let error = expect_failure(&["serve", "--set", "memberlist.join_members=dnssrv+x"]);
     assert!(error.contains("memberlist.join_members") && error.contains("dnssrv"), "{error}");
 }
 
 #[test]
-fn an_ingester_that_returns_with_an_empty_disk_does_not_count_as_a_replica() {
+fn ingester_with_wiped_disk_does_not_count_as_replica() {
     let cluster = Cluster::new();
-    let gateway = cluster.start("gateway", "distributor,query-frontend,querier", cluster.seed);
+    let gateway = cluster.start("gateway", "distributor,query-frontend,querier", cluster.seed_port);
     let [a, b] = ["a", "b"].map(|name| cluster.start(name, "ingester", 0));
-    gateway.await_status("/ready", 200);
-    await_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
+    gateway.wait_for_status("/ready", 200);
+    wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
     push_and_check(&gateway, &mut Vec::new(), 10);
     a.kill();
     b.kill();
     std::fs::remove_dir_all(cluster.data("b")).unwrap();
     let b = cluster.start("b", "ingester", 0);
-    b.await_status("/ready", 200);
+    b.wait_for_status("/ready", 200);
     let (status, body) = gateway.get("/loki/api/v1/labels");
     assert!(status == 503 && body.contains("b.lost-"), "{status} {body}");
     let _a = cluster.start("a", "ingester", 0);
-    gateway.await_status("/loki/api/v1/labels", 200);
-    assert_eq!(count(&gateway), 10);
+    gateway.wait_for_status("/loki/api/v1/labels", 200);
+    assert_eq!(count_entries(&gateway), 10);
 }
 
 #[test]
-fn a_server_that_grows_into_a_cluster_brings_its_directory_along() {
+fn bootstrap_member_migrates_standalone_data() {
     let cluster = Cluster::new();
-    let alone = Server::start(&cluster.data("first"), &["--set=memberlist.node_name=first"]);
-    alone.push(&[(now(), "flushed")]);
-    assert_eq!(alone.post("/flush", "text/plain", "").0, 204);
-    alone.push(&[(now(), "unflushed")]);
-    alone.kill();
+    let standalone = Server::start(&cluster.data("first"), &["--set=memberlist.node_name=first"]);
+    standalone.push(&[(now(), "flushed")]);
+    assert_eq!(standalone.post("/flush", "text/plain", "").0, 204);
+    standalone.push(&[(now(), "unflushed")]);
+    standalone.kill();
 
     let start = |name: &str, gossip_port| {
         let settings = ["--set=common.bootstrap_member=first", "--set=common.replication_factor=1"];
         Server::spawn(cluster.command(name, "all", gossip_port).args(settings))
     };
     let mut second = start("second", 0);
-    second.await_line("waiting for first to initialize the store");
+    second.wait_for_log("first to initialize the store");
     assert_eq!(second.get("/ready").0, 503);
-    let first = start("first", cluster.seed);
-    first.await_status("/ready", 200);
-    second.await_status("/ready", 200);
+    let first = start("first", cluster.seed_port);
+    first.wait_for_status("/ready", 200);
+    second.wait_for_status("/ready", 200);
     assert_eq!(first.lines(), ["flushed", "unflushed"]);
 
-    // The next start does not copy again.
+    // A restart does not copy the data again.
     assert!(first.terminate().0.success());
-    let first = start("first", cluster.seed);
-    first.await_status("/ready", 200);
+    let first = start("first", cluster.seed_port);
+    first.wait_for_status("/ready", 200);
     assert!(!first.log().contains("copying"));
     assert_eq!(first.lines(), ["flushed", "unflushed"]);
 }

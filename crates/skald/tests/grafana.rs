@@ -1,6 +1,6 @@
-//! The requests of Grafana (data source, Explore, Logs Drilldown, dashboards) against a real process, with everything in
-//! memory and again with everything in the table.
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
+//! Replays Grafana's requests (data source, Explore, Logs Drilldown, dashboards) against a server process,
+//! first with all entries in memory and again after a flush.
+#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
 
 mod support;
 
@@ -9,14 +9,16 @@ use support::{Server, now};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Formats a time as Grafana's apps do.
+/// Formats a timestamp as Grafana's apps do.
 fn rfc3339(nanos: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(nanos).to_rfc3339_opts(chrono::SecondsFormat::Millis, true)
 }
 
-fn encode(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.~".contains(&b);
-    text.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+fn url_encode(text: &str) -> String {
+    let is_unreserved = |b: u8| b.is_ascii_alphanumeric() || b"-_.~".contains(&b);
+    text.bytes()
+        .map(|b| if is_unreserved(b) { char::from(b).to_string() } else { format!("%{b:02X}") })
+        .collect()
 }
 
 struct Grafana {
@@ -26,34 +28,35 @@ struct Grafana {
 }
 
 impl Grafana {
-    /// Sends a request with parameters and headers, and returns the answer, which must be JSON.
-    fn ask(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
-        let pairs: Vec<String> = params.iter().map(|(n, v)| format!("{n}={}", encode(v))).collect();
+    /// Sends a GET request, asserts that it returns 200, and parses the JSON response.
+    fn get_json(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
+        let pairs: Vec<String> = params.iter().map(|(n, v)| format!("{n}={}", url_encode(v))).collect();
         let path = format!("{path}?{}", pairs.join("&"));
-        let (status, body) = self.server.get_with(&path, headers);
+        let (status, body) = self.server.get_with_headers(&path, headers);
         assert_eq!(status, 200, "{path}: {body}");
         serde_json::from_str(&body).unwrap_or_else(|e| panic!("{path}: {e}: {body}"))
     }
 
-    /// Adds the range in nanoseconds, as the data source sends it.
-    fn explore(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
+    /// Sends a request with the time range in nanoseconds, as the data source does.
+    fn explore_request(&self, path: &str, params: &[(&str, &str)], headers: &[(&str, &str)]) -> Value {
         let (start, end) = (self.start.to_string(), self.end.to_string());
-        let mut all = vec![("start", start.as_str()), ("end", end.as_str())];
-        all.extend(params);
-        self.ask(path, &all, headers)
+        let mut all_params = vec![("start", start.as_str()), ("end", end.as_str())];
+        all_params.extend(params);
+        self.get_json(path, &all_params, headers)
     }
 
-    /// Adds the range and the tag that Logs Drilldown sends.
-    fn drilldown(&self, path: &str, params: &[(&str, &str)]) -> Value {
+    /// Sends a request with an RFC 3339 time range and a query tag, as Logs Drilldown does.
+    fn drilldown_request(&self, path: &str, params: &[(&str, &str)]) -> Value {
         let (start, end) = (rfc3339(self.start), rfc3339(self.end));
-        let mut all = vec![("start", start.as_str()), ("end", end.as_str())];
-        all.extend(params);
-        self.ask(path, &all, &[("X-Query-Tags", "Source=grafana-lokiexplore-app")])
+        let mut all_params = vec![("start", start.as_str()), ("end", end.as_str())];
+        all_params.extend(params);
+        self.get_json(path, &all_params, &[("X-Query-Tags", "Source=grafana-lokiexplore-app")])
     }
 }
 
-/// Pushes two services, one with JSON lines and levels, and one with logfmt lines. Each has `lines` lines, one a second.
-fn pushed(server: &Server, start: i64, lines: i64) {
+/// Pushes logs for two services, one in JSON with varying levels and one in logfmt. Each gets `lines` lines,
+/// one per second.
+fn push_services(server: &Server, start: i64, lines: i64) {
     let levels = ["info", "error", "warn"];
     let json: Vec<Value> = (0..lines)
         .map(|i| {
@@ -69,31 +72,31 @@ fn pushed(server: &Server, start: i64, lines: i64) {
         {"stream": {"service_name": "shop", "pod": "shop-0"}, "values": json},
         {"stream": {"service_name": "mail", "pod": "mail-0"}, "values": logfmt},
     ]});
-    let answer = server.post("/loki/api/v1/push", "application/json", &streams.to_string());
-    assert_eq!(answer.0, 204, "{answer:?}");
+    let response = server.post("/loki/api/v1/push", "application/json", &streams.to_string());
+    assert_eq!(response.0, 204, "{response:?}");
 }
 
 #[test]
-fn grafana_gets_what_it_asks_for() {
+fn serves_grafana_requests() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &["--set", "limits_config.max_query_series=5"]);
     let start = now() / SECOND * SECOND - 600 * SECOND;
-    pushed(&server, start, 30);
+    push_services(&server, start, 30);
     let grafana = Grafana { server, start, end: start + 60 * SECOND };
-    for round in ["memory", "table"] {
-        println!("in {round}");
-        data_source(&grafana);
-        explore(&grafana);
-        log_context(&grafana);
-        dashboards(&grafana);
-        drilldown(&grafana);
+    for phase in ["memory", "table"] {
+        println!("in {phase}");
+        check_data_source(&grafana);
+        check_explore(&grafana);
+        check_log_context(&grafana);
+        check_dashboards(&grafana);
+        check_drilldown(&grafana);
         assert_eq!(grafana.server.post("/flush", "text/plain", "").0, 204);
     }
 }
 
 /// Tests "Save & test", the label browser, size hints, and the format button.
-fn data_source(g: &Grafana) {
-    let health = g.ask(
+fn check_data_source(grafana: &Grafana) {
+    let health = grafana.get_json(
         "/loki/api/v1/query",
         &[("query", "vector(1)+vector(1)"), ("direction", "backward"), ("time", "4000000000")],
         &[],
@@ -102,34 +105,45 @@ fn data_source(g: &Grafana) {
     assert_eq!(health["data"]["result"], json!([{"metric": {}, "value": [4_000_000_000i64, "2"]}]));
     assert!(health["data"]["stats"]["summary"]["execTime"].is_number());
 
-    let data = |answer: Value| answer["data"].clone();
-    assert_eq!(data(g.explore("/loki/api/v1/labels", &[], &[])), json!(["pod", "service_name"]));
-    let values = g.explore("/loki/api/v1/label/pod/values", &[("query", r#"{service_name="shop"}"#)], &[]);
+    let data = |response: Value| response["data"].clone();
+    assert_eq!(
+        data(grafana.explore_request("/loki/api/v1/labels", &[], &[])),
+        json!(["pod", "service_name"])
+    );
+    let values = grafana.explore_request(
+        "/loki/api/v1/label/pod/values",
+        &[("query", r#"{service_name="shop"}"#)],
+        &[],
+    );
     assert_eq!(data(values), json!(["shop-0"]));
-    let series = g.explore("/loki/api/v1/series", &[("match[]", r#"{service_name="shop"}"#)], &[]);
+    let series =
+        grafana.explore_request("/loki/api/v1/series", &[("match[]", r#"{service_name="shop"}"#)], &[]);
     assert_eq!(data(series), json!([{"pod": "shop-0", "service_name": "shop"}]));
-    let none = g.explore("/loki/api/v1/series", &[("match[]", r#"{service_name="none"}"#)], &[]);
+    let none =
+        grafana.explore_request("/loki/api/v1/series", &[("match[]", r#"{service_name="none"}"#)], &[]);
     assert_eq!(data(none), json!([]));
-    let stats = g.explore("/loki/api/v1/index/stats", &[("query", r#"{service_name=~".+"}"#)], &[]);
+    let stats =
+        grafana.explore_request("/loki/api/v1/index/stats", &[("query", r#"{service_name=~".+"}"#)], &[]);
     assert_eq!((&stats["streams"], &stats["entries"]), (&json!(2), &json!(60)), "{stats}");
     assert!(stats["bytes"].as_u64().unwrap() > 1000 && stats["chunks"] == 2, "{stats}");
-    let format = g.ask("/loki/api/v1/format_query", &[("query", r#"{a="b"}|="x""#)], &[]);
+    let format = grafana.get_json("/loki/api/v1/format_query", &[("query", r#"{a="b"}|="x""#)], &[]);
     assert_eq!(format["data"], r#"{a="b"} |= "x""#);
-    let build = g.ask("/loki/api/v1/status/buildinfo", &[], &[]);
+    let build = grafana.get_json("/loki/api/v1/status/buildinfo", &[], &[]);
     assert!(build["version"].as_str().unwrap().starts_with("3."), "{build}");
 }
 
-/// Tests logs with categorised labels, the volume histogram, the sample of a metric query, and an instant query.
-fn explore(g: &Grafana) {
+/// Tests logs with categorized labels, the volume histogram, the log sample of a metric query, and an instant
+/// query.
+fn check_explore(grafana: &Grafana) {
     let categorize = [("X-Loki-Response-Encoding-Flags", "categorize-labels")];
     let range = [("direction", "backward"), ("limit", "1000"), ("step", "1000ms")];
     let params = [&[("query", r#"{service_name="shop"} | json"#)][..], &range].concat();
-    let logs = g.explore("/loki/api/v1/query_range", &params, &categorize);
+    let logs = grafana.explore_request("/loki/api/v1/query_range", &params, &categorize);
     let data = &logs["data"];
     assert_eq!(data["encodingFlags"], json!(["categorize-labels"]));
     assert_eq!(data["result"][0]["stream"], json!({"pod": "shop-0", "service_name": "shop"}));
     let newest = &data["result"][0]["values"][0];
-    assert_eq!(newest[0], (g.start + 29 * SECOND).to_string());
+    assert_eq!(newest[0], (grafana.start + 29 * SECOND).to_string());
     let categories = json!({
         "structuredMetadata": {"detected_level": "warn", "trace_id": "t29"},
         "parsed": {"msg": "order 29", "req_ms": "29"},
@@ -137,7 +151,7 @@ fn explore(g: &Grafana) {
     assert_eq!(newest[2], categories);
     assert_eq!(data["result"][0]["values"].as_array().unwrap().len(), 30);
 
-    let volume = g.explore(
+    let volume = grafana.explore_request(
         "/loki/api/v1/query_range",
         &[
             (
@@ -152,10 +166,10 @@ fn explore(g: &Grafana) {
     let series = volume["data"]["result"].as_array().unwrap();
     let levels: Vec<&str> = series.iter().map(|s| s["metric"]["detected_level"].as_str().unwrap()).collect();
     assert_eq!(levels, ["error", "info", "warn"]);
-    let count = |s: &Value| s["values"].as_array().unwrap().iter().map(|v| number(&v[1])).sum::<f64>();
+    let count = |s: &Value| s["values"].as_array().unwrap().iter().map(|v| sample_value(&v[1])).sum::<f64>();
     assert_eq!(series.iter().map(count).collect::<Vec<_>>(), [10.0; 3]);
 
-    let sample = g.explore(
+    let sample = grafana.explore_request(
         "/loki/api/v1/query_range",
         &[("query", r#"{service_name="shop"}"#), ("limit", "10"), ("step", "1000ms")],
         &[("X-Query-Tags", "Source=logsample")],
@@ -167,20 +181,20 @@ fn explore(g: &Grafana) {
         .map(|s| s["values"].as_array().unwrap().len())
         .sum();
     assert_eq!(entries, 10);
-    let time = (g.start + 30 * SECOND).to_string();
+    let time = (grafana.start + 30 * SECOND).to_string();
     let query = r#"sum(count_over_time({service_name="mail"}[1m]))"#;
-    let instant = g.ask("/loki/api/v1/query", &[("query", query), ("time", &time)], &[]);
+    let instant = grafana.get_json("/loki/api/v1/query", &[("query", query), ("time", &time)], &[]);
     assert_eq!(instant["data"]["result"][0]["value"][1], "30");
 }
 
-fn number(value: &Value) -> f64 {
+fn sample_value(value: &Value) -> f64 {
     value.as_str().unwrap().parse().unwrap()
 }
 
-/// Tests the two queries around a row: forward with the row, and backward before it.
-fn log_context(g: &Grafana) {
-    let row = g.start + 10 * SECOND;
-    let hours = 7200 * SECOND;
+/// Tests the two context queries for a row: forward (including the row) and backward (excluding it).
+fn check_log_context(grafana: &Grafana) {
+    let row = grafana.start + 10 * SECOND;
+    let window = 7200 * SECOND;
     let lines = |direction: &str, start: i64, end: i64| {
         let (start, end) = (start.to_string(), end.to_string());
         let params = [
@@ -190,57 +204,63 @@ fn log_context(g: &Grafana) {
             ("start", &start),
             ("end", &end),
         ];
-        let answer = g.ask("/loki/api/v1/query_range", &params, &[("X-Query-Tags", "Source=logscontext")]);
-        let values = answer["data"]["result"][0]["values"].as_array().unwrap().clone();
+        let response =
+            grafana.get_json("/loki/api/v1/query_range", &params, &[("X-Query-Tags", "Source=logscontext")]);
+        let values = response["data"]["result"][0]["values"].as_array().unwrap().clone();
         values
             .iter()
             .map(|v| v[1].as_str().unwrap().split(' ').next().unwrap().to_owned())
             .collect::<Vec<_>>()
     };
-    assert_eq!(lines("forward", row, row + hours), ["n=10", "n=11", "n=12"]);
-    assert_eq!(lines("backward", row - hours, row), ["n=9", "n=8", "n=7"]);
+    assert_eq!(lines("forward", row, row + window), ["n=10", "n=11", "n=12"]);
+    assert_eq!(lines("backward", row - window, row), ["n=9", "n=8", "n=7"]);
 }
 
-/// Tests variables, and annotations, which are plain range queries.
-fn dashboards(g: &Grafana) {
-    let names = g.explore("/loki/api/v1/labels", &[], &[]);
+/// Tests template variables and annotations. The latter are plain range queries.
+fn check_dashboards(grafana: &Grafana) {
+    let names = grafana.explore_request("/loki/api/v1/labels", &[], &[]);
     assert!(names["data"].as_array().unwrap().contains(&json!("pod")), "{names}");
-    let values = g.explore("/loki/api/v1/label/service_name/values", &[], &[]);
+    let values = grafana.explore_request("/loki/api/v1/label/service_name/values", &[], &[]);
     assert_eq!(values["data"], json!(["mail", "shop"]));
     let params = [("query", r#"{service_name="shop"} |= "order 7""#), ("limit", "100"), ("step", "1000ms")];
-    let annotations = g.explore("/loki/api/v1/query_range", &params, &[]);
+    let annotations = grafana.explore_request("/loki/api/v1/query_range", &params, &[]);
     let result = annotations["data"]["result"].as_array().unwrap();
     assert_eq!(result.len(), 1, "{annotations}");
-    assert_eq!(result[0]["stream"]["trace_id"], "t7", "metadata is among the labels without the flag");
+    assert_eq!(
+        result[0]["stream"]["trace_id"], "t7",
+        "without categorize-labels, metadata must be merged into the labels"
+    );
 }
 
-fn drilldown(g: &Grafana) {
-    let limits = g.ask("/loki/api/v1/drilldown-limits", &[], &[]);
+fn check_drilldown(grafana: &Grafana) {
+    let limits = grafana.get_json("/loki/api/v1/drilldown-limits", &[], &[]);
     assert_eq!(limits["limits"]["volume_enabled"], true);
     assert_eq!(limits["limits"]["discover_log_levels"], true);
     assert_eq!(limits["limits"]["max_query_length"], "30d1h");
     assert_eq!(limits["limits"]["retention_period"], "0s");
     assert!(limits["pattern_ingester_enabled"] == true && limits["version"].is_string(), "{limits}");
 
-    let volume =
-        g.drilldown("/loki/api/v1/index/volume", &[("query", r#"{service_name=~".+"}"#), ("limit", "5000")]);
+    let volume = grafana.drilldown_request(
+        "/loki/api/v1/index/volume",
+        &[("query", r#"{service_name=~".+"}"#), ("limit", "5000")],
+    );
     assert_eq!(volume["data"]["resultType"], "vector");
     let series = volume["data"]["result"].as_array().unwrap();
     let services: Vec<&str> = series.iter().map(|s| s["metric"]["service_name"].as_str().unwrap()).collect();
     assert_eq!(services, ["shop", "mail"], "largest first");
-    assert!(number(&series[0]["value"][1]) > number(&series[1]["value"][1]));
+    assert!(sample_value(&series[0]["value"][1]) > sample_value(&series[1]["value"][1]));
 
-    let labels = g.drilldown("/loki/api/v1/detected_labels", &[("query", "")]);
+    let labels = grafana.drilldown_request("/loki/api/v1/detected_labels", &[("query", "")]);
     let expected = json!([{"label": "pod", "cardinality": 2}, {"label": "service_name", "cardinality": 2}]);
     assert_eq!(labels["detectedLabels"], expected);
 
     let query = |service: &str| {
         format!(r#"{{service_name="{service}"}} | json | logfmt | drop __error__, __error_details__"#)
     };
-    let fields = g.drilldown("/loki/api/v1/detected_fields", &[("query", &query("shop"))]);
+    let fields = grafana.drilldown_request("/loki/api/v1/detected_fields", &[("query", &query("shop"))]);
     let field = |name: &str| {
-        let all = fields["fields"].as_array().unwrap().iter();
-        all.clone().find(|f| f["label"] == name).unwrap_or_else(|| panic!("no {name}: {fields}")).clone()
+        let detected = fields["fields"].as_array().unwrap().iter();
+        detected.clone().find(|f| f["label"] == name).unwrap_or_else(|| panic!("no {name}: {fields}")).clone()
     };
     assert_eq!(
         field("detected_level"),
@@ -250,7 +270,7 @@ fn drilldown(g: &Grafana) {
         field("req_ms"),
         json!({"label": "req_ms", "type": "int", "cardinality": 30, "parsers": ["json"], "jsonPath": ["req", "ms"]})
     );
-    let fields = g.drilldown("/loki/api/v1/detected_fields", &[("query", &query("mail"))]);
+    let fields = grafana.drilldown_request("/loki/api/v1/detected_fields", &[("query", &query("mail"))]);
     let kinds: Vec<(&str, &str)> = fields["fields"]
         .as_array()
         .unwrap()
@@ -258,27 +278,32 @@ fn drilldown(g: &Grafana) {
         .map(|f| (f["label"].as_str().unwrap(), f["type"].as_str().unwrap()))
         .collect();
     assert_eq!(kinds, [("detected_level", "string"), ("n", "int"), ("ok", "boolean"), ("took", "duration")]);
-    let values =
-        g.drilldown("/loki/api/v1/detected_field/detected_level/values", &[("query", &query("shop"))]);
+    let values = grafana
+        .drilldown_request("/loki/api/v1/detected_field/detected_level/values", &[("query", &query("shop"))]);
     assert_eq!(values["values"], json!(["error", "info", "warn"]));
 
     let by_level =
         r#"sum by (detected_level) (count_over_time({service_name="shop"} | detected_level != "" [10s]))"#;
-    let levels = g.drilldown("/loki/api/v1/query_range", &[("query", by_level), ("step", "10s")]);
+    let levels =
+        grafana.drilldown_request("/loki/api/v1/query_range", &[("query", by_level), ("step", "10s")]);
     assert_eq!(levels["data"]["result"].as_array().unwrap().len(), 3);
     assert!(levels.get("warnings").is_none());
-    // There are more series than the limit of five, so the answer has a part of them, and a warning.
+    // The result exceeds the limit of five series, so it is truncated and carries a warning.
     let by_field = r#"sum by (req_ms) (count_over_time({service_name="shop"} | json | logfmt | drop __error__, __error_details__ [1m]))"#;
-    let many = g.drilldown("/loki/api/v1/query_range", &[("query", by_field), ("step", "10s")]);
-    assert_eq!(many["data"]["result"].as_array().unwrap().len(), 5);
-    assert!(many["warnings"][0].as_str().unwrap().contains("maximum number of series (5)"), "{many}");
+    let truncated =
+        grafana.drilldown_request("/loki/api/v1/query_range", &[("query", by_field), ("step", "10s")]);
+    assert_eq!(truncated["data"]["result"].as_array().unwrap().len(), 5);
+    assert!(
+        truncated["warnings"][0].as_str().unwrap().contains("maximum number of series (5)"),
+        "{truncated}"
+    );
     // Other clients get an error.
     let path = format!(
         "/loki/api/v1/query_range?query={}&start={}&end={}&step=10s",
-        encode(by_field),
-        g.start,
-        g.end
+        url_encode(by_field),
+        grafana.start,
+        grafana.end
     );
-    let (status, body) = g.server.get(&path);
+    let (status, body) = grafana.server.get(&path);
     assert_eq!(status, 400, "{body}");
 }

@@ -1,7 +1,7 @@
-//! `skald import` between two servers, killed on the way.
+//! `skald import` between two servers, including resumption after a crash.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
@@ -14,48 +14,49 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use serde_json::{Value, json};
 
-use support::{DEADLINE, Server, now, skald};
+use support::{Server, WAIT_TIMEOUT, now, skald, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
-/// The lines that the source returns at once.
-const PAGE: usize = 40;
-/// The entries of one stream with one and the same time; a page ends among them.
-const TWINS: usize = 25;
+/// The source's limit on entries per query.
+const PAGE_SIZE: usize = 40;
+/// The number of entries per stream that share one timestamp. A page boundary falls among them.
+const TIED_ENTRIES: usize = 25;
 
-/// Passes connections on to a server, up to a number of bytes. Then it keeps everybody waiting.
+/// A TCP proxy that forwards requests until its byte budget is exhausted, and then stalls all connections.
 #[derive(Clone)]
-struct Gate(Arc<(Mutex<i64>, Condvar)>);
+struct ThrottlingProxy(Arc<(Mutex<i64>, Condvar)>);
 
-impl Gate {
-    /// Returns the gate, closed, and its address.
-    fn before(server: &Server) -> (Self, String) {
-        let gate = Self(Arc::new((Mutex::new(0), Condvar::new())));
+impl ThrottlingProxy {
+    /// Starts a proxy for `server` with a budget of zero. Returns the proxy and its address.
+    fn start(server: &Server) -> (Self, String) {
+        let proxy = Self(Arc::new((Mutex::new(0), Condvar::new())));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (passing, server) = (gate.clone(), server.address().to_owned());
+        let shared = proxy.clone();
+        let server = server.address().to_owned();
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let Ok(behind) = TcpStream::connect(&server) else { return };
-                let (to_client, from_server) = (client.try_clone().unwrap(), behind.try_clone().unwrap());
-                let passing = passing.clone();
-                std::thread::spawn(move || passing.copy(client, behind));
+                let Ok(upstream) = TcpStream::connect(&server) else { return };
+                let (to_client, from_server) = (client.try_clone().unwrap(), upstream.try_clone().unwrap());
+                let shared = shared.clone();
+                std::thread::spawn(move || shared.copy(client, upstream));
                 std::thread::spawn(move || {
                     let _ = std::io::copy(&mut &from_server, &mut &to_client);
                     let _ = to_client.shutdown(std::net::Shutdown::Both);
                 });
             }
         });
-        (gate, address)
+        (proxy, address)
     }
 
     fn copy(&self, mut from: TcpStream, mut to: TcpStream) {
         let mut buffer = [0; 16 * 1024];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
-            let (room, changed) = &*self.0;
-            let mut room = changed.wait_while(room.lock().unwrap(), |room| *room <= 0).unwrap();
-            *room -= length as i64;
+            let (budget, changed) = &*self.0;
+            let mut budget = changed.wait_while(budget.lock().unwrap(), |budget| *budget <= 0).unwrap();
+            *budget -= length as i64;
             changed.notify_all();
-            drop(room);
+            drop(budget);
             if to.write_all(&buffer[..length]).is_err() {
                 break;
             }
@@ -63,23 +64,22 @@ impl Gate {
         let _ = to.shutdown(std::net::Shutdown::Both);
     }
 
-    /// Lets so many bytes through.
-    fn open(&self, bytes: i64) {
+    /// Sets the number of bytes that may still be forwarded.
+    fn set_budget(&self, bytes: i64) {
         *self.0.0.lock().unwrap() = bytes;
         self.0.1.notify_all();
     }
 
-    /// Waits until all bytes have gone through.
-    fn await_closed(&self) {
-        let (room, changed) = &*self.0;
-        let (_room, timeout) =
-            changed.wait_timeout_while(room.lock().unwrap(), DEADLINE, |room| *room > 0).unwrap();
-        assert!(!timeout.timed_out(), "too little came through the gate");
+    fn wait_until_exhausted(&self) {
+        let (budget, changed) = &*self.0;
+        let (_budget, timeout) =
+            changed.wait_timeout_while(budget.lock().unwrap(), WAIT_TIMEOUT, |budget| *budget > 0).unwrap();
+        assert!(!timeout.timed_out(), "timed out waiting for the byte budget to be exhausted");
     }
 }
 
-/// Writes the configuration of a server that takes entries of any age.
-fn configuration(dir: &Path, limits: &str) -> String {
+/// Writes a configuration file with the given `limits_config` entries and returns its path.
+fn write_config(dir: &Path, limits: &str) -> String {
     let path = dir.join("skald.yaml");
     std::fs::write(&path, format!("limits_config: {{ discover_log_levels: false, {limits} }}\n")).unwrap();
     path.to_str().unwrap().to_owned()
@@ -87,12 +87,12 @@ fn configuration(dir: &Path, limits: &str) -> String {
 
 fn push(server: &Server, streams: &[Value]) {
     let body = json!({ "streams": streams }).to_string();
-    let answer = server.post("/loki/api/v1/push", "application/json", &body);
-    assert_eq!(answer.0, 204, "{answer:?}");
+    let response = server.post("/loki/api/v1/push", "application/json", &body);
+    assert_eq!(response.0, 204, "{response:?}");
 }
 
-/// Pushes two hours of entries of several streams, as odd as entries may be.
-fn fill(server: &Server, start: i64) -> usize {
+/// Pushes two hours of entries with unusual content to several streams. Returns the number of entries.
+fn push_test_data(server: &Server, start: i64) -> usize {
     let mut count = 0;
     for pod in ["a", "b", "ü\n\"c"] {
         let mut values = Vec::new();
@@ -104,54 +104,54 @@ fn fill(server: &Server, start: i64) -> usize {
             );
             values.push(json!([time.to_string(), line, { "trace": format!("{i}"), "user": pod }]));
         }
-        let twins = start + 3600 * SECOND;
-        values.extend((0..TWINS).map(|i| json!([twins.to_string(), format!("twin {i}")])));
-        values.push(json!([(twins + 1).to_string(), ""]));
+        let tied_timestamp = start + 3600 * SECOND;
+        values.extend((0..TIED_ENTRIES).map(|i| json!([tied_timestamp.to_string(), format!("twin {i}")])));
+        values.push(json!([(tied_timestamp + 1).to_string(), ""]));
         count += values.len();
         let stream = json!({ "app": "shop", "pod": pod, "service_name": "shop" });
         push(server, &[json!({ "stream": stream, "values": values })]);
     }
-    // A stream that lacks the label which the others have.
+    // A stream that shares no label with the others.
     push(server, &[json!({ "stream": { "job": "cron" }, "values": [[(start + 5).to_string(), "alone"]] })]);
     count + 1
 }
 
-/// Returns everything that a server has, by stream.
+/// Returns all entries on a server, grouped by stream.
 fn contents(server: &Server, start: i64) -> BTreeMap<String, Vec<Value>> {
-    let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut streams: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for pod in ["a", "b", "c", "cron"] {
-        // Pages of a quarter of an hour are shorter than what a server returns at once, but for the twins' pod by pod.
+        // Query pod by pod in 500-second windows, so that no response reaches the limit.
         let selector = match pod {
             "cron" => r#"{job="cron"}"#.to_owned(),
             pod => format!(r#"{{pod=~"(?s).*{pod}.?"}}"#),
         };
-        for part in 0..16 {
-            let from = start + part * 500 * SECOND;
+        for window in 0..16 {
+            let from = start + window * 500 * SECOND;
             let path = format!(
                 "/loki/api/v1/query_range?direction=forward&limit=1000&start={from}&end={}",
                 from + 500 * SECOND
             );
-            let query: String = selector.bytes().map(|b| format!("%{b:02X}")).collect();
-            let (status, body) = server.get_with(
+            let query = url_encode(&selector);
+            let (status, body) = server.get_with_headers(
                 &format!("{path}&query={query}"),
                 &[("X-Loki-Response-Encoding-Flags", "categorize-labels")],
             );
             assert_eq!(status, 200, "{body}");
-            let answer: Value = serde_json::from_str(&body).unwrap();
-            for stream in answer["data"]["result"].as_array().unwrap() {
+            let response: Value = serde_json::from_str(&body).unwrap();
+            for stream in response["data"]["result"].as_array().unwrap() {
                 let values = stream["values"].as_array().unwrap().iter().cloned();
-                all.entry(stream["stream"].to_string()).or_default().extend(values);
+                streams.entry(stream["stream"].to_string()).or_default().extend(values);
             }
         }
     }
-    all
+    streams
 }
 
-fn import(source: &Server, target: &str, dir: &Path, more: &[&str]) -> Command {
+fn import_command(source: &Server, target: &str, dir: &Path, extra_args: &[&str]) -> Command {
     let from = format!("http://{}", source.address());
     let state = dir.join("import.state");
     let mut arguments = vec!["import", "--from", &from, "--state", state.to_str().unwrap()];
-    arguments.extend(more);
+    arguments.extend(extra_args);
     let mut command = skald(&arguments);
     command.env("SKALD_ADDR", format!("http://{target}")).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -162,58 +162,58 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn an_import_is_complete_after_two_kills() {
+fn resumes_import_after_kills() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = |name: &str| {
+    let create_dir = |name: &str| {
         let path = dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     };
-    let (old, new) = (folder("old"), folder("new"));
-    // What is older than the target takes from anybody else.
+    let (old, new) = (create_dir("old"), create_dir("new"));
+    // The target would reject entries this old from a regular client.
     let start = (now() / SECOND - 40 * 86_400) * SECOND;
-    let limits = format!("reject_old_samples: false, max_entries_limit_per_query: {PAGE}");
-    let source = Server::start(&folder("old/data"), &["--config.file", &configuration(&old, &limits)]);
-    let entries = fill(&source, start);
+    let limits = format!("reject_old_samples: false, max_entries_limit_per_query: {PAGE_SIZE}");
+    let source = Server::start(&create_dir("old/data"), &["--config.file", &write_config(&old, &limits)]);
+    let entries = push_test_data(&source, start);
     let target = Server::start(
-        &folder("new/data"),
-        &["--config.file", &configuration(&new, "reject_old_samples: true")],
+        &create_dir("new/data"),
+        &["--config.file", &write_config(&new, "reject_old_samples: true")],
     );
 
-    let (gate, address) = Gate::before(&target);
+    let (proxy, address) = ThrottlingProxy::start(&target);
     let end = ((start + 7300 * SECOND) / SECOND).to_string();
     let range = ["--to", &end];
     for bytes in [20_000, 30_000] {
-        let mut killed = import(&source, &address, dir.path(), &range).spawn().unwrap();
-        gate.open(bytes);
-        gate.await_closed();
+        let mut killed = import_command(&source, &address, dir.path(), &range).spawn().unwrap();
+        proxy.set_budget(bytes);
+        proxy.wait_until_exhausted();
         killed.kill().unwrap();
         killed.wait().unwrap();
     }
-    gate.open(i64::MAX);
-    let output = import(&source, &address, dir.path(), &range).output().unwrap();
-    let said = stderr(&output);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("going on where"), "{said}");
+    proxy.set_budget(i64::MAX);
+    let output = import_command(&source, &address, dir.path(), &range).output().unwrap();
+    let diagnostics = stderr(&output);
+    assert!(output.status.success(), "{diagnostics}");
+    assert!(diagnostics.contains("resuming import from"), "{diagnostics}");
     assert!(!dir.path().join("import.state").exists());
 
-    let expected = contents(&target_without_limit(source, &old), start);
+    let expected = contents(&restart_without_page_limit(source, &old), start);
     assert_eq!(expected.values().map(Vec::len).sum::<usize>(), entries);
     assert_eq!(contents(&target, start), expected);
 }
 
-/// Starts the source again, so that it returns more at once.
-fn target_without_limit(source: Server, dir: &Path) -> Server {
+/// Restarts the source with the default limit on entries per query.
+fn restart_without_page_limit(source: Server, dir: &Path) -> Server {
     source.terminate();
-    Server::start(&dir.join("data"), &["--config.file", &configuration(dir, "reject_old_samples: false")])
+    Server::start(&dir.join("data"), &["--config.file", &write_config(dir, "reject_old_samples: false")])
 }
 
-/// Refuses the streams of one application.
-const CLOSED: &str = r#"policy_stream_mapping: { closed: [{ selector: '{app="y"}', priority: 1 }] },
+/// Blocks ingestion for `{app="y"}`.
+const BLOCKING_POLICY: &str = r#"policy_stream_mapping: { closed: [{ selector: '{app="y"}', priority: 1 }] },
   block_ingestion_policy_until: { closed: 2099-01-01T00:00:00Z }"#;
 
 #[test]
-fn what_a_target_refuses_is_told_and_counted() {
+fn reports_entries_rejected_by_target() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new) = (dir.path().join("old"), dir.path().join("new"));
     let source = Server::start(&old, &[]);
@@ -225,41 +225,41 @@ fn what_a_target_refuses_is_told_and_counted() {
             json!({ "stream": { "app": "y", "pod": "p", "zone": "z" }, "values": [[time.to_string(), "refused"]] }),
         ],
     );
-    let target = Server::start(&new, &["--config.file", &configuration(dir.path(), CLOSED)]);
-    let output = import(&source, target.address(), dir.path(), &["--since", "1h"]).output().unwrap();
-    let said = stderr(&output);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("1 line"), "{said}");
-    // The next run tries again, and only this.
+    let target = Server::start(&new, &["--config.file", &write_config(dir.path(), BLOCKING_POLICY)]);
+    let output = import_command(&source, target.address(), dir.path(), &["--since", "1h"]).output().unwrap();
+    let diagnostics = stderr(&output);
+    assert_eq!(output.status.code(), Some(1), "{diagnostics}");
+    assert!(diagnostics.contains("1 line"), "{diagnostics}");
+    // Without the policy, a second run imports the rejected entry.
     let target = {
         target.terminate();
         Server::start(&new, &[])
     };
-    let output = import(&source, target.address(), &new, &["--since", "1h"]).output().unwrap();
+    let output = import_command(&source, target.address(), &new, &["--since", "1h"]).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
     let found = target.get("/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D&since=1h").1;
     assert!(found.contains("taken") && found.contains("refused"), "{found}");
 }
 
 #[test]
-fn import_is_a_right() {
+fn import_requires_permission() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("skald.yaml");
-    let server = |text: &str| {
+    let start_server = |text: &str| {
         std::fs::write(&path, text).unwrap();
         Server::start(&dir.path().join("data"), &["--config.file", path.to_str().unwrap()])
     };
     let old = (now() - 40 * 86_400 * SECOND).to_string();
     let body = json!({ "streams": [{ "stream": { "app": "x" }, "values": [[old, "old"]] }] }).to_string();
-    let open = server("limits_config: { reject_old_samples: true }\n");
-    assert_eq!(open.post("/loki/api/v1/push", "application/json", &body).0, 400);
-    let imported = |server: &Server| {
+    let single_tenant = start_server("limits_config: { reject_old_samples: true }\n");
+    assert_eq!(single_tenant.post("/loki/api/v1/push", "application/json", &body).0, 400);
+    let push_as_import = |server: &Server| {
         let headers = [("X-Skald-Import", "true"), ("X-Scope-OrgID", "team")];
-        server.post_with("/loki/api/v1/push", &headers, &body).0
+        server.post_with_headers("/loki/api/v1/push", &headers, &body).0
     };
-    assert_eq!(imported(&open), 204);
-    open.terminate();
-    // Where tenants are told apart by a header alone, nobody may pass their limits.
-    let tenants = server("auth_enabled: true\n");
-    assert_eq!(imported(&tenants), 403);
+    assert_eq!(push_as_import(&single_tenant), 204);
+    single_tenant.terminate();
+    // When a header alone identifies the tenant, no client may bypass its limits.
+    let multi_tenant = start_server("auth_enabled: true\n");
+    assert_eq!(push_as_import(&multi_tenant), 403);
 }

@@ -1,6 +1,6 @@
-//! Live tails of a real process, by WebSocket.
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+//! Live tailing over WebSocket, tested against a server process.
+#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod support;
 
@@ -10,14 +10,14 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use serde_json::Value;
-use support::{DEADLINE, Server, now};
+use support::{Server, WAIT_TIMEOUT, now};
 use tokio_tungstenite::tungstenite::client::client;
 use tokio_tungstenite::tungstenite::handshake::HandshakeError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
-const TAIL: &str = "/loki/api/v1/tail?query=%7Bapp%3D%22test%22%7D";
-/// Limits that no test here reaches.
+const TAIL_PATH: &str = "/loki/api/v1/tail?query=%7Bapp%3D%22test%22%7D";
+/// Rate limits high enough that no test reaches them.
 const UNLIMITED: [&str; 6] = [
     "--set",
     "limits_config.ingestion_rate_mb=10000",
@@ -27,18 +27,17 @@ const UNLIMITED: [&str; 6] = [
     "limits_config.per_stream_rate_limit=10GB",
 ];
 
-/// A reader of a tail.
-struct Tail(WebSocket<TcpStream>);
+struct TailClient(WebSocket<TcpStream>);
 
-impl Tail {
+impl TailClient {
     fn open(server: &Server, path: &str) -> Self {
         Self::try_open(server, path).unwrap_or_else(|(status, body)| panic!("{status}: {body}"))
     }
 
-    /// Opens a tail, or returns the refusal before the upgrade.
+    /// Opens a tail. Returns the HTTP status and body if the server rejects the upgrade.
     fn try_open(server: &Server, path: &str) -> Result<Self, (u16, String)> {
         let stream = TcpStream::connect(server.address()).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         match client(format!("ws://{}{path}", server.address()), stream) {
             Ok((socket, _)) => Ok(Self(socket)),
             Err(HandshakeError::Failure(Error::Http(response))) => {
@@ -49,8 +48,8 @@ impl Tail {
         }
     }
 
-    /// Returns the next frame.
-    fn frame(&mut self) -> Value {
+    /// Returns the next text frame as JSON, skipping pings.
+    fn next_frame(&mut self) -> Value {
         loop {
             match self.0.read().unwrap() {
                 Message::Text(text) => return serde_json::from_str(&text).unwrap(),
@@ -60,21 +59,21 @@ impl Tail {
         }
     }
 
-    /// Returns the lines of all frames up to the one with `last`.
-    fn lines_up_to(&mut self, last: &str) -> Vec<String> {
+    /// Returns the lines of all frames up to and including the one that contains `last`.
+    fn read_until(&mut self, last: &str) -> Vec<String> {
         let mut lines = Vec::new();
         while !lines.iter().any(|l| l == last) {
-            let frame = self.frame();
+            let frame = self.next_frame();
             assert!(frame.get("dropped_entries").is_none(), "{frame}");
-            let found = lines_of(&frame);
-            assert!((1..=100).contains(&found.len()), "{frame}");
-            lines.extend(found);
+            let new_lines = frame_lines(&frame);
+            assert!((1..=100).contains(&new_lines.len()), "{frame}");
+            lines.extend(new_lines);
         }
         lines
     }
 
-    /// Returns the code and the reason with which the server closes.
-    fn closed(&mut self) -> (CloseCode, String) {
+    /// Waits for the server's close frame and returns its code and reason.
+    fn wait_for_close(&mut self) -> (CloseCode, String) {
         loop {
             match self.0.read().unwrap() {
                 Message::Close(frame) => {
@@ -88,7 +87,7 @@ impl Tail {
     }
 }
 
-fn lines_of(frame: &Value) -> Vec<String> {
+fn frame_lines(frame: &Value) -> Vec<String> {
     let streams = frame["streams"].as_array().unwrap().iter();
     streams
         .flat_map(|s| s["values"].as_array().unwrap())
@@ -105,38 +104,39 @@ fn metric(server: &Server, name: &str) -> f64 {
     line.and_then(|l| l.split(' ').nth(1)).map_or(0.0, |v| v.parse().unwrap())
 }
 
-fn await_metric(server: &Server, name: &str, wanted: impl Fn(f64) -> bool) {
-    let end = Instant::now() + DEADLINE;
-    while !wanted(metric(server, name)) {
-        assert!(Instant::now() < end, "{name} is {}", metric(server, name));
+fn wait_for_metric(server: &Server, name: &str, predicate: impl Fn(f64) -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !predicate(metric(server, name)) {
+        assert!(Instant::now() < deadline, "{name} is {}", metric(server, name));
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
 }
 
 #[test]
-fn what_is_there_comes_first_and_then_each_push_as_it_is_acknowledged() {
+fn sends_history_then_live_entries() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &[]);
     let start = now();
     server.push(&[(start, "one"), (start + 1, "two"), (start + 2, "three")]);
-    let mut tail = Tail::open(&server, &format!("{TAIL}&limit=2"));
-    let frame = tail.frame();
-    assert_eq!(lines_of(&frame), ["two", "three"]);
+    let mut tail = TailClient::open(&server, &format!("{TAIL_PATH}&limit=2"));
+    let frame = tail.next_frame();
+    assert_eq!(frame_lines(&frame), ["two", "three"]);
     assert_eq!(frame["streams"][0]["stream"]["app"], "test");
     assert_eq!(frame["streams"][0]["values"][1][0], (start + 2).to_string());
-    let mut filtered = Tail::open(&server, &format!("{TAIL}%7C%3D%22v%22&delay_for=1&start={start}"));
+    let mut filtered =
+        TailClient::open(&server, &format!("{TAIL_PATH}%7C%3D%22v%22&delay_for=1&start={start}"));
     server.push(&[(start + 3, "four")]);
     server.push(&[(start + 4, "five")]);
-    // A repeated push is not shown again.
+    // A retried push is deduplicated.
     server.push(&[(start + 4, "five")]);
     server.push(&[(start + 5, "six")]);
-    assert_eq!(tail.lines_up_to("six"), ["four", "five", "six"]);
-    assert_eq!(filtered.lines_up_to("five"), ["five"]);
-    let mut legacy = Tail::open(&server, "/api/prom/tail?query=%7Bapp%3D%22test%22%7D&regexp=f..r");
-    let frame = legacy.frame();
+    assert_eq!(tail.read_until("six"), ["four", "five", "six"]);
+    assert_eq!(filtered.read_until("five"), ["five"]);
+    let mut legacy = TailClient::open(&server, "/api/prom/tail?query=%7Bapp%3D%22test%22%7D&regexp=f..r");
+    let frame = legacy.next_frame();
     assert_eq!(frame["streams"][0]["entries"][0]["line"], "four");
     assert!(frame["streams"][0]["labels"].as_str().unwrap().starts_with(r#"{app="test", "#), "{frame}");
-    // A shutdown does not wait for readers, and does not say goodbye, so that Grafana comes back.
+    // Shutdown does not wait for tail clients. It sends no close frame, so that Grafana reconnects.
     let (status, log) = server.terminate();
     assert_eq!(status.code(), Some(0), "{log}");
     assert!(!log.contains("level=warn") && !log.contains("level=error"), "{log}");
@@ -150,30 +150,30 @@ fn what_is_there_comes_first_and_then_each_push_as_it_is_acknowledged() {
 }
 
 #[test]
-fn pushes_that_go_on_while_tails_begin_are_shown_once_each() {
+fn delivers_concurrent_pushes_exactly_once() {
     const LINES: usize = 400;
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &UNLIMITED);
-    let (go_on, may_begin) = std::sync::mpsc::channel();
+    let (start_tx, start_rx) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         let server = &server;
         scope.spawn(move || {
             for i in 0..LINES {
                 server.push(&[(now(), &i.to_string())]);
                 if i % 50 == 20 {
-                    go_on.send(()).unwrap();
+                    start_tx.send(()).unwrap();
                 }
                 if i == LINES / 2 {
                     assert_eq!(server.post("/flush", "text/plain", "").0, 204);
                 }
             }
         });
-        for () in may_begin {
+        for () in start_rx {
             scope.spawn(|| {
-                let mut tail = Tail::open(server, &format!("{TAIL}&limit=5000"));
+                let mut tail = TailClient::open(server, &format!("{TAIL_PATH}&limit=5000"));
                 let mut counts = BTreeMap::new();
                 while counts.len() < LINES {
-                    for line in lines_of(&tail.frame()) {
+                    for line in frame_lines(&tail.next_frame()) {
                         *counts.entry(line.parse::<usize>().unwrap()).or_insert(0) += 1;
                     }
                 }
@@ -185,22 +185,22 @@ fn pushes_that_go_on_while_tails_begin_are_shown_once_each() {
 }
 
 #[test]
-fn a_slow_reader_is_told_what_it_lost_and_a_reader_that_goes_frees_its_place() {
+fn reports_dropped_entries_and_releases_permits_on_disconnect() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &UNLIMITED);
-    let mut slow = Tail::open(&server, TAIL);
+    let mut slow = TailClient::open(&server, TAIL_PATH);
     let line = "x".repeat(100_000);
     let mut pushed = 0;
     while metric(&server, "skald_ingester_tail_dropped_entries_total") == 0.0 {
-        assert!(pushed < 2_000, "nothing was lost");
+        assert!(pushed < 2_000, "no entries were dropped");
         let entries: Vec<_> = (0..20).map(|i| (now() + i, line.as_str())).collect();
         server.push(&entries);
         pushed += entries.len();
     }
     let mut seen = 0;
     let frame = loop {
-        let frame = slow.frame();
-        seen += lines_of(&frame).len();
+        let frame = slow.next_frame();
+        seen += frame_lines(&frame).len();
         if frame.get("dropped_entries").is_some() {
             break frame;
         }
@@ -211,41 +211,46 @@ fn a_slow_reader_is_told_what_it_lost_and_a_reader_that_goes_frees_its_place() {
     assert_eq!(dropped[0]["labels"]["app"], "test");
     assert!(dropped[0]["timestamp"].as_str().unwrap().parse::<i64>().unwrap() > 0);
 
-    let mut others: Vec<_> = (0..9).map(|_| Tail::open(&server, TAIL)).collect();
-    await_metric(&server, "loki_ingester_tailers", |n| n == 10.0);
-    await_metric(&server, "loki_querier_tail_active", |n| n == 10.0);
+    let mut others: Vec<_> = (0..9).map(|_| TailClient::open(&server, TAIL_PATH)).collect();
+    wait_for_metric(&server, "loki_ingester_tailers", |n| n == 10.0);
+    wait_for_metric(&server, "loki_querier_tail_active", |n| n == 10.0);
     let text = "max concurrent tail requests limit exceeded, count > limit (11 > 10)";
-    assert_eq!(Tail::open(&server, TAIL).closed(), (CloseCode::Error, text.to_owned()));
-    // One reader says goodbye, the others just go; the slow one goes while the server has entries for it.
+    assert_eq!(TailClient::open(&server, TAIL_PATH).wait_for_close(), (CloseCode::Error, text.to_owned()));
+    // One client sends a close frame and the others just disconnect, the slow one while entries are still
+    // queued for it.
     others[0].0.close(None).unwrap();
     let _ = others[0].0.get_mut().read_to_end(&mut Vec::new());
     drop((slow, others));
-    await_metric(&server, "loki_ingester_tailers", |n| n == 0.0);
-    await_metric(&server, "loki_querier_tail_active", |n| n == 0.0);
+    wait_for_metric(&server, "loki_ingester_tailers", |n| n == 0.0);
+    wait_for_metric(&server, "loki_querier_tail_active", |n| n == 0.0);
 }
 
 #[test]
-fn what_is_wrong_is_said_before_or_after_the_upgrade() {
+fn reports_errors_before_and_after_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &["--set", "querier.tail_max_duration=1s"]);
-    let refused = |path: &str| Tail::try_open(&server, path).err().unwrap();
-    let (status, text) = refused("/loki/api/v1/tail?query=%7B");
+    let rejection = |path: &str| TailClient::try_open(&server, path).err().unwrap();
+    let (status, text) = rejection("/loki/api/v1/tail?query=%7B");
     assert_eq!(status, 400);
     assert!(text.starts_with("parse error at line 1, col 2"), "{text}");
     let text = "delay_for can't be greater than 5\n".to_owned();
-    assert_eq!(refused(&format!("{TAIL}&delay_for=6")), (400, text));
-    assert_eq!(refused(&format!("{TAIL}&limit=0")), (400, "limit must be a positive value\n".to_owned()));
-    let (status, body) = server.get(TAIL);
+    assert_eq!(rejection(&format!("{TAIL_PATH}&delay_for=6")), (400, text));
+    assert_eq!(
+        rejection(&format!("{TAIL_PATH}&limit=0")),
+        (400, "limit must be a positive value\n".to_owned())
+    );
+    let (status, body) = server.get(TAIL_PATH);
     assert!(status == 400 && body.contains("WebSocket"), "{status} {body}");
-    let mut metric = Tail::open(&server, "/loki/api/v1/tail?query=rate(%7Bapp%3D%22test%22%7D%5B1m%5D)");
-    assert_eq!(metric.closed(), (CloseCode::Error, "only log selector is supported".to_owned()));
-    let mut long = Tail::open(&server, TAIL);
-    assert_eq!(long.closed(), (CloseCode::Error, "reached tail max duration limit".to_owned()));
+    let mut metric_tail =
+        TailClient::open(&server, "/loki/api/v1/tail?query=rate(%7Bapp%3D%22test%22%7D%5B1m%5D)");
+    assert_eq!(metric_tail.wait_for_close(), (CloseCode::Error, "only log selector is supported".to_owned()));
+    let mut expiring = TailClient::open(&server, TAIL_PATH);
+    assert_eq!(expiring.wait_for_close(), (CloseCode::Error, "reached tail max duration limit".to_owned()));
 }
 
 #[test]
-fn a_tail_belongs_to_one_tenant() {
+fn requires_tenant_id() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), &["--set", "auth_enabled=true"]);
-    assert_eq!(Tail::try_open(&server, TAIL).err().unwrap(), (401, "no org id\n".to_owned()));
+    assert_eq!(TailClient::try_open(&server, TAIL_PATH).err().unwrap(), (401, "no org id\n".to_owned()));
 }

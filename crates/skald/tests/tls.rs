@@ -1,5 +1,5 @@
-//! A server that speaks TLS, and the command line against it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+//! TLS and mutual TLS for HTTP and gRPC, tested with the client commands against a server process.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "../../runtime/src/tls/authority.rs"]
 mod authority;
@@ -11,9 +11,9 @@ use std::path::Path;
 use std::process::Output;
 
 use authority::Authority;
-use support::{Server, failure, push_of_one_line, run, skald};
+use support::{Server, expect_failure, run, single_line_push, skald};
 
-/// Starts a server over `dir` with `settings`.
+/// Starts a server with its data in `dir`, passing each of `settings` with `--set`.
 fn start(dir: &Path, settings: &[String]) -> Server {
     let mut command = skald(&["serve", "--listen", "127.0.0.1:0", "--set", "server.tls_reload_period=20ms"]);
     command.arg("--data").arg(dir.join("data"));
@@ -21,106 +21,111 @@ fn start(dir: &Path, settings: &[String]) -> Server {
         command.args(["--set", setting]);
     }
     let mut server = Server::spawn(&mut command);
-    server.await_line("msg=\"ready\"");
+    server.wait_for_log("msg=\"ready\"");
     server
 }
 
 /// Writes a new certificate. Returns the settings `section.cert_file=…` and `section.key_file=…` for it.
-fn certificate(authority: &Authority, dir: &Path, section: &str) -> Vec<String> {
+fn write_server_cert(authority: &Authority, dir: &Path, section: &str) -> Vec<String> {
     let (certificate, key) = authority.sign().write(dir, "server");
     let set = |name: &str, path: &Path| format!("{section}.{name}={}", path.display());
     vec![set("cert_file", &certificate), set("key_file", &key)]
 }
 
-/// Runs a command against the server with flags about TLS.
-fn client(server: &Server, command: &[&str], tls: &[&str]) -> Output {
+/// Runs a client command against the server with the given TLS flags.
+fn run_client(server: &Server, command: &[&str], tls: &[&str]) -> Output {
     let url = format!("https://{}", server.address());
     let target = if command[0] == "health" { "--url" } else { "--addr" };
     run(&[command, &[target, &url], tls].concat())
 }
 
 #[track_caller]
-fn check_refused(output: &Output, reason: &str) {
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && text.contains(reason), "{output:?}");
+fn assert_rejected(output: &Output, reason: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(reason), "{output:?}");
 }
 
 #[test]
-fn logs_are_pushed_and_queried_over_tls() {
+fn pushes_and_queries_over_tls() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
     let ca = authority.write(dir.path(), "ca.pem");
     let trust = ["--ca-cert", ca.to_str().unwrap()];
-    let mut server = start(dir.path(), &certificate(&authority, dir.path(), "server.http_tls_config"));
-    assert!(server.await_line("msg=\"listening\"").contains("tls=true"), "{}", server.log());
-    assert!(client(&server, &["health"], &trust).status.success());
-    check_refused(&client(&server, &["health"], &[]), "UnknownIssuer");
+    let mut server = start(dir.path(), &write_server_cert(&authority, dir.path(), "server.http_tls_config"));
+    assert!(server.wait_for_log("msg=\"listening\"").contains("tls=true"), "{}", server.log());
+    assert!(run_client(&server, &["health"], &trust).status.success());
+    assert_rejected(&run_client(&server, &["health"], &[]), "UnknownIssuer");
 
     let file = dir.path().join("lines.txt");
     std::fs::write(&file, "over tls\n").unwrap();
     let push = ["push", "--label", "app=test", file.to_str().unwrap()];
-    let pushed = client(&server, &push, &trust);
+    let pushed = run_client(&server, &push, &trust);
     assert!(pushed.status.success(), "{pushed:?}");
     let query = ["query", "{app=\"test\"}", "--retries", "0", "-o", "raw"];
-    let found = client(&server, &query, &trust);
+    let found = run_client(&server, &query, &trust);
     assert_eq!(String::from_utf8_lossy(&found.stdout), "over tls\n", "{found:?}");
-    assert!(client(&server, &query, &["--tls-skip-verify"]).status.success());
+    assert!(run_client(&server, &query, &["--tls-skip-verify"]).status.success());
     let other = Authority::new("other").write(dir.path(), "other.pem");
-    check_refused(&client(&server, &query, &["--ca-cert", other.to_str().unwrap()]), "UnknownIssuer");
+    assert_rejected(&run_client(&server, &query, &["--ca-cert", other.to_str().unwrap()]), "UnknownIssuer");
 
     let mut plain = TcpStream::connect(server.address()).unwrap();
     plain.write_all(b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    plain.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("TLS"), "{answer}");
+    let mut response = String::new();
+    plain.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("TLS"), "{response}");
     assert!(server.terminate().0.success());
 }
 
 #[test]
-fn who_has_no_certificate_stays_out_and_new_files_count() {
+fn requires_client_cert_and_reloads_server_cert() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
     let ca = authority.write(dir.path(), "ca.pem");
-    let mut settings = certificate(&authority, dir.path(), "server.http_tls_config");
+    let mut settings = write_server_cert(&authority, dir.path(), "server.http_tls_config");
     settings.push("server.http_tls_config.client_auth_type=RequireAndVerifyClientCert".into());
     settings.push(format!("server.http_tls_config.client_ca_file={}", ca.display()));
     let mut server = start(dir.path(), &settings);
     let (cert, key) = authority.sign().write(dir.path(), "client");
     let trust = ["--ca-cert", ca.to_str().unwrap()];
-    let known = [&trust[..], &["--cert", cert.to_str().unwrap(), "--key", key.to_str().unwrap()]].concat();
+    let with_cert =
+        [&trust[..], &["--cert", cert.to_str().unwrap(), "--key", key.to_str().unwrap()]].concat();
     let labels = ["labels", "--retries", "0"];
-    assert!(client(&server, &labels, &known).status.success());
-    assert!(client(&server, &["health"], &known).status.success());
-    check_refused(&client(&server, &labels, &trust), "CertificateRequired");
+    assert!(run_client(&server, &labels, &with_cert).status.success());
+    assert!(run_client(&server, &["health"], &with_cert).status.success());
+    assert_rejected(&run_client(&server, &labels, &trust), "CertificateRequired");
 
-    // From now on another authority signs the certificate of the server. That of the clients stays.
+    // Rotate the server certificate to a new CA. The client CA is unchanged.
     let next = Authority::new("next");
     next.sign().write(dir.path(), "server");
-    server.await_line("took up changed files");
-    check_refused(&client(&server, &labels, &known), "UnknownIssuer");
+    server.wait_for_log("reloaded changed files");
+    assert_rejected(&run_client(&server, &labels, &with_cert), "UnknownIssuer");
     std::fs::write(dir.path().join("server.pem"), "broken").unwrap();
-    server.await_line("changed files are not usable");
+    server.wait_for_log("failed to reload files");
     next.write(dir.path(), "trusted.pem");
     let trust_next = dir.path().join("trusted.pem");
-    let known = ["--ca-cert", trust_next.to_str().unwrap(), known[2], known[3], known[4], known[5]];
-    assert!(client(&server, &labels, &known).status.success(), "the last good one counts");
+    let with_cert =
+        ["--ca-cert", trust_next.to_str().unwrap(), with_cert[2], with_cert[3], with_cert[4], with_cert[5]];
+    assert!(
+        run_client(&server, &labels, &with_cert).status.success(),
+        "last valid certificate must stay in effect"
+    );
 }
 
 #[test]
-fn files_that_are_wrong_are_named_before_anything_starts() {
+fn reports_invalid_tls_files_at_startup() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
     let data = dir.path().join("data");
     let (certificate, _) = authority.sign().write(dir.path(), "server");
     let set = |key: &str, path: &Path| format!("server.http_tls_config.{key}={}", path.display());
     let (cert, key) = (set("cert_file", &certificate), set("key_file", &dir.path().join("no.key")));
     let serve = ["serve", "--listen", "127.0.0.1:0", "--data", data.to_str().unwrap()];
-    let error = failure(&[&serve[..], &["--set", &cert, "--set", &key]].concat());
+    let error = expect_failure(&[&serve[..], &["--set", &cert, "--set", &key]].concat());
     assert!(error.contains("server.http_tls_config.key_file") && error.contains("no.key"), "{error}");
-    let error = failure(&[&serve[..], &["--set", &cert]].concat());
+    let error = expect_failure(&[&serve[..], &["--set", &cert]].concat());
     assert!(error.contains("server.http_tls_config.key_file is not set"), "{error}");
     assert!(!data.exists());
 }
 
 #[test]
-fn services_call_each_other_over_mutual_tls() {
+fn serves_grpc_over_mutual_tls() {
     use skald_rpc::Distributor as _;
     use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
     use skald_runtime::grpc::MessageLimits;
@@ -128,12 +133,12 @@ fn services_call_each_other_over_mutual_tls() {
 
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
     let ca = authority.write(dir.path(), "ca.pem");
-    let mut settings = certificate(&authority, dir.path(), "server.grpc_tls_config");
+    let mut settings = write_server_cert(&authority, dir.path(), "server.grpc_tls_config");
     settings.push("server.grpc_tls_config.client_auth_type=RequireAndVerifyClientCert".into());
     settings.push(format!("server.grpc_tls_config.client_ca_file={}", ca.display()));
     settings.extend(["target=write".to_owned(), "server.grpc_listen_port=0".to_owned()]);
     let mut server = start(dir.path(), &settings);
-    let peer = server.await_line("protocol=grpc").split("address=").nth(1).unwrap().to_owned();
+    let peer = server.wait_for_log("protocol=grpc").split("address=").nth(1).unwrap().to_owned();
     let (tls_cert_path, tls_key_path) = authority.sign().write(dir.path(), "client");
     let config = ClientTlsConfig {
         tls_enabled: true,
@@ -144,7 +149,7 @@ fn services_call_each_other_over_mutual_tls() {
     };
     let tls = ClientTls::load("ingester_client.grpc_client_config", &config).unwrap();
 
-    let push = push_of_one_line();
+    let push = single_line_push();
     let tenant = skald_model::TenantId::new("fake").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -1,7 +1,9 @@
-//! Blocks beside the machine's own limits: how fast they are built, scanned and searched, in bytes of raw lines.
+//! Throughput of building, scanning and rewriting blocks, in raw line bytes, compared with zstd and memmem
+//! baselines.
 //!
-//! Lines are generated, id-rich and always the same. `SKALD_BENCH_LINES` names a file of lines to use instead.
-#![expect(clippy::disallowed_methods, reason = "a benchmark starts threads and tells the time as it likes")]
+//! The generated lines are deterministic and contain many IDs. Set `SKALD_BENCH_LINES` to a file path to use
+//! its lines instead.
+#![expect(clippy::disallowed_methods, reason = "benchmarks may spawn threads and read the system clock")]
 
 use std::hint::black_box;
 use std::ops::ControlFlow;
@@ -13,10 +15,10 @@ use memchr::memmem::Finder;
 use skald_model::line_filter::{LineFilter, Needle};
 use skald_model::time::MINUTE;
 use skald_model::{
-    Digest, Direction, EntryHash, Labels, LabelsRef, LinePredicate, MetadataNeeds, Selector, StreamId,
-    TenantId, TimeNeeds, TimeRange, Verdict,
+    Digest, Direction, EntryHash, Labels, LabelsRef, LinePredicate, MetadataProjection, Selector, StreamId,
+    TenantId, TimePrecision, TimeRange, Verdict,
 };
-use skald_storage::block::merge::{Merge, MergeOptions, MergeStep, Prune, Rewriter, RowTest, StreamVerdicts};
+use skald_storage::block::merge::{Merge, MergeOptions, MergeStep, Purge, Rewriter, RowFilter, StreamFilter};
 use skald_storage::block::{
     BlockMeta, BlockOptions, BlockWriter, BuiltIdFilter, FetchedBytes, IdFilterBuilder, LineIndexKeys,
     PageMasks, PageProbe, PreparedPredicate, ScanBuffers, ScanPlan, ScanRequest, TopRows, WordIndex,
@@ -26,19 +28,19 @@ use zstd_safe::{CCtx, CParameter, DCtx};
 
 const RAW_BYTES: usize = 24_000_000;
 const STREAMS: usize = 400;
-const PAGE: usize = 256 << 10;
+const PAGE_BYTES: usize = 256 << 10;
 
-/// The lines of a stream with their times, next to each other in memory as an ingester has them.
+/// The timestamps and lines of one stream, stored contiguously as in an ingester.
 #[derive(Default)]
 struct Lines {
-    times: Vec<i64>,
+    timestamps: Vec<i64>,
     ends: Vec<usize>,
     data: Vec<u8>,
 }
 
 impl Lines {
-    fn push(&mut self, time: i64, line: &[u8]) {
-        self.times.push(time);
+    fn push(&mut self, timestamp: i64, line: &[u8]) {
+        self.timestamps.push(timestamp);
         self.data.extend_from_slice(line);
         self.ends.push(self.data.len());
     }
@@ -46,14 +48,14 @@ impl Lines {
     fn iter(&self) -> impl Iterator<Item = (i64, &[u8])> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let spans = starts.zip(&self.ends);
-        self.times.iter().copied().zip(spans.map(|(start, end)| &self.data[start..*end]))
+        self.timestamps.iter().copied().zip(spans.map(|(start, end)| &self.data[start..*end]))
     }
 }
 
-/// Streams in order, each with its lines in order of time.
+/// Sorted streams, each with its lines in timestamp order.
 struct Corpus {
     streams: Vec<(Labels, StreamId, Lines)>,
-    raw: u64,
+    raw_bytes: u64,
     rows: u64,
 }
 
@@ -63,27 +65,28 @@ impl Corpus {
             Ok(path) => file_lines(&path),
             Err(_) => generated_lines(),
         };
-        let tenant = TenantId::new("bench").expect("a valid tenant");
+        let tenant = TenantId::new("bench").expect("tenant ID is valid");
         let mut streams: Vec<_> = (0..STREAMS)
             .map(|i| {
                 let (app, pod) = (format!("app-{:02}", i / 20), format!("pod-{i:04}"));
                 let labels =
                     Labels::from_pairs([("app", app.as_str()), ("cluster", "c1"), ("pod", pod.as_str())]);
-                let id = StreamId::of(&tenant, labels.as_ref());
+                let id = StreamId::new(&tenant, labels.as_ref());
                 (labels, id, Lines::default())
             })
             .collect();
-        let (mut random, mut time) = (Random(7), 1_750_000_000_000_000_000);
-        let (raw, rows) = (lines.iter().map(|l| l.len() as u64).sum(), lines.len() as u64);
+        let mut rng = XorShift(7);
+        let mut timestamp = 1_750_000_000_000_000_000;
+        let raw_bytes = lines.iter().map(|l| l.len() as u64).sum();
+        let rows = lines.len() as u64;
         for (i, line) in lines.into_iter().enumerate() {
-            time += (random.next() % 40_000_000) as i64;
-            // Small streams are the normal case; a few are large. A stream has lines of one kind.
-            let stream =
-                (random.next() % STREAMS as u64 * (random.next() % STREAMS as u64)) as usize / STREAMS;
-            streams[stream / 4 * 4 + i % 4].2.push(time, &line);
+            timestamp += (rng.next() % 40_000_000) as i64;
+            // Skewed distribution: most streams are small, a few are large. Each stream has one line format.
+            let stream = (rng.next() % STREAMS as u64 * (rng.next() % STREAMS as u64)) as usize / STREAMS;
+            streams[stream / 4 * 4 + i % 4].2.push(timestamp, &line);
         }
         streams.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
-        Self { streams, raw, rows }
+        Self { streams, raw_bytes, rows }
     }
 
     fn lines(&self) -> impl Iterator<Item = (i64, &[u8])> {
@@ -91,21 +94,21 @@ impl Corpus {
     }
 
     fn block(&self, options: &BlockOptions) -> Vec<u8> {
-        let mut w = BlockWriter::new(options).expect("a writer");
+        let mut writer = BlockWriter::new(options).expect("options are valid");
         for (labels, id, lines) in &self.streams {
-            w.begin_stream(labels, *id).expect("streams in order");
-            for (time, line) in lines.iter() {
-                w.row(time, line, LabelsRef::EMPTY).expect("rows in order");
+            writer.begin_stream(labels, *id).expect("streams in order");
+            for (timestamp, line) in lines.iter() {
+                writer.add_row(timestamp, line, LabelsRef::EMPTY).expect("rows in order");
             }
         }
-        w.finish().expect("a block").output
+        writer.finish().expect("failed to finish block").output
     }
 
-    /// The lines in pages, with their lengths.
+    /// Splits the lines into pages. Each page is its data and its line lengths.
     fn pages(&self) -> Vec<(Vec<u8>, Vec<u32>)> {
         let mut pages = vec![(vec![], vec![])];
         for (_, line) in self.lines() {
-            if pages.last().is_some_and(|p: &(Vec<u8>, Vec<u32>)| p.0.len() + line.len() > PAGE) {
+            if pages.last().is_some_and(|p: &(Vec<u8>, Vec<u32>)| p.0.len() + line.len() > PAGE_BYTES) {
                 pages.push((vec![], vec![]));
             }
             if let Some((data, lengths)) = pages.last_mut() {
@@ -118,9 +121,9 @@ impl Corpus {
 }
 
 fn file_lines(path: &str) -> Vec<Vec<u8>> {
-    let text = std::fs::read(path).expect("SKALD_BENCH_LINES names a file");
+    let content = std::fs::read(path).expect("failed to read SKALD_BENCH_LINES");
     let mut bytes = 0;
-    let lines = text.split(|b| *b == b'\n').take_while(|l| {
+    let lines = content.split(|b| *b == b'\n').take_while(|l| {
         bytes += l.len();
         bytes <= RAW_BYTES
     });
@@ -130,12 +133,14 @@ fn file_lines(path: &str) -> Vec<Vec<u8>> {
 fn generated_lines() -> Vec<Vec<u8>> {
     const PATHS: [&str; 6] =
         ["/api/v1/orders", "/api/v1/carts/items", "/healthz", "/login", "/static/app.js", "/api/v2/search"];
-    let (mut r, mut out, mut bytes) = (Random(1), vec![], 0);
+    let mut rng = XorShift(1);
+    let mut out = vec![];
+    let mut bytes = 0;
     while bytes < RAW_BYTES {
-        let (a, b, c) = (r.next(), r.next(), r.next());
+        let (a, b, c) = (rng.next(), rng.next(), rng.next());
         let (trace, path) = (u128::from(a) << 64 | u128::from(b), PATHS[(c % 6) as usize]);
         let (ms, status) = (c >> 8 & 0xfff, [200, 200, 200, 201, 304, 404, 500][(c >> 20) as usize % 7]);
-        // Four kinds of lines, by the streams that they go to.
+        // `Corpus::new` routes each of the four formats to its own streams.
         let line = match out.len() % 4 {
             0 => format!(
                 r#"{{"level":"info","msg":"request completed","method":"GET","path":"{path}","status":{status},"duration_ms":{ms},"trace_id":"{trace:032x}","span_id":"{:016x}","user_id":{}}}"#,
@@ -171,10 +176,10 @@ fn generated_lines() -> Vec<Vec<u8>> {
     out
 }
 
-/// A small generator, so that the lines are the same everywhere (xorshift64*).
-struct Random(u64);
+/// xorshift64* RNG, which generates the same lines on every platform.
+struct XorShift(u64);
 
-impl Random {
+impl XorShift {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -188,64 +193,64 @@ fn contains(needle: &str) -> PreparedPredicate {
     PreparedPredicate::new(&LinePredicate { all })
 }
 
-fn limits(c: &mut Criterion, corpus: &Corpus) {
-    let mut g = c.benchmark_group("limits");
-    g.throughput(Throughput::Bytes(corpus.raw)).sample_size(10);
+fn baselines(c: &mut Criterion, corpus: &Corpus) {
+    let mut group = c.benchmark_group("limits");
+    group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
     let pages = corpus.pages();
     let mut context = CCtx::create();
-    context.set_parameter(CParameter::CompressionLevel(1)).expect("level 1");
-    let mut buffer = vec![0; 2 * PAGE];
+    context.set_parameter(CParameter::CompressionLevel(1)).expect("level 1 is valid");
+    let mut buffer = vec![0; 2 * PAGE_BYTES];
     let mut compress = || -> Vec<Vec<u8>> {
-        let one = |(data, _): &(Vec<u8>, Vec<u32>)| {
-            let n = context.compress2(&mut buffer[..], data).expect("room enough");
+        let compress_page = |(data, _): &(Vec<u8>, Vec<u32>)| {
+            let n = context.compress2(&mut buffer[..], data).expect("buffer is large enough");
             buffer[..n].to_vec()
         };
-        pages.iter().map(one).collect()
+        pages.iter().map(compress_page).collect()
     };
-    g.bench_function("zstd 1, compress", |b| b.iter(&mut compress));
+    group.bench_function("zstd 1, compress", |b| b.iter(&mut compress));
     let compressed = compress();
     let mut context = DCtx::create();
-    g.bench_function("zstd 1, decompress", |b| {
+    group.bench_function("zstd 1, decompress", |b| {
         b.iter(|| {
             for page in &compressed {
-                context.decompress(&mut buffer[..], page).expect("what was compressed");
+                context.decompress(&mut buffer[..], page).expect("valid zstd frame");
             }
         });
     });
     let finder = Finder::new("no such text");
-    g.bench_function("memmem", |b| {
+    group.bench_function("memmem", |b| {
         b.iter(|| pages.iter().filter_map(|(data, _)| finder.find(data)).count());
     });
-    g.bench_function("hash of entries", |b| {
+    group.bench_function("hash entries", |b| {
         b.iter(|| {
             let mut digest = Digest::default();
-            corpus.lines().for_each(|(t, l)| digest.add(EntryHash::of(t, l, LabelsRef::EMPTY)));
+            corpus.lines().for_each(|(t, l)| digest.add(EntryHash::new(t, l, LabelsRef::EMPTY)));
             digest
         });
     });
-    g.finish();
+    group.finish();
 }
 
 fn build(c: &mut Criterion, corpus: &Corpus) {
-    let mut g = c.benchmark_group("build");
-    g.throughput(Throughput::Bytes(corpus.raw)).sample_size(10);
+    let mut group = c.benchmark_group("build");
+    group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
     let options = BlockOptions::default();
-    g.bench_function("block", |b| b.iter(|| corpus.block(&options)));
-    let bare = BlockOptions { filter_bits_per_key: 0.0, word_index: false, ..options };
-    g.bench_function("block without filter and words", |b| b.iter(|| corpus.block(&bare)));
+    group.bench_function("block", |b| b.iter(|| corpus.block(&options)));
+    let unindexed = BlockOptions { filter_bits_per_key: 0.0, word_index: false, ..options };
+    group.bench_function("block without filter and words", |b| b.iter(|| corpus.block(&unindexed)));
     let pages = corpus.pages();
     let mut masks = PageMasks::default();
-    g.bench_function("masks", |b| {
+    group.bench_function("masks", |b| {
         b.iter(|| pages.iter().for_each(|(data, lengths)| masks.fill(data, lengths)));
     });
-    g.bench_function("masks and id filter", |b| b.iter(|| filter(&pages)));
-    g.bench_function("masks and word index", |b| b.iter(|| words(&pages)));
-    g.finish();
+    group.bench_function("masks and id filter", |b| b.iter(|| build_id_filter(&pages)));
+    group.bench_function("masks and word index", |b| b.iter(|| build_word_index(&pages)));
+    group.finish();
 }
 
-fn filter(pages: &[(Vec<u8>, Vec<u32>)]) -> BuiltIdFilter {
-    let (mut builder, mut masks) =
-        (IdFilterBuilder::new(BlockOptions::default().filter_bits_per_key), PageMasks::default());
+fn build_id_filter(pages: &[(Vec<u8>, Vec<u32>)]) -> BuiltIdFilter {
+    let mut builder = IdFilterBuilder::new(BlockOptions::default().filter_bits_per_key);
+    let mut masks = PageMasks::default();
     for (data, lengths) in pages {
         masks.fill(data, lengths);
         builder.add_page(data, &masks);
@@ -253,8 +258,9 @@ fn filter(pages: &[(Vec<u8>, Vec<u32>)]) -> BuiltIdFilter {
     builder.finish()
 }
 
-fn words(pages: &[(Vec<u8>, Vec<u32>)]) -> Vec<u8> {
-    let (mut builder, mut masks) = (WordIndexBuilder::default(), PageMasks::default());
+fn build_word_index(pages: &[(Vec<u8>, Vec<u32>)]) -> Vec<u8> {
+    let mut builder = WordIndexBuilder::default();
+    let mut masks = PageMasks::default();
     for (data, lengths) in pages {
         masks.fill(data, lengths);
         builder.add_page(data, &masks);
@@ -262,24 +268,25 @@ fn words(pages: &[(Vec<u8>, Vec<u32>)]) -> Vec<u8> {
     builder.finish()
 }
 
-struct Opened {
+struct OpenBlock {
     meta: BlockMeta,
     fetched: FetchedBytes,
 }
 
-impl Opened {
+impl OpenBlock {
     fn plan(&self, predicate: &PreparedPredicate) -> ScanPlan {
-        let streams = self.meta.streams().select(&Selector::default(), TimeRange::ALL).expect("an index");
+        let streams =
+            self.meta.streams().select(&Selector::default(), TimeRange::ALL).expect("valid stream index");
         let range = TimeRange::ALL;
         let request = ScanRequest {
             streams: &streams,
             range,
             predicate,
             conditions: &[],
-            metadata: &MetadataNeeds::All,
+            metadata: &MetadataProjection::All,
             ids: None,
         };
-        plan_scan(&self.meta, &request).expect("a plan")
+        plan_scan(&self.meta, &request).expect("failed to plan scan")
     }
 
     fn scan(&self, predicate: &PreparedPredicate, buffers: &mut ScanBuffers) -> u64 {
@@ -291,7 +298,7 @@ impl Opened {
                 ControlFlow::Continue(())
             };
             let (stats, _) =
-                scan_pages(&self.meta, &plan, &part, &self.fetched, buffers, visit).expect("a sound block");
+                scan_pages(&self.meta, &plan, &part, &self.fetched, buffers, visit).expect("valid block");
             matched += stats.matched;
         }
         matched
@@ -300,124 +307,131 @@ impl Opened {
 
 fn read(c: &mut Criterion, corpus: &Corpus) {
     let file = Bytes::from(corpus.block(&BlockOptions::default()));
-    let meta = BlockMeta::parse(&file, file.len() as u64).expect("a sound block");
-    let tail = file.slice(meta.tail_offset() as usize..);
-    let opened = Opened { meta, fetched: FetchedBytes::whole(file.clone()) };
+    let meta = BlockMeta::parse(&file, file.len() as u64).expect("valid block");
+    let footer = file.slice(meta.tail_offset() as usize..);
+    let block = OpenBlock { meta, fetched: FetchedBytes::from_file(file.clone()) };
     let mut buffers = ScanBuffers::new();
 
-    let mut g = c.benchmark_group("read");
-    g.throughput(Throughput::Bytes(corpus.raw)).sample_size(10);
+    let mut group = c.benchmark_group("read");
+    group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
     for needle in ["no such text", "IllegalState", "GET", "aaaaaaaabbbbbbbbcccccccc12345678", ""] {
         let predicate = contains(needle);
-        g.bench_function(format!("scan for {needle:?}"), |b| {
-            b.iter(|| opened.scan(&predicate, &mut buffers))
+        group.bench_function(format!("scan for {needle:?}"), |b| {
+            b.iter(|| block.scan(&predicate, &mut buffers))
         });
     }
     let all = PreparedPredicate::all();
     for (name, unit) in [("times", 1), ("minutes", MINUTE)] {
-        g.bench_function(name, |b| {
+        group.bench_function(name, |b| {
             b.iter(|| {
-                let (plan, mut n) = (opened.plan(&all), 0);
-                let columns = plan.columns(&opened.meta, TimeNeeds::Multiples(unit), false);
-                let each = |_, rows: skald_model::RowColumns<'_>| n += rows.times.len();
-                scan_columns(&opened.meta, &plan, &opened.fetched, &mut buffers, columns, each)
-                    .expect("a sound block");
+                let (plan, mut n) = (block.plan(&all), 0);
+                let columns = plan.column_sources(&block.meta, TimePrecision::Multiples(unit), false);
+                let count_rows = |_, rows: skald_model::RowColumns<'_>| n += rows.times.len();
+                scan_columns(&block.meta, &plan, &block.fetched, &mut buffers, columns, count_rows)
+                    .expect("valid block");
                 assert_eq!(n as u64, corpus.rows);
             });
         });
     }
     for (name, needle, all) in [("newest 1000", "", true), ("newest 1000 with GET", "GET", false)] {
         let predicate = contains(needle);
-        g.bench_function(name, |b| {
+        group.bench_function(name, |b| {
             b.iter(|| {
-                let mut top = TopRows::new(opened.plan(&predicate), Direction::Backward, 1000, all);
-                top.step(&opened.meta, &opened.fetched, &mut buffers, |_| true).expect("a sound block");
+                let mut top = TopRows::new(block.plan(&predicate), Direction::Backward, 1000, all);
+                top.step(&block.meta, &block.fetched, &mut buffers, |_| true).expect("valid block");
                 top.into_rows()
             });
         });
     }
-    g.finish();
+    group.finish();
 
-    let mut g = c.benchmark_group("index");
-    g.bench_function("parse the tail", |b| {
-        b.iter(|| BlockMeta::parse(&tail, file.len() as u64).expect("a sound block"));
+    let mut group = c.benchmark_group("index");
+    group.bench_function("parse footer", |b| {
+        b.iter(|| BlockMeta::parse(&footer, file.len() as u64).expect("valid block"));
     });
-    let filter = filter(&corpus.pages()).open().expect("a sound filter");
+    let filter = build_id_filter(&corpus.pages()).open().expect("valid ID filter");
     let absent = contains("aaaaaaaabbbbbbbbcccccccc12345678");
-    let words = WordIndex::open(&words(&corpus.pages()).into()).expect("a sound index");
+    let words = WordIndex::open(&build_word_index(&corpus.pages()).into()).expect("valid word index");
     let count = |keys: &LineIndexKeys| {
         let probe = PageProbe::new(Some(&filter), Some(&words), keys);
-        (0..filter.pages()).filter(|p| probe.may_hold(*p)).count()
+        (0..filter.pages()).filter(|p| probe.may_match(*p)).count()
     };
-    g.bench_function("probe a block for an id", |b| b.iter(|| count(absent.keys())));
+    group.bench_function("probe a block for an id", |b| b.iter(|| count(absent.keys())));
     let word = contains("Connection refused");
-    g.bench_function("probe a block for words", |b| b.iter(|| count(word.keys())));
-    g.finish();
+    group.bench_function("probe a block for words", |b| b.iter(|| count(word.keys())));
+    group.finish();
 }
 
-/// Does all of a rewrite of one block, with the whole file at hand; the bytes that are written.
-fn rewritten(work: &mut dyn Rewriter, file: &Bytes) -> usize {
-    let (whole, size, mut bytes) = (FetchedBytes::whole(file.clone()), file.len() as u64, 0);
+/// Runs a single-block rewrite to completion from memory. Returns the output size in bytes.
+fn run_rewrite(rewriter: &mut dyn Rewriter, file: &Bytes) -> usize {
+    let fetched = FetchedBytes::from_file(file.clone());
+    let size = file.len() as u64;
+    let mut bytes = 0;
     loop {
-        match work.step().expect("a sound block") {
+        match rewriter.step().expect("valid block") {
             MergeStep::Open { input } => {
-                let meta = BlockMeta::parse_without_filters(&whole, size).expect("a sound block");
-                work.opened(input, meta);
+                let meta = BlockMeta::parse_minimal(&fetched, size).expect("valid block");
+                rewriter.supply_meta(input, meta);
             }
-            MergeStep::Fetch { input, .. } => work.fetched(input, whole.clone()),
+            MergeStep::Fetch { input, .. } => rewriter.supply_bytes(input, fetched.clone()),
             MergeStep::Output(part) => bytes += part.len(),
             MergeStep::Done => return bytes,
-            MergeStep::Block(_) | MergeStep::Unchanged { .. } => {}
+            MergeStep::BlockFinished(_) | MergeStep::Unchanged { .. } => {}
         }
     }
 }
 
-/// What it takes to take something out of a block, of which a row group is a thirtieth or so.
+/// Measures the cost of removing rows from a block of about 30 row groups.
 fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let block = BlockOptions { row_group_rows: 4096, ..BlockOptions::default() };
     let file = Bytes::from(corpus.block(&block));
     let options = MergeOptions { block, ..MergeOptions::default() };
-    let prune = |keep: StreamVerdicts| {
-        let (whole, size) = (FetchedBytes::whole(file.clone()), file.len() as u64);
-        let meta = BlockMeta::parse_for_copies(&whole, size, u64::MAX).expect("a sound block");
-        rewritten(&mut *Prune::new(meta, keep, true, &options).expect("the same filters"), &file)
+    let prune = |keep: StreamFilter| {
+        let (fetched, size) = (FetchedBytes::from_file(file.clone()), file.len() as u64);
+        let meta = BlockMeta::parse_for_copy(&fetched, size, u64::MAX).expect("valid block");
+        run_rewrite(
+            &mut *Purge::new(meta, keep, true, &options).expect("filter options are unchanged"),
+            &file,
+        )
     };
-    let mut g = c.benchmark_group("rewrite");
-    g.throughput(Throughput::Bytes(corpus.raw)).sample_size(10);
-    g.bench_function("everything anew", |b| {
+    let mut group = c.benchmark_group("rewrite");
+    group.throughput(Throughput::Bytes(corpus.raw_bytes)).sample_size(10);
+    group.bench_function("full rewrite", |b| {
         b.iter(|| {
-            let keep: StreamVerdicts = Box::new(|_, _, _| Verdict::Keep);
-            rewritten(&mut Merge::new(vec![vec![0]], vec![keep], options.clone()), &file)
+            let keep: StreamFilter = Box::new(|_, _, _| Verdict::Keep);
+            run_rewrite(&mut Merge::new(vec![vec![0]], vec![keep], options.clone()), &file)
         });
     });
-    g.bench_function("without a stream", |b| {
+    group.bench_function("delete one stream", |b| {
         b.iter(|| {
-            let keep: StreamVerdicts = Box::new(|labels, _, _| match labels.get("pod") {
-                Some("pod-0007") => Verdict::Drop,
-                _ => Verdict::Keep,
-            });
+            let keep: StreamFilter =
+                Box::new(
+                    |labels, _, _| {
+                        if labels.get("pod") == Some("pod-0007") { Verdict::Drop } else { Verdict::Keep }
+                    },
+                );
             prune(keep)
         });
     });
     let id = "aaaaaaaabbbbbbbbcccccccc12345678";
     let keys = Arc::new(contains(id).keys().clone());
-    g.bench_function("without an id that is not there", |b| {
+    group.bench_function("delete an absent ID", |b| {
         b.iter(|| {
             let (finder, keys) = (Finder::new(id).into_owned(), keys.clone());
-            let keep: StreamVerdicts = Box::new(move |_, _, _| {
+            let keep: StreamFilter = Box::new(move |_, _, _| {
                 let finder = finder.clone();
-                let test = RowTest::new(move |_, line, _| finder.find(line).is_none());
-                Verdict::Check(test.with_keys_of_dropped(Some(vec![keys.clone()])))
+                let test = RowFilter::new(move |_, line, _| finder.find(line).is_none());
+                Verdict::Check(test.with_removal_keys(Some(vec![keys.clone()])))
             });
             prune(keep)
         });
     });
-    g.finish();
+    group.finish();
 }
 
 fn all(c: &mut Criterion) {
     let corpus = Corpus::new();
-    limits(c, &corpus);
+    baselines(c, &corpus);
     build(c, &corpus);
     read(c, &corpus);
     rewrite(c, &corpus);

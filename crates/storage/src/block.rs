@@ -1,13 +1,20 @@
-//! Blocks: Parquet files that carry Skald's own index.
+//! Blocks: Parquet files of log entries, with additional indexes for pruning.
 //!
-//! This module owns the format: the encoding of rows, the places of all parts in the file, and the ways in which a
-//! query finds and reads rows. Any Parquet reader can read a block. If such a tool has rewritten a block,
-//! [`convert_foreign`] makes a block of it again. The module is pure: it never touches an object store, a clock or a
-//! task. Writers get rows and give bytes; readers say which bytes they need, and the caller hands them in.
+//! This module defines the [file format](mod@format) and implements the writer, scan planning and scans. Any
+//! Parquet reader can read a block. [`convert_foreign`] converts a file that another engine has rewritten
+//! back into a block.
 //!
-//! Reading goes in steps: [`BlockMeta::parse`] the tail (cache it), [`StreamIndex::select`] the streams,
-//! [`plan_scan`], fetch the plan's byte ranges, then [`scan_pages`], [`scan_columns`] or [`TopRows`].
+//! The module is sans-I/O: it uses no object store, clock or async runtime. Writers turn rows into bytes.
+//! Readers return the byte ranges they need, and the caller fetches them.
+//!
+//! To read a block:
+//!
+//! 1. Parse the file tail (indexes and Parquet footer) with [`BlockMeta::parse`], and cache the result.
+//! 2. Select streams with [`StreamIndex::select`].
+//! 3. Prune pages with [`plan_scan`], and fetch the plan's byte ranges.
+//! 4. Read the rows with [`scan_pages`], [`scan_columns`] or [`TopRows`].
 
+mod codec;
 mod columns;
 mod convert;
 mod count_index;
@@ -17,8 +24,6 @@ mod fetched;
 mod fields;
 mod footer;
 pub mod format;
-mod group_parts;
-mod groups;
 mod hybrid;
 mod inspect;
 mod line_index;
@@ -30,14 +35,15 @@ mod page;
 mod plan;
 mod predicate;
 mod pushes;
+mod row_group_parts;
+mod row_groups;
 mod scan;
 mod stream_index;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod texts;
 mod thrift;
-mod top;
+mod top_k;
 mod writer;
 
 pub use columns::ScanBuffers;
@@ -45,24 +51,24 @@ pub use convert::convert_foreign;
 pub use count_index::{CountIndex, RowClass};
 pub use error::{Error, Result};
 pub use fetched::FetchedBytes;
-pub(crate) use fetched::{coalesce, distinct};
-pub(crate) use fields::FieldCheck;
-pub use fields::{FieldOptions, FieldTest};
-pub(crate) use footer::{FIELD_PREFIX, field_column};
+pub(crate) use fetched::{coalesce, sort_and_dedup};
+pub(crate) use fields::FieldVerifier;
+pub use fields::{FieldOptions, FieldPredicate};
+pub(crate) use footer::{FIELD_PREFIX, field_column_name};
 pub use inspect::inspect;
 pub use line_index::{
-    BuiltIdFilter, IdFilter, IdFilterBuilder, IdFilterPlace, LineIndexKeys, PageMasks, PageProbe, WordIndex,
-    WordIndexBuilder,
+    BuiltIdFilter, IdFilter, IdFilterBuilder, IdFilterLocation, LineIndexKeys, PageMasks, PageProbe,
+    WordIndex, WordIndexBuilder,
 };
-pub use meta::{BlockMeta, TAIL_GUESS};
+pub use meta::{BlockMeta, TAIL_SIZE_HINT};
 pub(crate) use plan::plan_all;
 pub use plan::{ColumnSources, ScanPlan, ScanRequest, plan_scan};
 pub use predicate::PreparedPredicate;
-pub use pushes::{PushList, PushesPlace};
+pub use pushes::{PushList, PushListLocation};
 pub use scan::{Row, ScanPart, ScanStats, scan_all, scan_columns, scan_pages};
 pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
 pub(crate) use stream_index::{BuiltStream, StreamIndexBuilder};
 pub(crate) use summary::is_zero;
-pub use summary::{BlockSummary, LABEL_VALUES};
-pub use top::{TopRow, TopRows, TopStep};
+pub use summary::{BlockSummary, MAX_LOW_CARDINALITY_VALUES};
+pub use top_k::{TopRow, TopRows, TopStep};
 pub use writer::{BlockOptions, BlockWriter, FinishedBlock};

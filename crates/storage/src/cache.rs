@@ -1,4 +1,4 @@
-//! A cache whose budget is bytes: for footers, stream indexes, line indexes and whatever else is read often.
+//! Size-bounded in-memory cache for footers, indexes, pages and other frequently read data.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 use tokio::task::{JoinError, JoinSet};
 use tracing::Instrument as _;
 
-/// A value that knows how much memory it holds.
+/// A value that reports its memory usage.
 pub trait Weigh {
-    /// Bytes in memory, about, what it points to included.
+    /// Returns the approximate size in bytes, including heap allocations.
     fn weight(&self) -> usize;
 }
 
@@ -28,10 +28,10 @@ impl<T: Weigh + ?Sized> Weigh for Arc<T> {
     }
 }
 
-/// Bytes that the cache's own bookkeeping takes for each entry, besides key and value.
-const ENTRY_BYTES: usize = 128;
+/// Estimated bookkeeping overhead per entry, excluding key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// The instruments of all caches of a process, under Loki's names.
+/// Metrics shared by all caches of a process, named as in Loki.
 #[derive(Clone, Debug)]
 pub struct CacheMetrics {
     fetched_keys: IntCounterVec,
@@ -40,21 +40,24 @@ pub struct CacheMetrics {
 }
 
 impl CacheMetrics {
-    /// Registers `loki_cache_fetched_keys`, `loki_cache_hits` and `skald_cache_bytes`, each by the cache's name.
+    /// Registers `loki_cache_fetched_keys`, `loki_cache_hits` and `skald_cache_bytes`, labeled by cache name.
+    ///
+    /// # Errors
+    /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let (r, label) = (Instruments(registry), &["name"]);
+        let (r, label) = (MetricFactory(registry), &["name"]);
         Ok(Self {
-            fetched_keys: r.counters(
+            fetched_keys: r.counter_vec(
                 "loki_cache_fetched_keys",
                 "Total count of keys requested from cache.",
                 label,
             )?,
-            hits: r.counters("loki_cache_hits", "Total count of keys found in cache.", label)?,
-            bytes: r.gauges("skald_cache_bytes", "Bytes that a cache holds.", label)?,
+            hits: r.counter_vec("loki_cache_hits", "Total count of keys found in cache.", label)?,
+            bytes: r.gauge_vec("skald_cache_bytes", "Current size of the cache in bytes.", label)?,
         })
     }
 
-    /// Returns the instruments of the cache with this name.
+    /// Returns the metrics for the cache called `name`.
     pub(crate) fn instruments(&self, name: &str) -> CacheInstruments {
         CacheInstruments {
             fetched: self.fetched_keys.with_label_values(&[name]),
@@ -64,7 +67,7 @@ impl CacheMetrics {
     }
 }
 
-/// The instruments of one cache.
+/// The metrics of one cache.
 #[derive(Clone, Debug)]
 pub(crate) struct CacheInstruments {
     pub(crate) fetched: IntCounter,
@@ -72,7 +75,7 @@ pub(crate) struct CacheInstruments {
     pub(crate) bytes: IntGauge,
 }
 
-/// A cache of at most so many bytes. What was used least often and longest ago goes first. Clones share it.
+/// A cache bounded by total size in bytes, with TinyLFU admission and LRU eviction. Clones share the entries.
 #[derive(Clone, Debug)]
 pub struct ByteCache<K: Hash + Eq + Send + Sync + 'static, V: Weigh + Clone + Send + Sync + 'static> {
     cache: moka::future::Cache<K, V>,
@@ -84,22 +87,22 @@ where
     K: Hash + Eq + Send + Sync + 'static,
     V: Weigh + Clone + Send + Sync + 'static,
 {
-    /// A cache called `name` in the metrics. With `bytes_max` 0 nothing is kept, but callers that want the same
-    /// at the same time still share one load.
-    pub fn new(name: &str, bytes_max: u64, metrics: &CacheMetrics) -> Self {
-        Self::with_idle_max(name, bytes_max, Duration::ZERO, metrics)
+    /// Creates a cache labeled `name` in the metrics. If `max_bytes` is 0, nothing is cached, but concurrent
+    /// loads of one key are still coalesced.
+    pub fn new(name: &str, max_bytes: u64, metrics: &CacheMetrics) -> Self {
+        Self::with_max_idle(name, max_bytes, Duration::ZERO, metrics)
     }
 
-    /// The same, without values that nobody has asked for in the last `idle_max`; 0 means that they may stay.
-    pub fn with_idle_max(name: &str, bytes_max: u64, idle_max: Duration, metrics: &CacheMetrics) -> Self {
-        let cache = moka::future::Cache::builder().max_capacity(bytes_max).weigher(|_, value: &V| {
-            u32::try_from(size_of::<K>() + ENTRY_BYTES + value.weight()).unwrap_or(u32::MAX)
+    /// Like [`new`](Self::new), but entries expire after `max_idle` without a read. Zero disables expiry.
+    pub fn with_max_idle(name: &str, max_bytes: u64, max_idle: Duration, metrics: &CacheMetrics) -> Self {
+        let cache = moka::future::Cache::builder().max_capacity(max_bytes).weigher(|_, value: &V| {
+            u32::try_from(size_of::<K>() + ENTRY_OVERHEAD_BYTES + value.weight()).unwrap_or(u32::MAX)
         });
-        let cache = if idle_max.is_zero() { cache } else { cache.time_to_idle(idle_max) };
+        let cache = if max_idle.is_zero() { cache } else { cache.time_to_idle(max_idle) };
         Self { cache: cache.build(), instruments: metrics.instruments(name) }
     }
 
-    /// The value of `key`, if it is there.
+    /// Returns the cached value for `key`, if any.
     pub async fn get(&self, key: &K) -> Option<V> {
         self.instruments.fetched.inc();
         let found = self.cache.get(key).await;
@@ -109,8 +112,11 @@ where
         found
     }
 
-    /// The value of `key`; loads it if it is not there. Of callers that come together one loads and all get its
-    /// value or its error; an error is not kept.
+    /// Returns the value for `key`, running `load` on a miss. Concurrent callers share one load (single
+    /// flight).
+    ///
+    /// # Errors
+    /// Returns the load's error to all of those callers. Errors are not cached.
     pub async fn get_or_load<E>(&self, key: K, load: impl Future<Output = Result<V, E>>) -> Result<V, Arc<E>>
     where
         E: Send + Sync + 'static,
@@ -130,9 +136,12 @@ where
         value
     }
 
-    /// Like [`get_or_load`](Self::get_or_load), but a load goes on while the caller does something else than wait for it, so
-    /// that others who want the same value do not depend on the caller. The outer error tells of a panic.
-    pub async fn get_or_load_apart<E>(
+    /// Like [`get_or_load`](Self::get_or_load), but runs the load in its own task. Other callers waiting for
+    /// the same key therefore make progress even if this future is not polled.
+    ///
+    /// # Errors
+    /// The outer error means that the load panicked.
+    pub async fn get_or_spawn_load<E>(
         &self,
         key: K,
         load: impl Future<Output = Result<V, E>> + Send + 'static,
@@ -147,21 +156,21 @@ where
             return Ok(Ok(value));
         }
         let cache = self.clone();
-        apart(async move { cache.get_or_load(key, load).await }).await
+        run_in_task(async move { cache.get_or_load(key, load).await }).await
     }
 
-    /// Keeps `value` under `key`.
+    /// Caches `value` under `key`.
     pub async fn insert(&self, key: K, value: V) {
         self.cache.insert(key, value).await;
         self.instruments.bytes.set(self.cache.weighted_size() as i64);
     }
 
-    /// Forgets `key`.
+    /// Invalidates `key`.
     pub async fn remove(&self, key: &K) {
         self.cache.invalidate(key).await;
     }
 
-    /// Bytes held, up to date after pending evictions were carried out.
+    /// Runs pending evictions and returns the cache size in bytes.
     pub async fn bytes(&self) -> u64 {
         self.cache.run_pending_tasks().await;
         self.instruments.bytes.set(self.cache.weighted_size() as i64);
@@ -169,14 +178,14 @@ where
     }
 }
 
-/// Runs `work` as a task of its own and waits for it. The work goes on while the caller's future is not polled, so that others who
-/// wait for what it holds do not depend on the caller. It ends when that future is dropped.
-pub(crate) async fn apart<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
+/// Spawns `future` and awaits its output. The task keeps running while the caller is not polled, so a stalled
+/// caller cannot block others on resources that the task holds. Dropping the returned future aborts the task.
+pub(crate) async fn run_in_task<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, JoinError> {
     let mut task = JoinSet::new();
-    task.spawn(work.in_current_span());
-    task.join_next().await.expect("the task was started")
+    task.spawn(future.in_current_span());
+    task.join_next().await.expect("one task was spawned")
 }
 
 #[cfg(test)]
@@ -184,22 +193,22 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn cache(bytes_max: u64) -> ByteCache<u64, Bytes> {
-        ByteCache::new("test", bytes_max, &CacheMetrics::new(&Registry::new()).unwrap())
+    fn cache(max_bytes: u64) -> ByteCache<u64, Bytes> {
+        ByteCache::new("test", max_bytes, &CacheMetrics::new(&Registry::new()).unwrap())
     }
 
     #[tokio::test]
-    async fn keeps_to_its_budget() {
+    async fn evicts_to_stay_within_capacity() {
         let cache = cache(100_000);
         for key in 0..1000 {
             cache.insert(key, Bytes::from(vec![0; 1000])).await;
         }
-        let held = cache.bytes().await;
-        assert!(held <= 100_000 && held > 50_000, "{held}");
+        let size = cache.bytes().await;
+        assert!(size <= 100_000 && size > 50_000, "{size}");
     }
 
     #[tokio::test]
-    async fn callers_that_come_together_share_one_load() {
+    async fn coalesces_concurrent_loads() {
         let cache = cache(100_000);
         let loads = std::sync::atomic::AtomicUsize::new(0);
         let load = || async {
@@ -214,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_are_told_and_not_kept() {
+    async fn does_not_cache_errors() {
         let cache = cache(100_000);
         let failed = cache.get_or_load(1, async { Err("no") }).await;
         assert_eq!(failed, Err(Arc::new("no")));
@@ -227,14 +236,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_load_apart_goes_on_while_its_caller_does_something_else() {
+    async fn spawned_load_progresses_without_polling() {
         let cache = cache(100_000);
         let load = || async { Ok::<_, String>(Bytes::from_static(b"x")) };
-        let mut first = Box::pin(cache.get_or_load_apart(1, load()));
+        let mut first = Box::pin(cache.get_or_spawn_load(1, load()));
         assert!(futures::poll!(&mut first).is_pending());
-        assert_eq!(cache.get_or_load(1, load()).await.as_deref(), Ok(&b"x"[..]), "it waits for the first");
+        assert_eq!(cache.get_or_load(1, load()).await.as_deref(), Ok(&b"x"[..]), "joins the first load");
         assert_eq!(first.await.unwrap().as_deref(), Ok(&b"x"[..]));
-        assert_eq!(cache.get_or_load_apart(1, load()).await.unwrap().as_deref(), Ok(&b"x"[..]));
+        assert_eq!(cache.get_or_spawn_load(1, load()).await.unwrap().as_deref(), Ok(&b"x"[..]));
         assert_eq!((cache.instruments.fetched.get(), cache.instruments.hits.get()), (3, 2));
     }
 }

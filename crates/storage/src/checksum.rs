@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_changes_the_content_unnoticed() {
+    fn bit_flips_never_cause_silent_corruption() {
         let document = Document { text: unsealed_field() };
         let file = to_json(&document, 7).unwrap();
         assert_eq!(from_json::<Document>(&file, 7).unwrap(), document);

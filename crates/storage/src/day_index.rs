@@ -1,8 +1,9 @@
-//! Day indexes: the streams of a day that is over, in one small object.
+//! Day index: the merged stream index of one completed day, stored as one small object.
 //!
-//! A day has several blocks, and most of them have the same streams. Whoever asks for the series of a month would open all of them. So the
-//! compactor writes an index for each day, `_skald/days/<tenant>/<date>-<hash of its blocks>`. It is about compacted blocks only. If one of
-//! these is rewritten or removed, the index is not found any more, and the blocks are asked until there is a new one.
+//! The blocks of a day mostly contain the same streams, and a series query over a month would have to open
+//! all of them. To avoid that, the compactor writes `_skald/days/<tenant>/<date>-<hash of the blocks>`. It
+//! covers compacted blocks only. Rewriting or removing one of them changes the hash, so queries fall back to
+//! the blocks until a new index is written.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,37 +17,40 @@ use skald_model::{Labels, StreamId, TenantId};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::block::{self, BuiltStream, StreamIndex, StreamIndexBuilder};
-use crate::store::{delete_if_there, read_if_there};
-use crate::table::{BlockEntry, Catalog, Error, Result, date_text};
+use crate::store::{delete_if_exists, read_if_exists};
+use crate::table::{BlockEntry, Catalog, Error, Result, format_date};
 
-/// The folder of the indexes. No tenant can have this name.
-const FOLDER: &str = "_skald/days";
-/// Fewer blocks are opened as quickly.
-const BLOCKS_MIN: usize = 3;
-/// A day with more streams gets no index. They would take much memory at once.
-const STREAMS_MAX: usize = 100_000;
+/// Path prefix of the indexes. It is not a valid tenant ID.
+const DIRECTORY: &str = "_skald/days";
+/// With fewer blocks, opening them directly is just as fast.
+const MIN_BLOCKS: usize = 3;
+/// Days with more streams are not indexed, to bound memory usage.
+const MAX_STREAMS: usize = 100_000;
 
-/// A day with more rows gets none either, because a stream index has room for those of one block.
-const ROWS_MAX: u64 = u32::MAX as u64;
+/// Days with more rows are not indexed, because a stream index uses 32-bit row numbers.
+const MAX_ROWS: u64 = u32::MAX as u64;
 
-/// The name of a day's index.
+/// The object name of a day index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DayIndexName(String);
 
 impl DayIndexName {
-    /// Returns the name of the index of a day whose blocks are `blocks`; `None` if the day has too few that are compacted.
-    pub fn of(blocks: &[Arc<BlockEntry>]) -> Option<Self> {
-        let (mut date, mut count, mut hash) = (0, 0, Xxh3::new());
+    /// Derives the name from a day's `blocks`. Returns `None` if fewer than three of them are compacted.
+    pub fn for_blocks(blocks: &[Arc<BlockEntry>]) -> Option<Self> {
+        let mut date = 0;
+        let mut count = 0;
+        let mut hash = Xxh3::new();
         for block in blocks.iter().filter(|block| is_indexed(block)) {
-            (date, count) = (block.date, count + 1);
+            date = block.date;
+            count += 1;
             hash.update(block.path.as_bytes());
             hash.update(&block.origin.deletes.to_le_bytes());
         }
-        (count >= BLOCKS_MIN).then(|| Self(format!("{}-{:032x}", date_text(date), hash.digest128())))
+        (count >= MIN_BLOCKS).then(|| Self(format!("{}-{:032x}", format_date(date), hash.digest128())))
     }
 }
 
-/// Returns true if a day's index is about the block, too.
+/// Returns `true` if the day index covers `block`, i.e. if the block is compacted.
 pub fn is_indexed(block: &BlockEntry) -> bool {
     block.origin.level > 0
 }
@@ -59,68 +63,74 @@ pub struct DayIndexes<'a> {
 }
 
 impl<'a> DayIndexes<'a> {
-    /// The day indexes of `tenant`.
+    /// Creates a handle to the day indexes of `tenant`.
     pub fn new(catalog: &'a Catalog, tenant: &'a TenantId) -> Self {
         Self { catalog, tenant }
     }
 
-    /// Reads an index, if it is there.
+    /// Reads an index. Returns `None` if it is missing or corrupt.
     ///
     /// # Errors
-    /// Fails if the store does. A damaged index counts as none.
+    /// Fails if the object store fails.
     pub async fn read(&self, name: &DayIndexName) -> Result<Option<StreamIndex>> {
-        let at = self.place(name);
-        let read = read_if_there(self.catalog.store(), &at).await;
-        let read = read.map_err(|e| self.failed("read a day index", e))?;
-        Ok(read.and_then(|object| {
-            let index = open(object);
+        let path = self.path(name);
+        let result = read_if_exists(self.catalog.store(), &path).await;
+        let result = result.map_err(|e| self.store_error("read day index", e))?;
+        Ok(result.and_then(|object| {
+            let index = decode(object);
             if index.is_none() {
-                tracing::warn!(%at, "a day index is damaged; the blocks of the day are read instead");
+                tracing::warn!(%path, "corrupt day index, falling back to blocks");
             }
             index
         }))
     }
 
-    /// Writes the index of a day's blocks. The day gets none if it has very many streams.
+    /// Builds and writes the index for a day's blocks. Writes nothing above 100,000 streams or `u32::MAX`
+    /// rows.
     ///
     /// # Errors
-    /// Fails if the store does, or if a block is damaged.
+    /// Fails if the object store fails or a block is corrupt.
     pub async fn write(&self, name: &DayIndexName, blocks: &[Arc<BlockEntry>]) -> Result<()> {
         let mut streams: BTreeMap<(Labels, StreamId), BuiltStream> = BTreeMap::new();
         for block in blocks.iter().filter(|block| is_indexed(block)) {
-            let end =
-                self.catalog.read_end(self.tenant, &block.path, block.size(), block.summary.tail_offset);
+            let footer = self.catalog.read_block_meta(
+                self.tenant,
+                &block.path,
+                block.size(),
+                block.summary.tail_offset,
+            );
             let unreadable = |e: block::Error| {
                 let (tenant, path) = (self.tenant.clone(), block.path.clone());
                 Error::Unreadable { tenant, path, reason: e.to_string() }
             };
-            let meta = end.await?.map_err(unreadable)?;
+            let meta = footer.await?.map_err(unreadable)?;
             let add = move || add_streams(&mut streams, meta.streams()).map(|()| streams);
-            let added = skald_runtime::blocking(add).await;
-            streams = added.map_err(|e| self.failed("make a day index", e.into()))?.map_err(unreadable)?;
-            if streams.len() > STREAMS_MAX {
+            let result = skald_runtime::blocking(add).await;
+            streams =
+                result.map_err(|e| self.store_error("build day index", e.into()))?.map_err(unreadable)?;
+            if streams.len() > MAX_STREAMS {
                 return Ok(());
             }
         }
         let mut index = StreamIndexBuilder::default();
         let built =
             streams.into_values().try_for_each(|stream| index.add(stream)).and_then(|()| index.finish(0));
-        let Some((section, _)) = built.ok().filter(|(_, totals)| totals.rows <= ROWS_MAX) else {
+        let Some((section, _)) = built.ok().filter(|(_, totals)| totals.rows <= MAX_ROWS) else {
             return Ok(());
         };
         let crc = Bytes::copy_from_slice(&crc32fast::hash(&section).to_le_bytes());
         let payload: PutPayload = [crc, section.into()].into_iter().collect();
-        let written = self.catalog.store().put(&self.place(name), payload).await;
-        written.map(drop).map_err(|e| self.failed("write a day index", e))
+        let result = self.catalog.store().put(&self.path(name), payload).await;
+        result.map(drop).map_err(|e| self.store_error("write day index", e))
     }
 
-    /// Returns the names of all indexes.
+    /// Lists the names of the tenant's indexes.
     ///
     /// # Errors
-    /// Fails if the store does.
-    pub async fn names(&self) -> Result<Vec<DayIndexName>> {
-        let listing = self.catalog.store().list(Some(&self.folder())).try_collect::<Vec<_>>().await;
-        let objects = listing.map_err(|e| self.failed("list day indexes", e))?;
+    /// Fails if the object store fails.
+    pub async fn list(&self) -> Result<Vec<DayIndexName>> {
+        let listing = self.catalog.store().list(Some(&self.directory())).try_collect::<Vec<_>>().await;
+        let objects = listing.map_err(|e| self.store_error("list day indexes", e))?;
         Ok(objects
             .iter()
             .filter_map(|o| o.location.filename())
@@ -131,53 +141,54 @@ impl<'a> DayIndexes<'a> {
             .collect())
     }
 
-    /// Removes an index.
+    /// Deletes an index if it exists.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the object store fails.
     pub async fn remove(&self, name: &DayIndexName) -> Result<()> {
-        let removed = delete_if_there(self.catalog.store(), &self.place(name)).await;
-        removed.map_err(|e| self.failed("remove a day index", e))
+        let result = delete_if_exists(self.catalog.store(), &self.path(name)).await;
+        result.map_err(|e| self.store_error("delete day index", e))
     }
 
-    fn failed(&self, what: &'static str, source: object_store::Error) -> Error {
-        Error::Store { what, tenant: self.tenant.clone(), source: Arc::new(source) }
+    fn store_error(&self, action: &'static str, source: object_store::Error) -> Error {
+        Error::Store { operation: action, tenant: self.tenant.clone(), source: Arc::new(source) }
     }
 
-    fn folder(&self) -> Path {
-        Path::from(FOLDER).join(self.tenant.as_str())
+    fn directory(&self) -> Path {
+        Path::from(DIRECTORY).join(self.tenant.as_str())
     }
 
-    fn place(&self, name: &DayIndexName) -> Path {
-        self.folder().join(name.0.as_str())
+    fn path(&self, name: &DayIndexName) -> Path {
+        self.directory().join(name.0.as_str())
     }
 }
 
-/// Opens an index: a checksum and the stream index of a block without rows.
-fn open(mut object: Bytes) -> Option<StreamIndex> {
+/// Decodes a little-endian CRC-32 followed by a stream index section. Returns `None` if the object is
+/// corrupt.
+fn decode(mut object: Bytes) -> Option<StreamIndex> {
     let crc = (object.len() > 4).then(|| object.get_u32_le())?;
     (crc32fast::hash(&object) == crc).then(|| StreamIndex::open(object).ok())?
 }
 
-/// Adds the streams of a block to those of other blocks of the day.
+/// Merges the streams of one block into `streams`.
 fn add_streams(
-    all: &mut BTreeMap<(Labels, StreamId), BuiltStream>,
+    streams: &mut BTreeMap<(Labels, StreamId), BuiltStream>,
     index: &StreamIndex,
 ) -> crate::block::Result<()> {
     for ordinal in 0..index.len() as u32 {
         let s = index.get(ordinal)?;
         let rows = s.rows.end - s.rows.start;
-        match all.entry((s.labels.clone(), s.id)) {
-            Entry::Occupied(known) => {
-                let known = known.into_mut();
-                (known.min_ts, known.max_ts) = (known.min_ts.min(s.min_ts), known.max_ts.max(s.max_ts));
-                known.rows = known.rows.saturating_add(rows);
-                known.bytes += s.bytes;
-                known.digest.merge(&s.digest);
+        match streams.entry((s.labels.clone(), s.id)) {
+            Entry::Occupied(stream) => {
+                let stream = stream.into_mut();
+                (stream.min_ts, stream.max_ts) = (stream.min_ts.min(s.min_ts), stream.max_ts.max(s.max_ts));
+                stream.rows = stream.rows.saturating_add(rows);
+                stream.bytes += s.bytes;
+                stream.digest.merge(&s.digest);
             }
-            Entry::Vacant(new) => {
+            Entry::Vacant(entry) => {
                 let (min_ts, max_ts, bytes, digest) = (s.min_ts, s.max_ts, s.bytes, s.digest);
-                new.insert(BuiltStream { labels: s.labels, id: s.id, rows, min_ts, max_ts, bytes, digest });
+                entry.insert(BuiltStream { labels: s.labels, id: s.id, rows, min_ts, max_ts, bytes, digest });
             }
         }
     }
@@ -197,48 +208,48 @@ mod tests {
 
     const DATE: i32 = 20_000;
 
-    /// Writes a compacted block that has a row of each of `apps`.
-    async fn add_block(catalog: &Catalog, tenant: &TenantId, number: i64, apps: &[&str]) {
+    /// Commits a compacted block with one row per app.
+    async fn add_block(catalog: &Catalog, tenant: &TenantId, sequence: i64, apps: &[&str]) {
         let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
         for app in apps {
             let labels = Labels::from_pairs([("app", *app)]);
-            writer.begin_stream(&labels, StreamId::of(tenant, labels.as_ref())).unwrap();
-            writer.row(i64::from(DATE) * DAY + number, b"line", LabelsRef::EMPTY).unwrap();
+            writer.begin_stream(&labels, StreamId::new(tenant, labels.as_ref())).unwrap();
+            writer.add_row(i64::from(DATE) * DAY + sequence, b"line", LabelsRef::EMPTY).unwrap();
         }
         let finished = writer.finish().unwrap();
-        let path = block_path(DATE, &format!("c-{number}"));
+        let path = block_path(DATE, &format!("c-{sequence}"));
         catalog.put_block(tenant, &path, finished.output.into()).await.unwrap();
         let origin = BlockOrigin { level: 1, ..BlockOrigin::default() };
-        let new = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
-        let commit = FlushCommit { blocks: vec![new], app_id: "i".into(), app_version: number };
+        let block = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
+        let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: sequence };
         catalog.commit_flush(tenant, &commit).await.unwrap();
     }
 
     #[tokio::test]
-    async fn an_index_has_the_streams_of_all_blocks_of_a_day() {
+    async fn merges_streams_of_all_blocks() {
         let store = Arc::new(InMemory::new());
         let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new()).unwrap();
         let tenant = TenantId::new("t").unwrap();
         let indexes = DayIndexes::new(&catalog, &tenant);
         add_block(&catalog, &tenant, 1, &["a", "b"]).await;
         add_block(&catalog, &tenant, 2, &["b"]).await;
-        let few = catalog.snapshot(&tenant).await.unwrap();
-        assert_eq!(DayIndexName::of(few.of_day(DATE)), None, "two blocks are opened as quickly");
+        let two_blocks = catalog.snapshot(&tenant).await.unwrap();
+        assert_eq!(DayIndexName::for_blocks(two_blocks.blocks_for_date(DATE)), None, "too few blocks");
         add_block(&catalog, &tenant, 3, &["b", "c"]).await;
         let snapshot = catalog.snapshot(&tenant).await.unwrap();
-        let blocks = snapshot.of_day(DATE);
-        let name = DayIndexName::of(blocks).unwrap();
+        let blocks = snapshot.blocks_for_date(DATE);
+        let name = DayIndexName::for_blocks(blocks).unwrap();
         assert!(indexes.read(&name).await.unwrap().is_none());
         indexes.write(&name, blocks).await.unwrap();
-        assert_eq!(indexes.names().await.unwrap(), std::slice::from_ref(&name));
+        assert_eq!(indexes.list().await.unwrap(), std::slice::from_ref(&name));
         let index = indexes.read(&name).await.unwrap().unwrap();
         let streams = index.select(&Selector::default(), TimeRange::ALL).unwrap().into_iter();
         let streams = streams.map(|n| index.get(n).unwrap()).map(|s| (s.labels.to_string(), s.rows.len()));
         let expected = [(r#"{app="a"}"#, 1), (r#"{app="b"}"#, 3), (r#"{app="c"}"#, 1)];
         assert_eq!(streams.collect::<Vec<_>>(), expected.map(|(labels, rows)| (labels.to_owned(), rows)));
-        store.put(&indexes.place(&name), "damaged".into()).await.unwrap();
+        store.put(&indexes.path(&name), "damaged".into()).await.unwrap();
         assert!(indexes.read(&name).await.unwrap().is_none());
         indexes.remove(&name).await.unwrap();
-        assert!(indexes.names().await.unwrap().is_empty());
+        assert!(indexes.list().await.unwrap().is_empty());
     }
 }

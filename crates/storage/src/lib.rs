@@ -1,31 +1,52 @@
-//! Storage of entries: the object store stack, blocks, tables and their caches.
+//! Storage layer: Parquet blocks in Delta Lake tables on an object store.
 //!
-//! This crate owns the formats at rest. [`store`] opens a local directory, S3, GCS or Azure as one
-//! `ObjectStore` with metrics, bounded retries and (in tests) faults; [`block`] writes and reads one Parquet
-//! file; [`table`] is the Delta table of each tenant that says which blocks exist; [`rewrite`] merges blocks of
-//! a table and takes rows out of them; [`reader`] reads pages of blocks for queries, and keeps them if the
-//! store is far; [`cache`] keeps by bytes what is read often; [`registry`] tells which ingesters may hold what
-//! no table has; [`day_index`] has the streams of whole days; [`field_use`] tells which fields of lines queries look at; [`answer`] writes answers of queries as Parquet files.
+//! - [`store`] opens a local directory, S3, GCS or Azure as an `ObjectStore` with metrics and retries.
+//! - [`block`] writes and scans one Parquet file.
+//! - [`table`] maintains each tenant's Delta table, which lists the live blocks.
+//! - [`rewrite`] merges blocks and drops deleted or expired rows.
+//! - [`reader`] fetches and caches pages for queries; [`cache`] is the size-bounded in-memory cache.
+//! - [`registry`] lists the ingesters that may hold unflushed entries.
+//! - [`day_index`] stores the streams of completed days.
+//! - [`field_usage`] counts how often queries use each field.
+//! - [`response`] encodes query responses as Parquet files.
 //!
-//! It promises that what [`table`] acknowledged is durable and is seen exactly once, and that every table and
-//! block opens in other Delta and Parquet readers. It is the only crate that knows Parquet, Delta and
-//! object stores. It never parses LogQL (predicates arrive as types of `skald-model`), never talks to other
-//! nodes, and never deletes a data file that a table may still name.
+//! # Guarantees
+//! An acknowledged commit is durable and is applied exactly once. Tables and blocks are readable by other
+//! Delta and Parquet readers. A data file is never deleted while a table may still reference it.
+//!
+//! # Non-goals
+//! This crate does not parse LogQL (predicates are `skald-model` types) and does not communicate with other
+//! nodes.
+//!
+//! # Example
+//! ```no_run
+//! use skald_model::TenantId;
+//! use skald_storage::store::{self, StoreConfig};
+//! use skald_storage::table::{Catalog, CatalogConfig};
+//!
+//! async fn count_rows(tenant: &TenantId) -> Result<u64, Box<dyn std::error::Error>> {
+//!     let registry = prometheus::Registry::new();
+//!     let store = store::open(&StoreConfig::default(), &registry).await?;
+//!     let catalog = Catalog::new(&CatalogConfig::default(), store, "", &registry)?;
+//!     let snapshot = catalog.snapshot(tenant).await?;
+//!     Ok(snapshot.blocks.iter().map(|block| block.summary.rows).sum())
+//! }
+//! ```
 
 #![cfg_attr(
     test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
+    allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
-pub mod answer;
 pub mod block;
 pub mod cache;
 pub mod checksum;
 pub mod day_index;
-pub mod field_use;
+pub mod field_usage;
 pub mod presence;
 pub mod reader;
 pub mod registry;
+pub mod response;
 pub mod rewrite;
 pub mod store;
 pub mod table;

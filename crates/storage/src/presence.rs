@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use tokio::time::Instant;
 
-use crate::store::delete_if_there;
+use crate::store::delete_if_exists;
 
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
@@ -22,11 +22,11 @@ const EXPIRY_SECONDS: i64 = 75;
 #[derive(Debug)]
 pub struct Presence {
     store: Arc<dyn ObjectStore>,
-    folder: Path,
-    own: Path,
+    directory: Path,
+    path: Path,
     /// Earlier incarnations whose heartbeats are still to be deleted.
     predecessors: Vec<String>,
-    written: Option<Instant>,
+    last_refresh: Option<Instant>,
 }
 
 impl Presence {
@@ -38,13 +38,13 @@ impl Presence {
         incarnation: &str,
         predecessors: Vec<String>,
     ) -> Self {
-        let folder = Path::from("_skald/processes").join(identity);
+        let directory = Path::from("_skald/processes").join(identity);
         Self {
             store,
-            own: folder.clone().join(format!("{incarnation}{SUFFIX}")),
-            folder,
+            path: directory.clone().join(format!("{incarnation}{SUFFIX}")),
+            directory,
             predecessors,
-            written: None,
+            last_refresh: None,
         }
     }
 
@@ -54,23 +54,23 @@ impl Presence {
     /// Fails if the store fails.
     pub async fn poll(&mut self) -> Result<Vec<String>> {
         let mut objects = self.list().await?;
-        let is_fresh = self.written.is_some_and(|at| at.elapsed() < HEARTBEAT_PERIOD);
-        if !is_fresh || objects.iter().all(|object| object.location != self.own) {
-            self.store.put(&self.own, "\n".into()).await?;
-            self.written = Some(Instant::now());
+        let is_fresh = self.last_refresh.is_some_and(|at| at.elapsed() < HEARTBEAT_PERIOD);
+        if !is_fresh || objects.iter().all(|object| object.location != self.path) {
+            self.store.put(&self.path, "\n".into()).await?;
+            self.last_refresh = Some(Instant::now());
             objects = self.list().await?;
         }
         let now =
-            objects.iter().find(|o| o.location == self.own).map_or(0, |own| own.last_modified.timestamp());
+            objects.iter().find(|o| o.location == self.path).map_or(0, |own| own.last_modified.timestamp());
         let mut others = Vec::new();
-        for object in objects.iter().filter(|object| object.location != self.own) {
+        for object in objects.iter().filter(|object| object.location != self.path) {
             let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
                 continue;
             };
             if self.predecessors.iter().any(|p| p == name)
                 || object.last_modified.timestamp() < now - EXPIRY_SECONDS
             {
-                delete_if_there(&self.store, &object.location).await?;
+                delete_if_exists(&self.store, &object.location).await?;
             } else {
                 others.push(name.to_owned());
             }
@@ -84,11 +84,11 @@ impl Presence {
     /// # Errors
     /// Fails if the store fails; the heartbeat then expires.
     pub async fn withdraw(self) -> Result<()> {
-        delete_if_there(&self.store, &self.own).await
+        delete_if_exists(&self.store, &self.path).await
     }
 
     async fn list(&self) -> Result<Vec<ObjectMeta>> {
-        self.store.list(Some(&self.folder)).try_collect().await
+        self.store.list(Some(&self.directory)).try_collect().await
     }
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_restart_is_no_conflict_but_a_running_clone_is() {
+    async fn detects_running_clone_but_not_restart() {
         let store = Arc::new(InMemory::new());
         let mut original = Presence::new(store.clone(), "standalone", "a", Vec::new());
         assert!(original.poll().await.unwrap().is_empty());

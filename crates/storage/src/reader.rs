@@ -1,13 +1,13 @@
-//! Reads pages and ends of blocks: from memory, from the local disk, or from the store.
+//! Block reader: fetches pages and footers through a memory cache and a disk cache.
 //!
-//! Files of blocks never change, so what was read once can be kept, and nothing that is kept is ever stale. A local directory needs
-//! no cache, because the system keeps its files in memory. Over a bucket, the pages that are missing are joined to few requests,
-//! which go out side by side, and each page is kept by itself.
+//! Block files are immutable, so cached data never needs invalidation. A local directory relies on the OS
+//! page cache instead. For a bucket, cache misses are coalesced into a few concurrent range requests, and
+//! each page is cached individually.
 
+mod coalescing;
 mod disk;
 mod files;
-mod loads;
-mod requests;
+mod inflight;
 #[cfg(test)]
 mod tests;
 
@@ -22,125 +22,126 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, Result};
 use sha2::{Digest as _, Sha256};
 use skald_runtime::memory::{MemoryBudget, Reservation};
-use skald_runtime::pool::INLINE_BYTES_MAX;
+use skald_runtime::pool::MAX_INLINE_BYTES;
 use tokio::sync::Semaphore;
 
-use crate::block::{BlockMeta, FetchedBytes, distinct};
-use crate::cache::{ByteCache, CacheMetrics, apart};
+use crate::block::{BlockMeta, FetchedBytes, sort_and_dedup};
+use crate::cache::{ByteCache, CacheMetrics, run_in_task};
+use coalescing::CoalescePolicy;
 use disk::DiskCache;
-use loads::Loads;
-use requests::RequestCosts;
+use inflight::InflightLoads;
 
-/// Settings of reading from a bucket.
+/// Concurrency and cache settings for reading from a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketReadConfig {
-    /// Most requests for parts of blocks at a time.
-    pub requests_max: usize,
-    /// Most bytes of pages in memory.
+    /// Maximum number of concurrent range requests.
+    pub max_requests: usize,
+    /// Capacity of the in-memory page cache in bytes; 0 disables it.
     pub memory_bytes: u64,
-    /// The time after which a page goes that nobody has read.
-    pub idle_max: Duration,
-    /// The directory for pages on the local disk, and the most bytes there.
+    /// Pages are evicted from memory after this long without a read.
+    pub max_idle: Duration,
+    /// Directory and capacity in bytes of the disk cache; `None` disables it.
     pub disk: Option<(PathBuf, u64)>,
 }
 
-/// Reads pages and ends of blocks. Clones share the caches.
+/// Reads pages and footers of blocks. Clones share the caches.
 #[derive(Clone, Debug)]
 pub struct BlockReader(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     store: Arc<dyn ObjectStore>,
-    costs: RequestCosts,
-    /// Bounds the requests at a time. `None` for a local directory, which is read by one call.
-    places: Option<Semaphore>,
-    /// The hash of the store's name, which all ids of its files begin with.
+    coalescing: CoalescePolicy,
+    /// Limits concurrent requests. `None` for a local directory, where one call reads all ranges.
+    permits: Option<Semaphore>,
+    /// Hasher seeded with the store's name, from which each [`FileId`] is derived.
     store_id: Sha256,
     memory: Option<ByteCache<PageKey, Bytes>>,
     disk: Option<Arc<DiskCache>>,
-    loads: Loads,
+    inflight: InflightLoads,
 }
 
-/// The place of a page: its file, and where it begins there.
+/// Cache key of a page: its file and start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct PageKey {
     file: FileId,
     start: u64,
 }
 
-/// The hash of the name of a file and of its store. Tenants choose a part of the name, so it is one that nobody can forge.
+/// Truncated SHA-256 of the store name and file path. The hash must resist collisions, because tenants
+/// control part of the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct FileId([u8; 16]);
 
-/// Pages of a block, which count against a budget until they are dropped.
+/// Pages of a block, charged to a memory budget until dropped.
 #[derive(Debug)]
 pub struct ReadPages {
-    /// The pages.
+    /// The page data.
     pub fetched: FetchedBytes,
-    /// Bytes of the pages, and of what was fetched with them.
-    pub read: u64,
-    /// Their share of the budget.
+    /// Size of the pages in bytes, including the gaps in coalesced requests.
+    pub bytes_read: u64,
+    /// The memory reserved for the pages.
     pub reservation: Reservation,
 }
 
 impl BlockReader {
-    /// Creates a reader of a store that answers at once, such as a local directory. It keeps nothing.
+    /// Creates a reader without caches, for a low-latency store such as a local directory.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        let (store_id, costs) = (Sha256::new(), RequestCosts::DIRECTORY);
+        let (store_id, coalescing) = (Sha256::new(), CoalescePolicy::DIRECTORY);
         Self(Arc::new(Inner {
             store,
-            costs,
-            places: None,
+            coalescing,
+            permits: None,
             store_id,
             memory: None,
             disk: None,
-            loads: Loads::default(),
+            inflight: InflightLoads::default(),
         }))
     }
 
-    /// Creates a reader of a bucket. If the cache on the disk can't be used, it does without.
-    pub async fn of_bucket(
+    /// Creates a caching reader for a bucket. The disk cache is disabled if its directory is unusable.
+    pub async fn for_bucket(
         store: Arc<dyn ObjectStore>,
         config: BucketReadConfig,
         metrics: &CacheMetrics,
     ) -> Self {
-        let BucketReadConfig { requests_max, memory_bytes, idle_max, disk } = config;
+        let BucketReadConfig { max_requests, memory_bytes, max_idle, disk } = config;
         let memory =
-            (memory_bytes > 0).then(|| ByteCache::with_idle_max("page", memory_bytes, idle_max, metrics));
+            (memory_bytes > 0).then(|| ByteCache::with_max_idle("page", memory_bytes, max_idle, metrics));
         let disk = match disk {
-            Some((directory, bytes_max)) => {
-                DiskCache::open(directory, bytes_max, metrics).await.map(Arc::new)
+            Some((directory, max_bytes)) => {
+                DiskCache::open(directory, max_bytes, metrics).await.map(Arc::new)
             }
             None => None,
         };
         let store_id = Sha256::new_with_prefix(store.to_string()).chain_update([0]);
-        let places = Some(Semaphore::new(requests_max.clamp(1, Semaphore::MAX_PERMITS)));
+        let permits = Some(Semaphore::new(max_requests.clamp(1, Semaphore::MAX_PERMITS)));
         Self(Arc::new(Inner {
             store,
-            costs: RequestCosts::BUCKET,
-            places,
+            coalescing: CoalescePolicy::BUCKET,
+            permits,
             store_id,
             memory,
             disk,
-            loads: Loads::default(),
+            inflight: InflightLoads::default(),
         }))
     }
 
-    /// Returns true if the store is a bucket, whose answers take time.
-    pub fn is_of_bucket(&self) -> bool {
-        self.0.places.is_some()
+    /// Returns `true` if the store is a bucket, where requests have high latency.
+    pub fn is_remote(&self) -> bool {
+        self.0.permits.is_some()
     }
 
-    /// Returns a reader of the same store without caches, for whoever wants to know what the store has.
+    /// Returns a reader that bypasses the caches, e.g. to verify the stored data.
     #[must_use]
     pub fn without_caches(&self) -> Self {
         Self::new(self.0.store.clone())
     }
 
-    /// Reads `pages` of a file, once there is room for them in `budget`.
+    /// Reads the byte ranges `pages` of a file. Waits for capacity in `budget` first (backpressure).
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the object store fails.
     pub async fn read(
         &self,
         location: &Path,
@@ -148,37 +149,38 @@ impl BlockReader {
         budget: &MemoryBudget,
     ) -> Result<ReadPages> {
         let file = self.0.file_id(location);
-        let (mut found, missing) = self.0.in_memory(file, distinct(pages)).await;
-        let requests = self.0.costs.requests(&missing);
-        let held: usize = found.iter().map(|(_, bytes)| bytes.len()).sum();
-        let read = held as u64 + requests.iter().map(length).sum::<u64>();
-        let reservation = budget.reserve_at_most_all(read as usize).await;
+        let (mut found, missing) = self.0.lookup_memory(file, sort_and_dedup(pages)).await;
+        let requests = self.0.coalescing.requests(&missing);
+        let cached_bytes: usize = found.iter().map(|(_, bytes)| bytes.len()).sum();
+        let bytes_read = cached_bytes as u64 + requests.iter().map(range_len).sum::<u64>();
+        let reservation = budget.reserve_clamped(bytes_read as usize).await;
         if !missing.is_empty() {
             let (inner, location) = (self.0.clone(), location.clone());
             let load = async move {
-                match inner.keeps() {
-                    true => inner.load(&location, file, missing).await,
-                    false => inner.fetch(&location, &requests).await,
+                if inner.has_cache() {
+                    inner.load(&location, file, missing).await
+                } else {
+                    inner.fetch(&location, &requests).await
                 }
             };
-            // A task of its own goes on while the caller does something else, so that others get its places.
-            found.extend(apart(load).await??);
+            // Use a separate task, so that the request permits are released even if the caller stops polling.
+            found.extend(run_in_task(load).await??);
             found.sort_unstable_by_key(|(start, _)| *start);
         }
         let mut fetched = FetchedBytes::new();
         found.into_iter().for_each(|(start, bytes)| fetched.insert(start, bytes));
-        Ok(ReadPages { fetched, read, reservation })
+        Ok(ReadPages { fetched, bytes_read, reservation })
     }
 
-    /// Reads the end of a file. Only the disk keeps it, because the caller keeps what it makes of it.
+    /// Reads a file's footer. It is cached on disk only, because the caller caches the parsed form in memory.
     ///
     /// # Errors
-    /// Fails if the store does.
-    pub async fn read_end(&self, location: &Path, range: Range<u64>) -> Result<Bytes> {
+    /// Fails if the object store fails.
+    pub async fn read_footer(&self, location: &Path, range: Range<u64>) -> Result<Bytes> {
         let inner = &self.0;
         let Some(disk) = &inner.disk else { return inner.request(location, range).await };
         let key = PageKey { file: inner.file_id(location), start: range.start };
-        if let Some(bytes) = disk.read(&[(key, length(&range))]).await.pop().flatten() {
+        if let Some(bytes) = disk.read(&[(key, range_len(&range))]).await.pop().flatten() {
             return Ok(bytes);
         }
         let bytes = inner.request(location, range).await?;
@@ -198,13 +200,13 @@ impl BlockReader {
         }
     }
 
-    /// Keeps the pages of a block that this process has written, because what is new is read most.
-    pub(crate) fn keep(&self, location: &Path, file: &Bytes) {
+    /// Warms the disk cache with a block that this process just wrote, because recent data is queried most.
+    pub(crate) fn cache_block(&self, location: &Path, file: &Bytes) {
         let Some(disk) = &self.0.disk else { return };
         let (id, file) = (self.0.file_id(location), file.clone());
-        disk.write_later(file.len(), move || {
+        disk.spawn_write(file.len(), move || {
             let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Vec::new() };
-            let mut pages = meta.page_places();
+            let mut pages = meta.page_ranges();
             pages.push(meta.tail_offset()..meta.file_size());
             let page = |p: Range<u64>| {
                 (PageKey { file: id, start: p.start }, file.slice(p.start as usize..p.end as usize))
@@ -214,8 +216,8 @@ impl BlockReader {
     }
 }
 
-/// Pages, or what lies between them, too, by their places in the file.
-type Pieces = Vec<(u64, Bytes)>;
+/// Byte ranges of a file as `(offset, data)`: single pages, or coalesced pages including the gaps.
+type Chunks = Vec<(u64, Bytes)>;
 
 impl Inner {
     fn file_id(&self, location: &Path) -> FileId {
@@ -225,13 +227,13 @@ impl Inner {
         FileId(id)
     }
 
-    /// Returns the pages that are in memory, and the places of the others.
-    async fn in_memory(&self, file: FileId, pages: Vec<Range<u64>>) -> (Pieces, Vec<Range<u64>>) {
+    /// Looks up `pages` in the memory cache. Returns the hits and the missing ranges.
+    async fn lookup_memory(&self, file: FileId, pages: Vec<Range<u64>>) -> (Chunks, Vec<Range<u64>>) {
         let Some(memory) = &self.memory else { return (Vec::new(), pages) };
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         for page in pages {
             let bytes = memory.get(&PageKey { file, start: page.start }).await;
-            match bytes.filter(|bytes| bytes.len() as u64 >= length(&page)) {
+            match bytes.filter(|bytes| bytes.len() as u64 >= range_len(&page)) {
                 Some(bytes) => found.push((page.start, bytes)),
                 None => missing.push(page),
             }
@@ -239,69 +241,68 @@ impl Inner {
         (found, missing)
     }
 
-    /// Loads pages that are not in memory, and keeps them. Those that others load already are waited for.
-    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Pieces> {
-        let (own, of_others) = self.loads.begin(file, pages);
-        let mut loaded = self.load_own(location, file, own.pages.clone()).await?;
-        own.finish(&loaded);
+    /// Loads and caches pages that missed the memory cache. Joins in-flight loads of the same pages, and
+    /// loads a page itself if the joined load fails.
+    async fn load(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Chunks> {
+        let (guard, shared) = self.inflight.claim(file, pages);
+        let mut loaded = self.load_and_cache(location, file, guard.pages.clone()).await?;
+        guard.finish(&loaded);
         let mut failed = Vec::new();
-        for (page, load) in of_others {
-            match load.page(&page).await {
+        for (page, load) in shared {
+            match load.wait_for_page(&page).await {
                 Some(bytes) => loaded.push((page.start, bytes)),
                 None => failed.push(page),
             }
         }
-        loaded.extend(self.load_own(location, file, failed).await?);
+        loaded.extend(self.load_and_cache(location, file, failed).await?);
         Ok(loaded)
     }
 
-    /// Loads pages from the disk and from the store, and keeps them.
-    async fn load_own(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Pieces> {
-        let (mut loaded, missing) = self.on_disk(file, pages).await;
-        let pieces = self.fetch(location, &self.costs.requests(&missing)).await?;
-        let bytes: usize = pieces.iter().map(|(_, piece)| piece.len()).sum();
-        let cut = move || cut(&pieces, &missing);
-        let fetched = match bytes <= INLINE_BYTES_MAX {
-            true => cut(),
-            false => skald_runtime::blocking(cut).await?,
-        };
+    /// Loads pages from the disk cache or the object store, and populates both caches.
+    async fn load_and_cache(&self, location: &Path, file: FileId, pages: Vec<Range<u64>>) -> Result<Chunks> {
+        let (mut loaded, missing) = self.lookup_disk(file, pages).await;
+        let chunks = self.fetch(location, &self.coalescing.requests(&missing)).await?;
+        let bytes: usize = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
+        let extract = move || extract_pages(&chunks, &missing);
+        let fetched =
+            if bytes <= MAX_INLINE_BYTES { extract() } else { skald_runtime::blocking(extract).await? };
         let fetched = fetched.ok_or_else(|| Error::Generic {
             store: "BlockReader",
-            source: format!("{location} is shorter than its table says").into(),
+            source: format!("{location} is shorter than recorded in the Delta log").into(),
         })?;
-        let keyed = |(start, page): &(u64, Bytes)| (PageKey { file, start: *start }, page.clone());
+        let with_key = |(start, page): &(u64, Bytes)| (PageKey { file, start: *start }, page.clone());
         if let Some(disk) = &self.disk {
-            disk.write(fetched.iter().map(keyed).collect());
+            disk.write(fetched.iter().map(with_key).collect());
         }
         loaded.extend(fetched);
         if let Some(memory) = &self.memory {
-            for (key, page) in loaded.iter().map(keyed) {
+            for (key, page) in loaded.iter().map(with_key) {
                 memory.insert(key, page).await;
             }
         }
         Ok(loaded)
     }
 
-    /// Fetches ranges from the store, as many side by side as there are places.
-    async fn fetch(&self, location: &Path, requests: &[Range<u64>]) -> Result<Pieces> {
-        let pieces = match &self.places {
+    /// Fetches ranges from the object store, concurrently up to the permit limit.
+    async fn fetch(&self, location: &Path, requests: &[Range<u64>]) -> Result<Chunks> {
+        let chunks = match &self.permits {
             None => self.store.get_ranges(location, requests).await?,
             Some(_) => try_join_all(requests.iter().map(|r| self.request(location, r.clone()))).await?,
         };
-        Ok(requests.iter().map(|r| r.start).zip(pieces).collect())
+        Ok(requests.iter().map(|r| r.start).zip(chunks).collect())
     }
 
-    /// Returns true if pages are kept.
-    fn keeps(&self) -> bool {
+    fn has_cache(&self) -> bool {
         self.memory.is_some() || self.disk.is_some()
     }
 
-    /// Returns the pages that are on the disk, and the places of the others.
-    async fn on_disk(&self, file: FileId, pages: Vec<Range<u64>>) -> (Pieces, Vec<Range<u64>>) {
+    /// Looks up `pages` in the disk cache. Returns the hits and the missing ranges.
+    async fn lookup_disk(&self, file: FileId, pages: Vec<Range<u64>>) -> (Chunks, Vec<Range<u64>>) {
         let Some(disk) = &self.disk else { return (Vec::new(), pages) };
-        let wanted: Vec<_> = pages.iter().map(|p| (PageKey { file, start: p.start }, length(p))).collect();
+        let lookups: Vec<_> =
+            pages.iter().map(|p| (PageKey { file, start: p.start }, range_len(p))).collect();
         let (mut found, mut missing) = (Vec::new(), Vec::new());
-        for (page, bytes) in pages.into_iter().zip(disk.read(&wanted).await) {
+        for (page, bytes) in pages.into_iter().zip(disk.read(&lookups).await) {
             match bytes {
                 Some(bytes) => found.push((page.start, bytes)),
                 None => missing.push(page),
@@ -310,29 +311,29 @@ impl Inner {
         (found, missing)
     }
 
-    /// Requests a range from the store, when it is its turn.
+    /// Acquires a permit and sends one range request.
     async fn request(&self, location: &Path, range: Range<u64>) -> Result<Bytes> {
-        let _place = match &self.places {
-            Some(places) => Some(places.acquire().await.expect("nobody closes the semaphore")),
+        let _permit = match &self.permits {
+            Some(permits) => Some(permits.acquire().await.expect("semaphore is never closed")),
             None => None,
         };
         self.store.get_range(location, range).await
     }
 }
 
-/// Copies each page out of the piece that has it, so that a small page that is kept does not hold a large buffer. Both are in
-/// order. `None` if a piece is too short.
-fn cut(pieces: &[(u64, Bytes)], pages: &[Range<u64>]) -> Option<Pieces> {
-    let mut pieces = pieces.iter().peekable();
+/// Copies each page out of its chunk, so that a small cached page does not pin a large buffer. Both slices
+/// must be sorted by offset. Returns `None` if a chunk is too short.
+fn extract_pages(chunks: &[(u64, Bytes)], pages: &[Range<u64>]) -> Option<Chunks> {
+    let mut chunks = chunks.iter().peekable();
     let copy = |page: &Range<u64>| {
-        while pieces.next_if(|(start, piece)| start + (piece.len() as u64) <= page.start).is_some() {}
-        let (start, piece) = pieces.peek()?;
-        let from = page.start.checked_sub(*start)? as usize;
-        Some((page.start, Bytes::copy_from_slice(piece.get(from..from + length(page) as usize)?)))
+        while chunks.next_if(|(start, chunk)| start + (chunk.len() as u64) <= page.start).is_some() {}
+        let (start, chunk) = chunks.peek()?;
+        let offset = page.start.checked_sub(*start)? as usize;
+        Some((page.start, Bytes::copy_from_slice(chunk.get(offset..offset + range_len(page) as usize)?)))
     };
     pages.iter().map(copy).collect()
 }
 
-fn length(range: &Range<u64>) -> u64 {
+fn range_len(range: &Range<u64>) -> u64 {
     range.end - range.start
 }

@@ -1,7 +1,8 @@
-//! Which ingesters may hold what no table has: one small object each, `_skald/ingesters/<name>.json`.
+//! Registry of the ingesters that may hold unflushed entries, one object each at
+//! `_skald/ingesters/<name>.json`.
 //!
-//! An ingester registers before it acknowledges anything, and deregisters when the tables have all that it held. So who
-//! reads knows whom it may lack, whatever the ring has forgotten.
+//! An ingester registers before it acknowledges a push, and deregisters only after it has flushed everything.
+//! Queries can therefore detect a missing ingester even after it has left the ring.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,123 +13,137 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::store::{delete_if_there, read_if_there};
+use crate::store::{delete_if_exists, read_if_exists};
 
-/// The outcome of a request to the store.
+/// The result of an object store request.
 pub type Result<T> = object_store::Result<T>;
 
-/// The folder of what belongs to no tenant. No tenant can have this name.
-const FOLDER: &str = "_skald/ingesters";
+/// Path prefix of the registrations. It is not a valid tenant ID.
+const DIRECTORY: &str = "_skald/ingesters";
 const SUFFIX: &str = ".json";
 
-/// An ingester that may hold what no table has.
+/// An ingester that may hold unflushed entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// Its name.
+    /// The ingester's name.
     pub name: String,
-    /// Its availability zone, empty when zones are not used.
+    /// Availability zone; empty if zones are not used.
     #[serde(default)]
     pub zone: String,
-    /// The time of its first registration, in nanoseconds since the Unix epoch.
+    /// Time of the first registration, in nanoseconds since the Unix epoch.
     #[serde(default)]
     pub started_at: i64,
-    /// Its last known address.
+    /// Last known network address.
     #[serde(default)]
     pub address: String,
-    /// The incarnation of the write-ahead log that registered; empty if unknown.
+    /// Incarnation of the WAL that registered; empty if unknown.
     #[serde(default)]
     pub incarnation: String,
 }
 
-/// Separates the ingester's name from the incarnation in the name of a lost log.
-const LOST: &str = ".lost-";
+/// Separates the ingester name from the incarnation in the name of a lost WAL.
+const LOST_SEPARATOR: &str = ".lost-";
 
 impl Registration {
-    /// Returns an entry that stands for this ingester's lost write-ahead log. Queries count it as an absent replica.
+    /// Returns a placeholder registration for this ingester's lost WAL. Queries count it as a missing
+    /// replica.
     #[must_use]
-    pub fn for_lost_log(&self) -> Self {
+    pub fn for_lost_wal(&self) -> Self {
         Self {
-            name: format!("{}{LOST}{}", self.name, self.incarnation),
+            name: format!("{}{LOST_SEPARATOR}{}", self.name, self.incarnation),
             address: String::new(),
             ..self.clone()
         }
     }
 
-    /// Returns true if `name` was made by [`Registration::for_lost_log`].
-    pub fn is_lost_log(name: &str) -> bool {
-        name.contains(LOST)
+    /// Returns `true` if `name` was created by [`Registration::for_lost_wal`].
+    pub fn is_lost_wal(name: &str) -> bool {
+        name.contains(LOST_SEPARATOR)
     }
 }
 
-/// The register in the store.
+/// Reads and writes ingester registrations in the object store.
 #[derive(Debug)]
 pub struct Registry {
     store: Arc<dyn ObjectStore>,
-    /// The content of each object when it was last read, with its version.
-    known: Mutex<HashMap<Path, (String, Registration)>>,
+    /// The last version and content read of each object.
+    cache: Mutex<HashMap<Path, (String, Registration)>>,
 }
 
 impl Registry {
-    /// The register in `store`.
+    /// Creates a registry backed by `store`.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, known: Mutex::new(HashMap::new()) }
+        Self { store, cache: Mutex::new(HashMap::new()) }
     }
 
-    /// Enters `registration`, in place of one of the same name. Durable when it returns.
+    /// Durably stores `registration`, replacing any with the same name.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
     pub async fn register(&self, registration: &Registration) -> Result<()> {
-        let text = serde_json::to_vec(registration)
+        let bytes = serde_json::to_vec(registration)
             .map_err(|e| object_store::Error::Generic { store: "registry", source: e.into() })?;
-        self.store.put(&path(&registration.name), text.into()).await.map(drop)
+        self.store.put(&path(&registration.name), bytes.into()).await.map(drop)
     }
 
-    /// Takes the ingester called `name` out; nothing happens if it is not there.
+    /// Deletes the registration of `name`. Idempotent.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
     pub async fn deregister(&self, name: &str) -> Result<()> {
-        delete_if_there(&self.store, &path(name)).await
+        delete_if_exists(&self.store, &path(name)).await
     }
 
-    /// The entry of `name`.
+    /// Returns the registration of `name`, if any.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
     pub async fn find(&self, name: &str) -> Result<Option<Registration>> {
-        let text = read_if_there(&self.store, &path(name)).await?;
-        Ok(text.map(|text| parse(name, &text)))
+        let bytes = read_if_exists(&self.store, &path(name)).await?;
+        Ok(bytes.map(|bytes| parse(name, &bytes)))
     }
 
-    /// All registrations, by name. Costs one request to list, and one for each entry that is new.
+    /// Returns all registrations sorted by name. Costs one list request, plus one read per new or changed
+    /// object.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
     pub async fn list(&self) -> Result<Vec<Registration>> {
-        let objects: Vec<ObjectMeta> = self.store.list(Some(&Path::from(FOLDER))).try_collect().await?;
-        let mut found = Vec::with_capacity(objects.len());
+        let objects: Vec<ObjectMeta> = self.store.list(Some(&Path::from(DIRECTORY))).try_collect().await?;
+        let mut registrations = Vec::with_capacity(objects.len());
         for object in objects {
             let Some(name) = object.location.filename().and_then(|f| f.strip_suffix(SUFFIX)) else {
                 continue;
             };
             let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
-            let known = self.known.lock().get(&object.location).filter(|(v, _)| *v == version).cloned();
-            let entry = match known {
+            let cached = self.cache.lock().get(&object.location).filter(|(v, _)| *v == version).cloned();
+            let entry = match cached {
                 Some(entry) => entry.1,
                 None => match self.find(name).await? {
                     Some(entry) => entry,
-                    // Taken out since it was listed.
+                    // Deregistered since the listing.
                     None => continue,
                 },
             };
-            self.known.lock().insert(object.location.clone(), (version, entry.clone()));
-            found.push(entry);
+            self.cache.lock().insert(object.location.clone(), (version, entry.clone()));
+            registrations.push(entry);
         }
-        self.known.lock().retain(|at, _| found.iter().any(|f| path(&f.name) == *at));
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(found)
+        self.cache.lock().retain(|location, _| registrations.iter().any(|f| path(&f.name) == *location));
+        registrations.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(registrations)
     }
 }
 
 fn path(name: &str) -> Path {
-    Path::from(format!("{FOLDER}/{name}{SUFFIX}"))
+    Path::from(format!("{DIRECTORY}/{name}{SUFFIX}"))
 }
 
-/// Reads an entry. One that can't be read still counts, because somebody wrote it.
-fn parse(name: &str, text: &[u8]) -> Registration {
-    match serde_json::from_slice::<Registration>(text) {
+/// Parses a registration. A corrupt one yields just the name, because its ingester may still hold entries.
+fn parse(name: &str, bytes: &[u8]) -> Registration {
+    match serde_json::from_slice::<Registration>(bytes) {
         Ok(entry) if entry.name == name => entry,
         other => {
-            tracing::warn!(name, error = ?other.err(), "a registered ingester's entry is damaged");
+            tracing::warn!(name, error = ?other.err(), "corrupt ingester registration");
             Registration { name: name.to_owned(), ..Registration::default() }
         }
     }
@@ -150,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn is_listed_until_it_is_taken_out() {
+    async fn lists_until_deregistered() {
         let registry = Registry::new(Arc::new(InMemory::new()));
         assert!(registry.list().await.unwrap().is_empty());
         registry.register(&entry("b", "1")).await.unwrap();
@@ -166,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_entry_still_counts() {
+    async fn lists_corrupt_registration() {
         let store = Arc::new(InMemory::new());
         store.put(&path("a"), "{".into()).await.unwrap();
         let listed = Registry::new(store).list().await.unwrap();

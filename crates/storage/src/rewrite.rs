@@ -1,9 +1,9 @@
-//! Rewrites blocks of one day: merged, sorted, and without the rows that have to go.
+//! Block rewrite: merges, sorts and deduplicates the blocks of one day, and drops deleted or expired rows.
 //!
-//! The merge itself is in [`crate::block::merge`]. This module reads ranges of its inputs from the store and
-//! uploads its output in parts, so that the memory does not grow with the size of blocks ([`RewriteOptions::memory_bytes`])
-//! and no disk is needed. If a part fails after the retries of the client, the whole rewrite fails, and the caller starts it
-//! again. Nothing is committed here.
+//! [`crate::block::merge`] implements the merge; this module performs its I/O. Inputs are read by range and
+//! output is streamed as a multipart upload, so memory is bounded by [`RewriteOptions::memory_bytes`] and no
+//! local disk is needed. If a part still fails after the client's retries, the whole rewrite fails and the
+//! caller must restart it. Committing the result is up to the caller.
 
 mod export;
 mod removal;
@@ -17,67 +17,68 @@ use std::sync::Arc;
 use skald_model::{TenantId, TimeRange};
 
 pub use crate::block::merge::MergeStats;
-use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Prune, Rewriter, StreamVerdicts};
+use crate::block::merge::{Merge, MergeOptions, MergeStep, MergedBlock, Purge, Rewriter, StreamFilter};
 use crate::block::{self, BlockMeta, BlockOptions, FetchedBytes, FieldOptions};
 use crate::table::{BlockEntry, BlockOrigin, Catalog, Error, NewBlock, Result, block_path};
 pub use export::{ExportOptions, ExportTotals};
-pub use removal::{KeepAll, Removal, RowTest};
-pub use slices::{slice_of, slices};
+pub use removal::{KeepAll, Removal, RowFilter};
+pub use slices::{slice_index, slices};
 
-/// The memory that an input needs beside its fetched bytes: for a decoded page of each column, the streams ahead, and its page
-/// table.
-const INPUT_BYTES: u64 = 2 << 20;
+/// Memory per input in addition to its fetched bytes: one decoded page per column, upcoming streams, and the
+/// page table.
+const INPUT_OVERHEAD_BYTES: u64 = 2 << 20;
 
-/// Options of a rewrite.
+/// Options for a rewrite.
 #[derive(Clone, Debug)]
 pub struct RewriteOptions {
-    /// Options of the written blocks.
+    /// Options for the output blocks.
     pub block: BlockOptions,
-    /// Finds the fields of lines, if the written blocks shall have them as columns.
+    /// How to extract field columns; `None` writes none.
     pub fields: Option<FieldOptions>,
-    /// The size of a file at which the next block begins.
+    /// File size in bytes at which a new output block starts.
     pub target_bytes: u64,
-    /// The memory that the rewrite may take, approximately: one half for the inputs, the other for the output.
+    /// Approximate memory budget in bytes, split evenly between inputs and output.
     pub memory_bytes: u64,
-    /// The times that stay; rows outside are left out.
+    /// Rows outside this time range are dropped.
     pub range: TimeRange,
-    /// The length of the slices of a day in nanoseconds; 0 for none. No written block crosses the border of a slice.
+    /// Slice length in nanoseconds; 0 means one slice per day. No output block crosses a slice boundary.
     pub slice: i64,
-    /// The level of the written blocks.
+    /// Compaction level of the output blocks.
     pub level: u8,
-    /// The run and the part of the block, if one block takes the place of another in its table and keeps its list of pushes.
-    /// Otherwise the written blocks are a run of their own.
-    pub place: Option<(u64, u32)>,
-    /// The name of the process that writes.
+    /// The `(run, part)` of the block that the output replaces, and whose push list it inherits. With `None`,
+    /// the output blocks form a new run.
+    pub run_position: Option<(u64, u32)>,
+    /// Name of the writing process.
     pub writer: String,
 }
 
-/// Returns the name of the block with this `number` that one call writes. `call` is a random number for the call.
-pub fn block_name(origin: &BlockOrigin, call: u64, number: usize) -> String {
-    let BlockOrigin { received_min, level, writer, deletes, .. } = origin;
-    let name = format!("{received_min}-{writer}-c{level}-{call:016x}-{number:04}");
+/// Returns the file name of output block `index` of a rewrite. `rewrite_id` is random and makes the name
+/// unique.
+pub fn block_name(origin: &BlockOrigin, rewrite_id: u64, index: usize) -> String {
+    let BlockOrigin { received_min: min_received, level, writer, deletes, .. } = origin;
+    let name = format!("{min_received}-{writer}-c{level}-{rewrite_id:016x}-{index:04}");
     // A table rebuilt from its files must not apply a delete request to entries that arrived after it.
     if *deletes == 0 { name } else { format!("{name}-d{deletes}") }
 }
 
-/// The result of a rewrite. No commit names it yet.
+/// The uncommitted result of a rewrite.
 #[derive(Clone, Debug, Default)]
 pub struct RewriteResult {
-    /// The written blocks; none if no row stayed.
+    /// The output blocks; empty if no row was retained.
     pub blocks: Vec<NewBlock>,
-    /// The only input, if all of its rows stay, with the metadata that the table should have from now on
-    /// ([`Catalog::commit_applied`](crate::table::Catalog::commit_applied)). Its file stays as it is.
+    /// Set if the only input loses no rows. Its file is reused, and this updated metadata should be committed
+    /// with [`Catalog::commit_deletes_applied`].
     pub unchanged: Option<NewBlock>,
-    /// Counts the work of the merge.
+    /// Merge statistics.
     pub stats: MergeStats,
-    /// Bytes that were read from the store.
+    /// Bytes read from the object store.
     pub bytes_read: u64,
 }
 
 impl RewriteOptions {
-    /// Returns options for one block that becomes one block, in the same place of its run. Field columns that the block
-    /// has take priority over the others that `fields` selects.
-    pub fn alone(
+    /// Returns options that replace `block` with one block at the same position in its run. The block's
+    /// existing field columns take priority over others that `fields` selects.
+    pub fn for_single_block(
         block: &BlockEntry,
         fields: Option<FieldOptions>,
         memory_bytes: u64,
@@ -85,48 +86,52 @@ impl RewriteOptions {
     ) -> Self {
         Self {
             block: BlockOptions::default(),
-            fields: fields.map(|fields| FieldOptions { used: block.summary.fields.clone().into(), ..fields }),
+            fields: fields
+                .map(|fields| FieldOptions { queried: block.summary.fields.clone().into(), ..fields }),
             target_bytes: u64::MAX / 2,
             memory_bytes,
             range: TimeRange::ALL,
             slice: 0,
             level: block.origin.level,
-            place: Some((block.origin.run, block.origin.part)),
+            run_position: Some((block.origin.run, block.origin.part)),
             writer,
         }
     }
 
-    /// Returns the most runs that can be merged at a time within `memory_bytes`.
-    pub fn runs_max(memory_bytes: u64) -> usize {
-        (memory_bytes / 2 / (2 * INPUT_BYTES)).clamp(2, 64) as usize
+    /// Returns the maximum merge fan-in, in runs, for a budget of `memory_bytes`.
+    pub fn max_runs(memory_bytes: u64) -> usize {
+        (memory_bytes / 2 / (2 * INPUT_OVERHEAD_BYTES)).clamp(2, 64) as usize
     }
 
-    fn merge(&self, runs: usize) -> MergeOptions {
+    fn merge_options(&self, runs: usize) -> MergeOptions {
         let half = self.memory_bytes / 2;
-        let share = half / (runs.max(1) as u64);
+        let per_run = half / (runs.max(1) as u64);
         MergeOptions {
             block: self.block,
             fields: self.fields.clone(),
             range: TimeRange::ALL,
             target_bytes: self.target_bytes,
-            // While bytes arrive, they are in memory twice.
-            fetch_bytes: (share.saturating_sub(INPUT_BYTES) / 2).clamp(256 << 10, 8 << 20),
+            // Fetched bytes are buffered twice while they are received.
+            fetch_bytes: (per_run.saturating_sub(INPUT_OVERHEAD_BYTES) / 2).clamp(256 << 10, 8 << 20),
             output_bytes: self.part_bytes(),
-            writer_bytes: (half.saturating_sub(4 * self.part_bytes() as u64)).max(half / 4) as usize,
+            max_writer_bytes: (half.saturating_sub(4 * self.part_bytes() as u64)).max(half / 4) as usize,
         }
     }
 
     fn part_bytes(&self) -> usize {
-        // Object stores want parts of at least 5 MiB.
+        // Multipart uploads require parts of at least 5 MiB.
         (self.memory_bytes / 32).clamp(5 << 20, 8 << 20) as usize
     }
 }
 
-/// Merges `runs` of blocks of one day, the oldest run first, and uploads the result as new blocks. The blocks of a run must
-/// follow each other in the order of streams.
+/// Merges `runs` of one day's blocks and uploads the result as new blocks. Runs must be ordered oldest first,
+/// and the blocks within a run by stream.
 ///
-/// The future may be dropped at any point; vacuum finds the files that were uploaded until then. After an error they have been
-/// removed already.
+/// # Cancel safety
+/// The future may be dropped at any point. Vacuum deletes the files that were already uploaded.
+///
+/// # Errors
+/// Fails if the object store fails or an input is corrupt. The uploaded files are then deleted.
 pub async fn rewrite(
     catalog: &Catalog,
     tenant: &TenantId,
@@ -137,7 +142,7 @@ pub async fn rewrite(
     rewrite_into(catalog, catalog, tenant, runs, removal, options).await
 }
 
-/// Rewrites blocks into a table of another catalog.
+/// Like [`rewrite()`], but writes the output to the tenant's table in `target`.
 pub async fn rewrite_into(
     catalog: &Catalog,
     target: &Catalog,
@@ -146,22 +151,22 @@ pub async fn rewrite_into(
     removal: &Arc<dyn Removal>,
     options: &RewriteOptions,
 ) -> Result<RewriteResult> {
-    let all = || runs.iter().flatten();
-    let Some(date) = all().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
+    let inputs = || runs.iter().flatten();
+    let Some(date) = inputs().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
     let id = skald_runtime::random().max(1);
-    let inherited = all().map(|b| b.origin.deletes).min().unwrap_or_default();
+    let inherited = inputs().map(|b| b.origin.deletes).min().unwrap_or_default();
     let origin = BlockOrigin {
         level: options.level,
-        received_min: all().map(|b| b.origin.received_min).min().unwrap_or_default(),
-        received_max: all().map(|b| b.origin.received_max).max().unwrap_or_default(),
+        received_min: inputs().map(|b| b.origin.received_min).min().unwrap_or_default(),
+        received_max: inputs().map(|b| b.origin.received_max).max().unwrap_or_default(),
         part: 0,
         writer: options.writer.clone(),
         pushes: None,
         deletes: removal.generation().max(inherited),
-        run: options.place.map_or(id, |(run, _)| run),
+        run: options.run_position.map_or(id, |(run, _)| run),
     };
-    let is_elsewhere = !std::ptr::eq(catalog, target);
-    let origin = if is_elsewhere { origin.in_another_table() } else { origin };
+    let is_other_table = !std::ptr::eq(catalog, target);
+    let origin = if is_other_table { origin.for_other_table() } else { origin };
     let mut rewrite = Rewrite {
         catalog,
         target,
@@ -171,15 +176,15 @@ pub async fn rewrite_into(
         date,
         id,
         origin,
-        done: RewriteResult::default(),
+        output: RewriteResult::default(),
     };
-    let outcome = rewrite.all_slices(runs).await;
-    let done = rewrite.done;
+    let outcome = rewrite.run(runs).await;
+    let output = rewrite.output;
     match outcome {
-        Ok(()) => Ok(done),
+        Ok(()) => Ok(output),
         Err(error) => {
-            // Their names belong to this call alone, and no commit was tried.
-            target.discard(tenant, &done.blocks).await;
+            // Safe to delete: the names are unique to this rewrite, and no commit was attempted.
+            target.discard(tenant, &output.blocks).await;
             Err(error)
         }
     }
@@ -192,123 +197,127 @@ struct Rewrite<'a> {
     removal: &'a Arc<dyn Removal>,
     options: &'a RewriteOptions,
     date: i32,
-    /// A random number that makes the names of the written blocks unique.
+    /// Random ID that makes the output names unique.
     id: u64,
-    /// The origin of the written blocks.
+    /// Origin of the output blocks.
     origin: BlockOrigin,
-    done: RewriteResult,
+    output: RewriteResult,
 }
 
 impl Rewrite<'_> {
-    async fn all_slices(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
+    async fn run(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
         for slice in slices(self.date, self.options.slice) {
             let range = slice.intersect(&self.options.range);
             if range.is_empty() {
                 continue;
             }
             let in_range = |b: &&Arc<BlockEntry>| range.overlaps(b.summary.min_ts, b.summary.max_ts);
-            let of_slice: Vec<Vec<Arc<BlockEntry>>> =
+            let slice_runs: Vec<Vec<Arc<BlockEntry>>> =
                 runs.iter().map(|run| run.iter().filter(in_range).cloned().collect()).collect();
-            let of_slice: Vec<_> = of_slice.into_iter().filter(|run| !run.is_empty()).collect();
-            if !of_slice.is_empty() {
-                self.slice(&of_slice, range).await?;
+            let slice_runs: Vec<_> = slice_runs.into_iter().filter(|run| !run.is_empty()).collect();
+            if !slice_runs.is_empty() {
+                self.rewrite_slice(&slice_runs, range).await?;
             }
         }
         Ok(())
     }
 
     /// Merges the rows of the runs in `range`.
-    async fn slice(&mut self, runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Result<()> {
+    async fn rewrite_slice(&mut self, runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Result<()> {
         let inputs: Vec<Arc<BlockEntry>> = runs.iter().flatten().cloned().collect();
-        let mut merge = self.begin(runs, &inputs, range).await?;
+        let mut merge = self.create_rewriter(runs, &inputs, range).await?;
         if let [block] = &inputs[..]
             && self.is_in_place()
         {
-            merge.set_pushes(self.catalog.pushes(self.tenant, block).await?);
+            merge.set_pushes(self.catalog.read_push_list(self.tenant, block).await?);
         }
         let mut upload = None;
         loop {
-            let went_on = step(merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
-            merge = went_on.0;
-            match went_on.1 {
+            let (rewriter, next) = step(merge).await.map_err(|e| self.unreadable(&inputs, &e))?;
+            merge = rewriter;
+            match next {
                 MergeStep::Open { input } => {
-                    let meta = self.open(&inputs[input], false).await?;
-                    merge.opened(input, meta);
+                    let meta = self.read_meta(&inputs[input], false).await?;
+                    merge.supply_meta(input, meta);
                 }
                 MergeStep::Fetch { input, ranges } => {
                     let fetched = self.fetch(&inputs[input], &ranges).await?;
-                    merge.fetched(input, fetched);
+                    merge.supply_bytes(input, fetched);
                 }
                 MergeStep::Output(bytes) => {
                     if upload.is_none() {
                         let name = self.next_name();
                         let path = block_path(self.date, &name);
-                        upload = Some(self.target.begin_block(self.tenant, &path, self.options.part_bytes()));
+                        upload = Some(self.target.start_block_upload(
+                            self.tenant,
+                            &path,
+                            self.options.part_bytes(),
+                        ));
                     }
                     if let Some(upload) = &mut upload {
                         upload.write(bytes).await?;
                     }
                 }
-                MergeStep::Block(block) => {
+                MergeStep::BlockFinished(block) => {
                     let Some(upload) = upload.take() else { continue };
                     let path = upload.finish().await?;
-                    self.add(path, *block);
+                    self.add_output(path, *block);
                 }
                 MergeStep::Unchanged { stream_ids } => {
                     let block = NewBlock::from(&*inputs[0]);
                     let origin = BlockOrigin { deletes: self.origin.deletes, ..block.origin };
-                    self.done.unchanged = Some(NewBlock { origin, stream_ids: Some(stream_ids), ..block });
+                    self.output.unchanged = Some(NewBlock { origin, stream_ids: Some(stream_ids), ..block });
                 }
                 MergeStep::Done => break,
             }
         }
-        self.done.stats.add(&merge.stats());
+        self.output.stats.add(&merge.stats());
         Ok(())
     }
 
-    /// Chooses how to rewrite the rows of the runs in `range`.
-    async fn begin(
+    /// Chooses the row-group-copying rewriter for a single block if possible, and a full merge otherwise.
+    async fn create_rewriter(
         &mut self,
         runs: &[Vec<Arc<BlockEntry>>],
         inputs: &[Arc<BlockEntry>],
         range: TimeRange,
     ) -> Result<Box<dyn Rewriter>> {
-        let whole = inputs.iter().all(|b| range.covers(b.summary.min_ts, b.summary.max_ts));
-        let options = self.options.merge(runs.len());
-        let options = MergeOptions { range: if whole { TimeRange::ALL } else { range }, ..options };
+        let is_covered = inputs.iter().all(|b| range.covers(b.summary.min_ts, b.summary.max_ts));
+        let options = self.options.merge_options(runs.len());
+        let options = MergeOptions { range: if is_covered { TimeRange::ALL } else { range }, ..options };
         if let [block] = inputs
-            && whole
-            && self.options.place.is_some()
+            && is_covered
+            && self.options.run_position.is_some()
         {
-            let meta = self.open(block, true).await?;
-            if let Some(prune) = Prune::new(meta, self.verdicts_on(block), self.is_in_place(), &options) {
+            let meta = self.read_meta(block, true).await?;
+            if let Some(prune) = Purge::new(meta, self.verdicts_for(block), self.is_in_place(), &options) {
                 return Ok(prune);
             }
         }
-        let mut numbers = 0..inputs.len();
-        let numbered = runs.iter().map(|run| numbers.by_ref().take(run.len()).collect()).collect();
-        let verdicts = inputs.iter().map(|b| self.verdicts_on(b)).collect();
-        Ok(Box::new(Merge::new(numbered, verdicts, options)))
+        let mut indexes = 0..inputs.len();
+        let run_indexes = runs.iter().map(|run| indexes.by_ref().take(run.len()).collect()).collect();
+        let verdicts = inputs.iter().map(|b| self.verdicts_for(b)).collect();
+        Ok(Box::new(Merge::new(run_indexes, verdicts, options)))
     }
 
-    /// Returns true if the written block takes the place of the input in its table. Then it keeps the list of pushes, because
-    /// replicas look for the list there; and if all rows of the input stay, the input can be left as it is.
+    /// Returns `true` if the output replaces the input in the same table. The output then inherits the push
+    /// list, which replicas read for deduplication, and an input that loses no rows need not be rewritten.
     fn is_in_place(&self) -> bool {
-        self.options.place.is_some() && std::ptr::eq(self.catalog, self.target)
+        self.options.run_position.is_some() && std::ptr::eq(self.catalog, self.target)
     }
 
-    fn verdicts_on(&self, block: &Arc<BlockEntry>) -> StreamVerdicts {
+    fn verdicts_for(&self, block: &Arc<BlockEntry>) -> StreamFilter {
         let (removal, block) = (self.removal.clone(), block.clone());
         Box::new(move |labels, min_ts, max_ts| removal.verdict(&block.origin, labels, min_ts, max_ts))
     }
 
     fn next_name(&self) -> String {
-        block_name(&self.origin, self.id, self.done.blocks.len())
+        block_name(&self.origin, self.id, self.output.blocks.len())
     }
 
-    fn add(&mut self, path: String, block: MergedBlock) {
-        let part = self.options.place.map_or(self.done.blocks.len() as u32, |(_, part)| part);
-        self.done.blocks.push(NewBlock {
+    fn add_output(&mut self, path: String, block: MergedBlock) {
+        let part = self.options.run_position.map_or(self.output.blocks.len() as u32, |(_, part)| part);
+        self.output.blocks.push(NewBlock {
             path,
             date: self.date,
             summary: block.summary,
@@ -317,15 +326,19 @@ impl Rewrite<'_> {
         });
     }
 
-    /// Reads the end of a block: without its line index, or with everything that copies of row groups need.
-    async fn open(&mut self, block: &BlockEntry, copies: bool) -> Result<BlockMeta> {
-        let parse = |pieces: &FetchedBytes, size| match copies {
-            false => BlockMeta::parse_without_filters(pieces, size),
-            // The line index is in memory again as a part of the output, up to twice while it grows and is put together.
-            true => BlockMeta::parse_for_copies(pieces, size, self.options.memory_bytes / 5),
+    /// Reads a block's footer. The line index is skipped unless `for_copy` is set, because only copying row
+    /// groups needs it.
+    async fn read_meta(&mut self, block: &BlockEntry, for_copy: bool) -> Result<BlockMeta> {
+        let parse = |fetched: &FetchedBytes, size| {
+            if for_copy {
+                // The output holds the line index again, in up to two copies while it is assembled.
+                BlockMeta::parse_for_copy(fetched, size, self.options.memory_bytes / 5)
+            } else {
+                BlockMeta::parse_minimal(fetched, size)
+            }
         };
         let (meta, bytes) = self.catalog.read_footer(self.tenant, &block.path, block.size(), parse).await?;
-        self.done.bytes_read += bytes;
+        self.output.bytes_read += bytes;
         if meta.streams().totals().digest != block.summary.digest {
             return Err(Error::unreadable(
                 self.tenant,
@@ -338,7 +351,7 @@ impl Rewrite<'_> {
 
     async fn fetch(&mut self, block: &BlockEntry, ranges: &[Range<u64>]) -> Result<FetchedBytes> {
         let fetched = self.catalog.fetch(self.tenant, &block.path, ranges).await?;
-        self.done.bytes_read += fetched.len() as u64;
+        self.output.bytes_read += fetched.len() as u64;
         Ok(fetched)
     }
 
@@ -348,10 +361,10 @@ impl Rewrite<'_> {
     }
 }
 
-/// Runs the next step of a merge on a thread for heavy work.
+/// Runs the next merge step on a blocking thread.
 async fn step(mut merge: Box<dyn Rewriter>) -> block::Result<(Box<dyn Rewriter>, MergeStep)> {
     match skald_runtime::blocking(move || merge.step().map(|step| (merge, step))).await {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(e) => Err(block::Error::Corrupt { what: "input", detail: format!("the merge panicked: {e}") }),
     }
 }

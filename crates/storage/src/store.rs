@@ -1,20 +1,20 @@
 //! The object store stack.
 //!
-//! An onion of the same trait: the real store at the core (a durable local directory, S3, GCS or Azure), around
-//! it [`fault`] in tests, [`instrumented`] (one measurement per request that goes out) and [`retry`]. Callers
-//! see an `Arc<dyn ObjectStore>` and can't tell which.
+//! Each layer implements `ObjectStore` and wraps the previous one. From the inside out: the backend (a
+//! durable local directory, S3, GCS or Azure), [`fault`] injection (tests only), [`instrumented`] for
+//! per-request metrics, and [`retry`] for retries and hedging. Callers see only an `Arc<dyn ObjectStore>`.
 
-mod buffers;
+mod buffer_pool;
 mod config;
 mod error;
 pub mod fault;
 mod hedge;
 pub mod instrumented;
 mod local;
+mod objects;
 mod open;
 pub mod retry;
 mod space;
-mod whole;
 
 pub use config::{
     AzureConfig, EncryptionConfig, FilesystemConfig, GcsConfig, S3Config, S3TlsConfig, Secret, StoreConfig,
@@ -22,11 +22,11 @@ pub use config::{
 pub(crate) use error::is_full;
 pub use error::{Error, Result};
 pub use hedge::HedgingConfig;
+pub(crate) use objects::put_object_with;
+pub use objects::{delete_if_exists, put_object, read_if_exists};
 pub use open::{open, open_when_usable};
 pub(crate) use space::use_reserve;
 pub use space::{disk_space, is_nearly_full};
-pub(crate) use whole::put_whole_with;
-pub use whole::{delete_if_there, put_whole, read_if_there};
 
 #[cfg(test)]
 mod tests;

@@ -1,22 +1,27 @@
-//! The catalog: a Delta table per tenant that says which blocks exist.
+//! Table catalog: one Delta Lake table per tenant, which lists the tenant's blocks.
 //!
-//! `<root>/<tenant>/_delta_log` is an ordinary Delta log, and any Delta reader opens the tables. Commits and snapshots are
-//! on the way of every flush and every query: a commit is one conditional put, a snapshot without news one small request
-//! (docs of [`Catalog`] say what they promise).
+//! `<root>/<tenant>/_delta_log` is a standard [Delta log], so any Delta reader can open the tables. Commits
+//! and snapshots are on the critical path of every flush and query. A commit takes one conditional put, and
+//! refreshing an unchanged snapshot takes one small request. See [`Catalog`] for the guarantees.
 //!
-//! The files build on each other in this order, and never the other way round: `action` and `paths` (the log's own terms),
-//! `entry` and `schema` (Skald's terms for them), `snapshot`, `replay` and `checkpoint`, `commit` (the kinds), `tenant` (one
-//! table), `catalog` (all of them), and the jobs that use it (`files`, `upload`, `delete_lists`, `verify`, `orphans`, `check`,
-//! `repair`, `mirror`).
+//! The modules are layered from bottom to top: `action` and `paths` (Delta protocol), `entry` and `schema`
+//! (mapping of blocks to Delta), `snapshot`, `replay` and `checkpoint` (log replay), `commit` (commit types),
+//! `tenant` (one table), `catalog` (all tables), and the operations on the catalog (`files`, `upload`,
+//! `delete_lists`, `verify`, `orphans`, `check`, `repair`, `mirror`).
 //!
-//! The rules that keep the promises:
-//! * A commit is one conditional put of the next number in the log. Nobody goes on to a number without having
-//!   read all before it.
-//! * A failed commit may have happened: after any error the log is read on, and what it says counts.
-//! * A flush carries its application's id and version; what carries a version that is not newer than the
-//!   committed one is there already and is not written again.
-//! * Rewrites (whatever removes) carry one application id of Skald's and exclude each other.
-//! * A data file is deleted only by whoever knows that nobody needs it: vacuum, and a rewrite that has lost.
+//! # Invariants
+//! * Commits use optimistic concurrency control. A writer creates the next version with a put-if-absent, and
+//!   only after it has read all earlier versions.
+//! * A commit that returned an error may still have succeeded. After any error the writer reads the log to
+//!   determine the outcome.
+//! * Flushes are idempotent. Each carries a transaction identifier (a `txn` action with application ID and
+//!   version) and is skipped if the table already has that version or a later one.
+//! * All rewrites (commits that replace or remove blocks) share one application ID, so concurrent rewrites
+//!   conflict.
+//! * A data file is deleted only when it is provably unneeded: by vacuum, or by a rewrite that failed with a
+//!   conflict.
+//!
+//! [Delta log]: https://github.com/delta-io/delta/blob/master/PROTOCOL.md
 
 mod action;
 mod catalog;
@@ -41,7 +46,7 @@ mod upload;
 mod verify;
 
 pub use catalog::Catalog;
-pub use commit::{AppliedCommit, CommitReceipt, CopiesCommit, FlushCommit, RewriteCommit};
+pub use commit::{AppendCommit, CommitReceipt, DeletesAppliedCommit, FlushCommit, RewriteCommit};
 pub use config::CatalogConfig;
 pub use entry::{BlockEntry, BlockOrigin, NewBlock};
 
@@ -51,12 +56,12 @@ pub use error::{Error, Result};
 pub use files::DataFile;
 pub use metrics::ObjectKind;
 pub use mirror::{MirrorMode, MirrorReport};
-pub use paths::{block_path, date_of_path, date_text};
-pub use repair::{QUARANTINE_FOLDER, RepairOptions};
-pub use snapshot::{ARCHIVE_APP, INGESTER_APP_PREFIX, NO_VERSION, Snapshot};
-pub use tenant::{Maintenance, Tombstones};
+pub use paths::{block_path, format_date, partition_date};
+pub use repair::{QUARANTINE_DIR, RepairOptions};
+pub use snapshot::{ARCHIVE_APP_ID, INGESTER_APP_PREFIX, NO_VERSION, Snapshot};
+pub use tenant::{MaintenanceReport, Tombstones};
 pub use upload::BlockUpload;
-pub use verify::Depth;
+pub use verify::VerifyDepth;
 
 #[cfg(test)]
 mod tests;

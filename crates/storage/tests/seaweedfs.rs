@@ -1,10 +1,10 @@
-//! The stack and the catalog against a real S3-like server.
+//! Integration test of the store and the catalog against a real S3-compatible server.
 //!
-//! Starts SeaweedFS (`weed` on the PATH, or the file that `SKALD_WEED` names) on free loopback ports with its
-//! data in a temporary directory, and stops it at the end. `cargo test -- --include-ignored` runs the test.
+//! Starts SeaweedFS (`weed` from `PATH`, or the binary in `SKALD_WEED`) on free loopback ports with a
+//! temporary data directory. Run with `cargo test -- --include-ignored`.
 
-#![expect(clippy::unwrap_used, reason = "what fails here is to fail the test")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -24,24 +24,24 @@ use skald_storage::table::{
 const DATE: i32 = 20_000;
 const BUCKET: &str = "skald-test";
 
-struct Weed {
+struct SeaweedFs {
     child: Child,
     s3_port: u16,
-    // Dropped after the server was stopped.
+    // Dropped after the server has stopped.
     _data: tempfile::TempDir,
 }
 
-impl Drop for Weed {
+impl Drop for SeaweedFs {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Weed {
-    /// Starts a server and waits until its S3 port answers.
+impl SeaweedFs {
+    /// Starts a server and waits until its S3 port accepts connections.
     fn start() -> Self {
-        let program = std::env::var("SKALD_WEED").unwrap_or_else(|_| "weed".into());
+        let binary = std::env::var("SKALD_WEED").unwrap_or_else(|_| "weed".into());
         let data = tempfile::tempdir().unwrap();
         let identities = serde_json::json!({"identities": [{
             "name": "test",
@@ -51,7 +51,7 @@ impl Weed {
         let config = data.path().join("s3.json");
         std::fs::write(&config, identities.to_string()).unwrap();
         let [master, volume, filer, s3] = free_ports();
-        let child = Command::new(&program)
+        let child = Command::new(&binary)
             .args([
                 "server",
                 "-ip=127.0.0.1",
@@ -71,13 +71,13 @@ impl Weed {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let weed = Self { child, s3_port: s3, _data: data };
+        let server = Self { child, s3_port: s3, _data: data };
         let deadline = Instant::now() + Duration::from_secs(60);
         while TcpStream::connect(("127.0.0.1", s3)).is_err() {
-            assert!(Instant::now() < deadline, "SeaweedFS does not listen on port {s3}");
+            assert!(Instant::now() < deadline, "timed out waiting for SeaweedFS on port {s3}");
             std::thread::sleep(Duration::from_millis(50));
         }
-        weed
+        server
     }
 
     fn config(&self) -> S3Config {
@@ -92,7 +92,7 @@ impl Weed {
         }
     }
 
-    /// A store as a process of its own would open it. The server may need a moment more for its first write.
+    /// Opens an independent client. Retries until the server accepts writes.
     async fn open(&self) -> Arc<dyn ObjectStore> {
         let config = StoreConfig { s3: Some(self.config()), ..Default::default() };
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -106,18 +106,18 @@ impl Weed {
     }
 }
 
-/// Free ports whose gRPC neighbours, 10000 above, are free as well.
+/// Finds free ports whose gRPC counterparts (port + 10000) are also free.
 fn free_ports<const N: usize>() -> [u16; N] {
-    let mut held = Vec::new();
-    while held.len() < N {
+    let mut listeners = Vec::new();
+    while listeners.len() < N {
         let candidate = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = candidate.local_addr().unwrap().port();
         match port.checked_add(10_000).map(|grpc| TcpListener::bind(("127.0.0.1", grpc))) {
-            Some(Ok(grpc)) => held.push((port, candidate, grpc)),
+            Some(Ok(grpc)) => listeners.push((port, candidate, grpc)),
             _ => continue,
         }
     }
-    std::array::from_fn(|n| held[n].0)
+    std::array::from_fn(|n| listeners[n].0)
 }
 
 fn catalog(store: Arc<dyn ObjectStore>) -> Catalog {
@@ -149,14 +149,14 @@ async fn conditional_put_works(store: &dyn ObjectStore) {
     let path = Path::from("conditional");
     let create = || PutOptions { mode: PutMode::Create, ..Default::default() };
     store.put_opts(&path, "one".into(), create()).await.unwrap();
-    let again = store.put_opts(&path, "two".into(), create()).await;
-    assert!(matches!(again, Err(object_store::Error::AlreadyExists { .. })), "{again:?}");
+    let duplicate = store.put_opts(&path, "two".into(), create()).await;
+    assert!(matches!(duplicate, Err(object_store::Error::AlreadyExists { .. })), "{duplicate:?}");
     assert_eq!(store.get(&path).await.unwrap().bytes().await.unwrap(), "one");
     store.delete(&path).await.unwrap();
 }
 
-async fn blocks_come_back_whole(weed: &Weed) {
-    let catalog = catalog(weed.open().await);
+async fn blocks_round_trip(server: &SeaweedFs) {
+    let catalog = catalog(server.open().await);
     for length in [8usize, 35 << 20] {
         let bytes = Bytes::from((0..length).map(|n| (n % 251) as u8).collect::<Vec<_>>());
         let path = block_path(DATE, &format!("block-{length}"));
@@ -169,10 +169,10 @@ async fn blocks_come_back_whole(weed: &Weed) {
     }
 }
 
-async fn three_writers_lose_nothing(weed: &Weed) {
+async fn concurrent_commits_are_not_lost(server: &SeaweedFs) {
     let mut writers = Vec::new();
     for w in 0..3 {
-        let catalog = catalog(weed.open().await);
+        let catalog = catalog(server.open().await);
         writers.push(tokio::spawn(async move {
             for version in 0..15 {
                 catalog.commit_flush(&tenant(), &flush(&format!("i-{w}"), version)).await.unwrap();
@@ -182,7 +182,7 @@ async fn three_writers_lose_nothing(weed: &Weed) {
     for writer in writers {
         writer.await.unwrap();
     }
-    let reader = catalog(weed.open().await);
+    let reader = catalog(server.open().await);
     let before = reader.snapshot(&tenant()).await.unwrap();
     assert_eq!(before.version, 44);
     assert_eq!(before.blocks.len(), 45);
@@ -190,13 +190,13 @@ async fn three_writers_lose_nothing(weed: &Weed) {
 
     let maintained = reader.maintain(&tenant()).await.unwrap();
     assert_eq!(maintained.checkpoint, Some(44));
-    let anew = catalog(weed.open().await);
-    assert_eq!(anew.snapshot(&tenant()).await.unwrap(), before);
-    assert_eq!(anew.tenants().await.unwrap(), [tenant()]);
+    let reopened = catalog(server.open().await);
+    assert_eq!(reopened.snapshot(&tenant()).await.unwrap(), before);
+    assert_eq!(reopened.tenants().await.unwrap(), [tenant()]);
 }
 
-async fn wrong_credentials_are_named(weed: &Weed) {
-    let wrong = S3Config { secret_access_key: Secret::new("wrong"), ..weed.config() };
+async fn reports_invalid_credentials(server: &SeaweedFs) {
+    let wrong = S3Config { secret_access_key: Secret::new("wrong"), ..server.config() };
     let config = StoreConfig { s3: Some(wrong), ..Default::default() };
     let error = open(&config, &Registry::new()).await.unwrap_err().to_string();
     assert!(error.contains(BUCKET) && error.contains("common.storage.s3"), "{error}");
@@ -205,9 +205,9 @@ async fn wrong_credentials_are_named(weed: &Weed) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 #[ignore = "needs SeaweedFS"]
 async fn works_on_seaweedfs() {
-    let weed = Weed::start();
-    conditional_put_works(&*weed.open().await).await;
-    blocks_come_back_whole(&weed).await;
-    three_writers_lose_nothing(&weed).await;
-    wrong_credentials_are_named(&weed).await;
+    let server = SeaweedFs::start();
+    conditional_put_works(&*server.open().await).await;
+    blocks_round_trip(&server).await;
+    concurrent_commits_are_not_lost(&server).await;
+    reports_invalid_credentials(&server).await;
 }

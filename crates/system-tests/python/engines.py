@@ -1,8 +1,9 @@
-"""Compares Skald, Spark, Trino and DuckDB on one table in each of its states, and runs the DuckDB recipes of docs/sql.md.
+"""Compares Skald, Spark, Trino and DuckDB on one table and runs the DuckDB recipes in docs/sql.md.
 
   engines.py SKALD TRINO_DIR [LOG_DIR]
 
-Needs Java, DuckDB's delta extension, and the packages duckdb, pytz, pyspark and trino.
+The comparison runs after a flush, a compaction, deletes, a restore and a repair.
+Requires Java, DuckDB's delta extension, and the packages duckdb, pytz, pyspark and trino.
 """
 import contextlib
 import json
@@ -23,7 +24,7 @@ import pyspark.sql
 import trino
 
 DAY = 86400
-# Rows of the generated streams. Each lies in a day of its own, so that it becomes a block of that size.
+# Row counts of the generated streams. Each stream is in a separate day, so it becomes one block of that size.
 SIZES = [1, 3000, 65536, 65537, 262000]
 COMPACTING = ["compaction_interval=1s", "close_after=1s", "delete_request_cancel_period=1s"]
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -35,14 +36,14 @@ def free_port():
         return probe.getsockname()[1]
 
 
-def wait_for(what, condition):
+def wait_for(description, condition):
     deadline = time.time() + 600
     while time.time() < deadline:
         with contextlib.suppress(OSError):
             if condition():
                 return
         time.sleep(0.5)
-    sys.exit(f"timed out waiting for {what}")
+    sys.exit(f"timed out waiting for {description}")
 
 
 @contextlib.contextmanager
@@ -114,18 +115,18 @@ def trino_cursor(installation, home):
 
 def push_logs(skald, directory):
     """Returns the number of lines pushed."""
-    ids, streams = random.Random(1), []
+    rng, streams = random.Random(1), []
     for days_ago, rows in enumerate(SIZES, 3):
-        # The keys change halfway, so that row groups lack each other's field columns.
+        # The keys change halfway, so that row groups have different field columns.
         keys = lambda n: ("status", "code") if n < 100_000 else ("level", "method")  # noqa: E731
-        lines = [json.dumps({**dict.fromkeys(keys(n), n % 7), "id": f"{ids.getrandbits(64):x}"}) for n in range(rows)]
+        lines = [json.dumps({**dict.fromkeys(keys(n), n % 7), "id": f"{rng.getrandbits(64):x}"}) for n in range(rows)]
         streams.append(({"app": f"rows-{rows}"}, days_ago, lines))
-    streams.append(({"app": "wide"}, 9, [ids.randbytes(1000).hex() for _ in range(20_000)]))
+    streams.append(({"app": "wide"}, 9, [rng.randbytes(1000).hex() for _ in range(20_000)]))
     logfmt = [' status=500 msg="timeout status=200"', 'msg="was status=503" status=200', "status=500ms"]
     streams.append(({"app": "checkout"}, 1, ['{"status": 503}', '{"status": 200}', "plain", *logfmt] * 50))
-    for number, file in enumerate(sorted(path for path in directory.rglob("*") if path.is_file()) if directory else []):
+    for index, file in enumerate(sorted(path for path in directory.rglob("*") if path.is_file()) if directory else []):
         lines = [line[:60_000] for line in file.read_text(errors="replace").split("\n") if line]
-        streams.append(({"app": "files", "file": str(number)}, 2, lines))
+        streams.append(({"app": "files", "file": str(index)}, 2, lines))
     for stream in streams:
         skald.push(*stream)
     skald.request("/flush", b"")
@@ -133,7 +134,7 @@ def push_logs(skald, directory):
 
 
 def compare(state, skald, spark, cursor):
-    """Checks that all engines find the same rows and bytes of lines, and returns the rows."""
+    """Checks that all engines report the same row count and line bytes, and returns the row count."""
     results = {"Skald": (skald.total("count_over_time"), skald.total("bytes_over_time"))}
     logs = spark.read.option("mergeSchema", True).parquet(*skald.run("table", "files").splitlines())
     fields = "".join(f", count({column})" for column in logs.columns if re.fullmatch("field_(status|code|level|method)", column))

@@ -1,11 +1,11 @@
-"""Joins training logs with a table of runs: which learning rates end in a loss that is no number?
+"""Joins training logs with a table of runs to find the learning rates that produce a NaN loss.
 
   join_runs.py duckdb|deltalake|polars|daft|daft-on-ray TABLE RUNS
 
-RUNS is a CSV file with run_id and learning_rate. Prints JSON: for each learning rate the number of runs and of lines. The exit
+RUNS is a CSV file with run_id and learning_rate. Prints the run and line counts per learning rate as JSON. The exit
 status is 3 if the engine is not installed.
 
-Polars runs the recipe of docs/sql.md. The others test field columns, and need a table in which every block has them.
+Polars runs the recipe in docs/sql.md. The other engines read field columns, which every block of the table must have.
 """
 import json
 import os
@@ -32,7 +32,7 @@ def with_deltalake(table, runs):
     import duckdb
     import deltalake
 
-    # The package reads the table, and DuckDB joins the Arrow data of this variable.
+    # deltalake reads the table. DuckDB finds the Arrow data by the variable name `selected` and runs the join.
     query = deltalake.QueryBuilder().register("logs", deltalake.DeltaTable(table))
     selected = query.execute(SELECTED % "logs").read_all()  # noqa: F841
     return duckdb.execute(SQL % ("selected", runs)).fetchall()
@@ -63,7 +63,7 @@ def with_daft_on_ray(table, runs):
     import daft
     import ray
 
-    # Without an address this starts Ray on this machine. A cluster needs the table in a bucket.
+    # Without an address, this starts a local Ray instance. A Ray cluster would need the table in object storage.
     ray.init(num_cpus=2, include_dashboard=False)
     daft.set_runner_ray()
     try:
@@ -80,7 +80,7 @@ def main():
         print(error, file=sys.stderr)
         sys.exit(UNAVAILABLE)
     print(json.dumps([[float(rate), int(runs), int(lines)] for rate, runs, lines in rows]), flush=True)
-    # Daft's threads may crash Python while it shuts down, after the answer: one time in twenty on a busy machine.
+    # Skip interpreter shutdown, during which Daft's threads crash Python in about 1 of 20 runs on a busy machine.
     os._exit(0)
 
 

@@ -2,8 +2,8 @@
 
   table_rows.py duckdb-files|duckdb-delta|deltalake TABLE CONDITION [VERSION]
 
-CONDITION is SQL over the table's columns. Without VERSION it reads the newest one; duckdb-delta can read no other. The exit
-status is 3 if the reader is not installed.
+CONDITION is a SQL predicate over the table's columns. VERSION defaults to the latest version, the only one that duckdb-delta
+supports. The exit status is 3 if the reader is not installed.
 """
 import glob
 import json
@@ -21,8 +21,8 @@ def unavailable(reason):
     sys.exit(UNAVAILABLE)
 
 
-def named(table, version):
-    """Returns the files that the table log names: those that commits added and no later one removed. A test keeps all commits."""
+def live_files(table, version):
+    """Returns the live files at `version` by replaying the Delta log. Requires all commits to be retained, as they are in tests."""
     paths = set()
     for commit in sorted(glob.glob(os.path.join(table, "_delta_log", "*.json"))):
         if version is not None and int(os.path.basename(commit).split(".")[0]) > version:
@@ -40,11 +40,11 @@ def query(source, table, condition, version):
     connection = duckdb.connect()
     connection.execute("SET TimeZone = 'UTC'")
     if source == "duckdb-files":
-        files = ["'%s/%s'" % (table.replace("'", "''"), path) for path in named(table, version)]
+        files = ["'%s/%s'" % (table.replace("'", "''"), path) for path in live_files(table, version)]
         relation = "read_parquet([%s], hive_partitioning = true)" % ", ".join(files)
     elif source == "duckdb-delta":
         if version is not None:
-            unavailable("only the newest version is read by delta_scan")
+            unavailable("delta_scan reads only the latest version")
         try:
             connection.execute("LOAD delta")
         except duckdb.Error as e:
@@ -52,7 +52,7 @@ def query(source, table, condition, version):
         relation = "delta_scan('%s')" % table.replace("'", "''")
     else:
         builder = deltalake.QueryBuilder().register("logs", deltalake.DeltaTable(table, version=version))
-        # DuckDB reads the Arrow data of this variable. Here it only computes nanoseconds from two columns.
+        # DuckDB finds the Arrow data by the variable name `selected`, and only combines the two timestamp columns.
         selected = builder.execute("SELECT %s FROM logs WHERE %s" % (COLUMNS, condition))  # noqa: F841
         relation, condition = "selected", "true"
     cursor = connection.execute(NANOSECONDS % ("SELECT %s FROM %s WHERE %s" % (COLUMNS, relation, condition)))

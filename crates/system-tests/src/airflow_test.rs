@@ -1,5 +1,7 @@
-//! Installs real Airflow with the package in `clients/airflow`, and runs a DAG. Its logs must arrive while it runs, and Airflow must show
-//! them when the files are gone.
+//! Airflow integration test: installs Airflow with the provider in `clients/airflow` and runs a DAG.
+//!
+//! Task logs must reach Skald while the DAG runs, and Airflow must still show them after the local files are
+//! deleted.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,7 +13,7 @@ use skald_harness::{python, workspace};
 /// Options of `airflow`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The version of Airflow, as pip takes it.
+    /// The Airflow version, as a pip requirement specifier.
     #[arg(long, default_value = "apache-airflow>=3,<4")]
     airflow: String,
     /// A binary to use instead of building one.
@@ -19,12 +21,13 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs the test. Returns true if all of it passed.
+/// Runs the test. Returns `true` if it passed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let (root, packages) = (workspace::root(), workspace::target().join("airflow"));
-    let python = packages.join("bin/python");
-    workspace::run(python::command().args(["-m", "venv"]).arg(&packages))?;
+    let root = workspace::root();
+    let venv = workspace::target_dir().join("airflow");
+    let python = venv.join("bin/python");
+    workspace::run(python::command().args(["-m", "venv"]).arg(&venv))?;
     let provider = root.join("clients/airflow");
     let mut install = Command::new(&python);
     install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "pytest", &args.airflow]);
@@ -35,7 +38,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let setup = Setup::new(&binary, directory.path(), "auth_enabled: false\n")?;
     let server = setup.start()?;
     let mut test = Command::new(&python);
-    let status = test.arg(provider.join("tests/with_airflow.py")).arg(setup.base()).status();
+    let status = test.arg(provider.join("tests/with_airflow.py")).arg(setup.base_url()).status();
     server.stop()?;
     Ok(status.context("failed to start the test")?.success())
 }

@@ -1,5 +1,7 @@
-//! Tries the ruler with the real Alertmanager and the real Prometheus: the alerts of the platform fire, end, and arrive once,
-//! although the server is killed meanwhile, and no recorded sample is missing.
+//! Tests the ruler against a real Alertmanager and Prometheus.
+//!
+//! The server is killed twice during the test. Each alert must still be notified exactly once as firing and
+//! once as resolved, and the recorded series must have no gaps.
 
 mod receivers;
 
@@ -10,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use skald_harness::push::{Entry, Stream, as_json};
+use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
 
@@ -19,7 +21,7 @@ use receivers::Receivers;
 /// Options of `alert`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Fail instead of leaving the test out if Alertmanager or Prometheus is missing.
+    /// Fail instead of skipping the test if Alertmanager or Prometheus is missing.
     #[arg(long)]
     strict: bool,
     /// A binary to use instead of building one.
@@ -27,7 +29,8 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The rules of the platform's guide, and one that records. The one for failed DAGs has the operator that was meant.
+/// The alerting rules from the ML platform's guide, plus one recording rule. `AirflowDAGFailure` uses `|~`,
+/// as the guide intended.
 const RULES: &str = r#"name: platform
 rules:
 - alert: HighErrorRate
@@ -49,16 +52,16 @@ rules:
 
 const ALERTS: [&str; 4] = ["AirflowDAGFailure", "HighErrorRate", "MLflowExperimentFailed", "TrainingJobOOM"];
 
-/// The alerts end so long after the lines were pushed, when these leave the ranges of the queries.
-const LIFE: i64 = 30;
+/// Seconds from the push until the alerts resolve, because the lines fall out of the query ranges.
+const FIRING_SECONDS: i64 = 30;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Runs the test. Returns true if it passed or was left out.
+/// Runs the test. Returns `true` if it passed or was skipped.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    if let Some(missing) = receivers::missing() {
+    if let Some(missing) = receivers::missing_binary() {
         ensure!(!args.strict, "{missing} is not installed");
-        println!("{missing} is not installed: the ruler is not tried with the real receivers");
+        println!("alert-test: skipped: {missing} is not installed");
         return Ok(true);
     }
     let binary = workspace::release_binary(args.binary.as_deref())?;
@@ -68,29 +71,35 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let server = setup.start()?;
     let client = setup.client();
     push_logs(&client)?;
-    let answer = client.post("/loki/api/v1/rules/guide", "application/yaml", RULES.as_bytes())?;
-    ensure!(answer.status == 202, "the rules were refused: {}", answer.text());
+    let response = client.post("/loki/api/v1/rules/guide", "application/yaml", RULES.as_bytes())?;
+    ensure!(response.status == 202, "failed to upload the rules: {}", response.text());
 
-    let wait =
-        |what: &str, done: &dyn Fn(&Notifications) -> bool| await_notifications(&receivers, what, done);
-    wait("all alerts fire", &|told| ALERTS.iter().all(|name| told.count(name, "firing") > 0))?;
+    let wait = |condition: &str, is_met: &dyn Fn(&Notifications) -> bool| {
+        await_notifications(&receivers, condition, is_met)
+    };
+    wait("all alerts to fire", &|received| ALERTS.iter().all(|name| received.count(name, "firing") > 0))?;
     println!("all four alerts have fired");
     server.kill()?;
     let server = setup.start()?;
-    // The state of the alerts is stored when it changes. So the next process goes back by this time.
+    // Alert state is persisted only when it changes, so the next process has to backfill this period.
     sleep(Duration::from_secs(10));
     server.kill()?;
     let server = setup.start()?;
-    println!("the server was killed and started again, twice");
-    wait("all alerts end", &|told| ALERTS.iter().all(|name| told.count(name, "resolved") > 0))?;
-    println!("all four alerts have ended");
-    // A repetition would come with the next evaluations.
+    println!("the server was killed and restarted twice");
+    wait("all alerts to resolve", &|received| {
+        ALERTS.iter().all(|name| received.count(name, "resolved") > 0)
+    })?;
+    println!("all four alerts have resolved");
+    // A duplicate notification would arrive with the next evaluations.
     sleep(Duration::from_secs(5));
-    let told = Notifications::read(&receivers);
+    let notifications = Notifications::read(&receivers);
     for name in ALERTS {
         for state in ["firing", "resolved"] {
-            let count = told.count(name, state);
-            ensure!(count == 1, "{name} was told {count} times as {state}: {told:?}");
+            let count = notifications.count(name, state);
+            ensure!(
+                count == 1,
+                "expected one {state} notification for {name}, got {count}: {notifications:?}"
+            );
         }
     }
     check_series(&receivers)?;
@@ -108,7 +117,7 @@ fn config(receivers: &Receivers) -> String {
     )
 }
 
-/// Pushes lines that fulfil all rules for [`LIFE`] seconds.
+/// Pushes lines that trigger all alerts for [`FIRING_SECONDS`].
 fn push_logs(client: &Client) -> Result<()> {
     let now = clock::now();
     let stream = |namespace: &str, app: &str, entries: Vec<Entry>| Stream {
@@ -120,9 +129,10 @@ fn push_logs(client: &Client) -> Result<()> {
         line: text.into(),
         metadata: vec![],
     };
-    // The rate has been over 1 for more than five minutes, and falls below when only 300 lines are left in the range.
+    // The rate has exceeded 1/s for more than five minutes. It drops below that once only 300 lines remain in
+    // the range.
     let errors = (0..20 * 400).map(|n| Entry {
-        timestamp: now - (300 - LIFE - 15) * SECOND - n * SECOND / 20,
+        timestamp: now - (300 - FIRING_SECONDS - 15) * SECOND - n * SECOND / 20,
         line: format!("ERROR task {n}"),
         metadata: vec![],
     });
@@ -130,31 +140,31 @@ fn push_logs(client: &Client) -> Result<()> {
     errors.reverse();
     let streams = [
         stream("airflow", "worker", errors),
-        stream("airflow", "scheduler", vec![line(600 - LIFE, "DAG etl has failed")]),
-        stream("ml-platform", "mlflow", vec![line(300 - LIFE, "run 7: experiment failed")]),
-        stream("ml-platform", "bert", vec![line(300 - LIFE, "Reason: OOMKilled")]),
+        stream("airflow", "scheduler", vec![line(600 - FIRING_SECONDS, "DAG etl has failed")]),
+        stream("ml-platform", "mlflow", vec![line(300 - FIRING_SECONDS, "run 7: experiment failed")]),
+        stream("ml-platform", "bert", vec![line(300 - FIRING_SECONDS, "Reason: OOMKilled")]),
     ];
-    let body = as_json(&streams)?;
-    let answer = client.push(&body)?;
-    ensure!(answer.status == 204, "the lines were refused: {}", answer.text());
+    let body = encode_json(&streams)?;
+    let response = client.push(&body)?;
+    ensure!(response.status == 204, "push was rejected: {}", response.text());
     Ok(())
 }
 
-/// The notifications that Alertmanager sent: how often it told of an alert in a state.
+/// Number of notifications from Alertmanager, by alert name and status.
 #[derive(Debug, Default)]
 struct Notifications(BTreeMap<(String, String), usize>);
 
 impl Notifications {
     fn read(receivers: &Receivers) -> Self {
-        let mut told = Self::default();
+        let mut notifications = Self::default();
         for notification in receivers.notifications() {
             for alert in notification["alerts"].as_array().into_iter().flatten() {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
                 let key = (text(&alert["labels"]["alertname"]), text(&alert["status"]));
-                *told.0.entry(key).or_default() += 1;
+                *notifications.0.entry(key).or_default() += 1;
             }
         }
-        told
+        notifications
     }
 
     fn count(&self, alert: &str, state: &str) -> usize {
@@ -164,23 +174,24 @@ impl Notifications {
 
 fn await_notifications(
     receivers: &Receivers,
-    what: &str,
-    done: &dyn Fn(&Notifications) -> bool,
+    condition: &str,
+    is_met: &dyn Fn(&Notifications) -> bool,
 ) -> Result<()> {
-    let begin = Instant::now();
+    let start = Instant::now();
     loop {
-        let told = Notifications::read(receivers);
-        if done(&told) {
+        let notifications = Notifications::read(receivers);
+        if is_met(&notifications) {
             return Ok(());
         }
-        if begin.elapsed() > Duration::from_secs(120) {
-            bail!("waited for two minutes, but not {what}: {told:?}");
+        if start.elapsed() > Duration::from_secs(120) {
+            bail!("timed out after 2 minutes waiting for {condition}: {notifications:?}");
         }
         sleep(Duration::from_millis(100));
     }
 }
 
-/// Checks that Prometheus has a sample of the recorded series for each second, also for those in which no server ran.
+/// Checks that Prometheus has one sample of the recorded series per second, including the seconds when the
+/// server was down.
 fn check_series(receivers: &Receivers) -> Result<()> {
     let client = Client::new(format!("http://{}", receivers.prometheus));
     let body = client.get("/api/v1/query", &[("query", "platform:lines:count[5m]")])?.json()?;
@@ -192,7 +203,6 @@ fn check_series(receivers: &Receivers) -> Result<()> {
     Ok(())
 }
 
-/// Returns the path of a file in the folder of the test.
-fn file(directory: &Path, name: &str) -> String {
+fn path_string(directory: &Path, name: &str) -> String {
     directory.join(name).display().to_string()
 }

@@ -1,19 +1,19 @@
-//! Attacks a server as strangers may: with its rights, and with nothing but a connection.
+//! Abuse and denial-of-service tests, by a malicious tenant or an unauthenticated client.
 //!
-//! Each attack has a server of its own with small budgets. While it runs, others push, query, and ask whether the
-//! server is ready. Afterwards the server must have held: see [`watch`].
+//! Each attack runs against its own server with small memory budgets. Meanwhile another tenant pushes and
+//! queries, and a probe polls `/ready`. [`monitor`] defines the pass criteria.
 
 mod browsers;
 mod connections;
-mod damage;
-mod members;
+mod corruption;
+mod deletes;
+mod gossip;
+mod monitor;
 mod passwords;
 mod pushes;
 mod queries;
-mod stored;
 mod target;
 mod tenants;
-mod watch;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,52 +22,53 @@ use anyhow::{Context, Result};
 use skald_harness::server::{Setup, free_port};
 use skald_harness::workspace;
 
+use self::monitor::Monitor;
 use self::target::Target;
-use self::watch::Watch;
 use crate::budgets;
 
-/// All attacks.
 const ATTACKS: &[&[Attack]] = &[
     browsers::ATTACKS,
     connections::ATTACKS,
-    members::ATTACKS,
+    gossip::ATTACKS,
     passwords::ATTACKS,
     pushes::ATTACKS,
     queries::ATTACKS,
-    stored::ATTACKS,
+    deletes::ATTACKS,
     tenants::ATTACKS,
 ];
 
-/// An attack by one stranger.
+/// One attack scenario.
 pub(crate) struct Attack {
-    /// A name for `--only`, and for the report.
+    /// The name used by `--only` and in the report.
     name: &'static str,
-    /// Further lines of the configuration, with keys that [`CONFIG`] and [`budgets::config`] do not have. `{gossip}` and
-    /// `{grpc}` stand for free ports, and `{directory}` for the directory of the server, which has the file `gossip.key`.
+    /// Extra YAML configuration; must not repeat keys of [`CONFIG`] or [`budgets::config`]. `{gossip}` and
+    /// `{grpc}` are replaced with free ports, and `{directory}` with the server's directory, which contains
+    /// `gossip.key`.
     config: &'static str,
-    /// Attacks, and fails if an answer is not as it should be. Who is hurt, [`watch`] finds out.
+    /// Runs the attack and fails on an unexpected response. The impact on other clients is measured by
+    /// [`monitor`].
     run: fn(&Target) -> Result<()>,
 }
 
-/// Tenants are told apart by their header, so that an attacker and a bystander can be two of them.
+/// Enables multi-tenancy, so that the attacker and the bystander are separate tenants.
 const CONFIG: &str = "
 auth_enabled: true
 limits_config: {ingestion_rate_mb: 1000, ingestion_burst_size_mb: 1000}
 ";
 
-/// Longest time between SIGTERM and the end of the process, whatever it was doing.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(35);
+/// Maximum time from SIGTERM to process exit, regardless of in-flight work.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Longest time from the start to `/ready`, whatever the attacker has left behind.
-const START_MAX: Duration = Duration::from_secs(20);
+/// Maximum time from process start to `/ready`, regardless of what the attacker has stored.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Options of `attack`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Run only attacks whose name contains this text.
+    /// Run only attacks whose name contains this string.
     #[arg(long)]
     only: Option<String>,
-    /// Keep the directory of the run.
+    /// Keep the temporary directory after the run.
     #[arg(long)]
     keep: bool,
     /// A binary to use instead of building one.
@@ -75,71 +76,76 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs the attacks, one after the other. Returns true if the server held against all.
+/// Runs the attacks sequentially. Returns `true` if the server withstood all of them.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory =
-        tempfile::Builder::new().prefix("skald-attack-").tempdir().context("no temporary directory")?;
-    let (binary, only) = (binary.as_path(), args.only.as_deref().unwrap_or_default());
+    let directory = tempfile::Builder::new()
+        .prefix("skald-attack-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
+    let binary = binary.as_path();
+    let only = args.only.as_deref().unwrap_or_default();
     let attacks = ATTACKS.iter().copied().flatten().map(|attack| {
-        let attempt: Attempt<'_> = Box::new(move |directory| try_attack(attack, binary, directory));
-        (attack.name, attempt)
+        let scenario: Scenario<'_> = Box::new(move |directory| run_attack(attack, binary, directory));
+        (attack.name, scenario)
     });
-    let damages = damage::DAMAGES.iter().map(|damage| {
-        let attempt: Attempt<'_> = Box::new(move |directory| damage::try_damage(damage, binary, directory));
-        (damage.name, attempt)
+    let corruptions = corruption::CASES.iter().map(|case| {
+        let scenario: Scenario<'_> = Box::new(move |directory| corruption::run_case(case, binary, directory));
+        (case.name, scenario)
     });
-    let (mut tried, mut held) = (0, 0);
-    for (name, attempt) in attacks.chain(damages).filter(|(name, _)| name.contains(only)) {
-        tried += 1;
+    let (mut total, mut passed) = (0, 0);
+    for (name, scenario) in attacks.chain(corruptions).filter(|(name, _)| name.contains(only)) {
+        total += 1;
         let start = Instant::now();
         let findings =
-            attempt(&directory.path().join(name)).unwrap_or_else(|error| vec![format!("{error:#}")]);
+            scenario(&directory.path().join(name)).unwrap_or_else(|error| vec![format!("{error:#}")]);
         let seconds = start.elapsed().as_secs_f64();
-        println!("attack {name}: {} ({seconds:.1} s)", if findings.is_empty() { "held" } else { "FAILED" });
+        println!("attack {name}: {} ({seconds:.1} s)", if findings.is_empty() { "ok" } else { "FAILED" });
         for finding in &findings {
             println!("  {}", finding.replace('\n', "\n    "));
         }
-        held += usize::from(findings.is_empty());
+        passed += usize::from(findings.is_empty());
     }
-    println!("attack: held against {held} of {tried}");
+    println!("attack: {passed} of {total} passed");
     if args.keep {
-        println!("everything of this run is kept in {}", directory.keep().display());
+        println!("test artifacts are in {}", directory.keep().display());
     }
-    Ok(tried > 0 && held == tried)
+    Ok(total > 0 && passed == total)
 }
 
-/// Runs one attack in a directory of its own. Returns what went wrong.
-type Attempt<'a> = Box<dyn Fn(&Path) -> Result<Vec<String>> + 'a>;
+/// Runs one attack or corruption case in the given directory and returns its findings.
+type Scenario<'a> = Box<dyn Fn(&Path) -> Result<Vec<String>> + 'a>;
 
-/// Runs one attack against a server of its own. Returns what went wrong.
-fn try_attack(attack: &Attack, binary: &Path, directory: &Path) -> Result<Vec<String>> {
+/// Runs one attack against a fresh server and returns its findings.
+fn run_attack(attack: &Attack, binary: &Path, directory: &Path) -> Result<Vec<String>> {
     let gossip = free_port()?;
-    let further = attack
+    let extra_config = attack
         .config
         .replace("{gossip}", &gossip.to_string())
         .replace("{grpc}", &free_port()?.to_string())
         .replace("{directory}", &directory.display().to_string());
-    let setup = Setup::new(binary, directory, &format!("{CONFIG}{}{further}", budgets::config()))?;
+    let setup = Setup::new(binary, directory, &format!("{CONFIG}{}{extra_config}", budgets::config()))?;
     std::fs::write(directory.join("gossip.key"), "a key that strangers do not know")
         .context("failed to write the key")?;
     let server = setup.start()?;
-    let watch = Watch::start(&setup, &server)?;
+    let monitor = Monitor::start(&setup, &server)?;
     let target = Target::new(&setup, gossip);
-    let outcome = (attack.run)(&target).context("the attacker saw");
-    let (mut findings, bystander) = watch.end(&server);
+    let outcome = (attack.run)(&target).context("unexpected result for the attacker");
+    let (mut findings, bystander) = monitor.finish(&server);
     findings.extend(outcome.err().map(|error| format!("{error:#}")));
-    if let Err(error) = server.stop_within(SHUTDOWN_MAX) {
+    if let Err(error) = server.stop_within(SHUTDOWN_TIMEOUT) {
         findings.push(format!("{error:#}"));
     }
-    // The attacker's entries and requests must not hinder the next start, nor hide the entries of others.
+    // The data that the attacker stored must not block a restart or hide another tenant's entries.
     let mut server = setup.spawn()?;
-    setup.wait_ready(&mut server, START_MAX).context("after a restart")?;
-    findings.extend(bystander.missing(&setup.client())?);
+    setup.wait_ready(&mut server, STARTUP_TIMEOUT).context("after a restart")?;
+    findings.extend(bystander.verify_count(&setup.client())?);
     server.kill()?;
     let log = std::fs::read_to_string(directory.join("server.log")).context("failed to read the log")?;
     findings.extend(
-        log.lines().filter(|line| line.contains("panicked")).map(|line| format!("in the log: {line}")),
+        log.lines()
+            .filter(|line| line.contains("panicked"))
+            .map(|line| format!("panic in the server log: {line}")),
     );
     Ok(findings)
 }

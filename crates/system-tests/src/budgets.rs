@@ -1,26 +1,27 @@
-//! Small memory budgets for servers that are tested under load or attack, so that exceeding them is quick and shows.
+//! Small memory budgets for the load and attack tests, so that an overrun happens quickly and is easy to
+//! detect.
 
-/// Budgets of the server, in MiB, and the keys that set them.
+/// Each budget's configuration key and size in MiB.
 const BUDGETS: [(&str, u64); 11] = [
     ("compactor.memory_budget", 32),
-    ("distributor.inflight_bytes_max", 24),
+    ("distributor.max_inflight_bytes", 24),
     ("distributor.stream_cache_bytes", 4),
     ("ingester.memory_budget", 64),
     ("ingester.wal.queue_bytes", 8),
     ("pattern_ingester.max_bytes", 8),
     ("querier.block_cache_bytes", 16),
-    ("querier.fetch_bytes_max", 32),
+    ("querier.max_fetch_bytes", 32),
     ("querier.query_memory_budget", 48),
     ("frontend.metadata_cache_bytes", 4),
-    ("table.snapshots_bytes_max", 16),
+    ("table.snapshot_cache_bytes", 16),
 ];
 
 /// Returns the sum of all budgets, in MiB.
-pub(crate) fn sum() -> u64 {
+pub(crate) fn total_mib() -> u64 {
     BUDGETS.iter().map(|(_, size)| size).sum()
 }
 
-/// Returns the part of a configuration that sets the budgets.
+/// Returns the YAML configuration that sets the budgets.
 pub(crate) fn config() -> String {
     let sections: &[(&str, &str)] = &[
         ("distributor", ""),
@@ -32,7 +33,7 @@ pub(crate) fn config() -> String {
         ("table", ""),
     ];
     let mut text = String::new();
-    for (section, more) in sections {
+    for (section, extra) in sections {
         let mut keys = Vec::new();
         for (key, size) in BUDGETS {
             if let Some(key) = key.strip_prefix(&format!("{section}.")) {
@@ -42,7 +43,7 @@ pub(crate) fn config() -> String {
                 });
             }
         }
-        text += &format!("{section}: {{{}{more}}}\n", keys.join(", "));
+        text += &format!("{section}: {{{}{extra}}}\n", keys.join(", "));
     }
     text
 }

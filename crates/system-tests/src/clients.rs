@@ -1,8 +1,10 @@
-//! Installs other people's clients from their registries and lets them send logs to Skald. Queries must then find
-//! each line once, with its labels and structured metadata, in memory and after a flush.
+//! Compatibility test with third-party client libraries.
 //!
-//! The programs and the versions of the packages are in `crates/system-tests/clients`. Everything is installed below the target
-//! directory. If the machine does not have a language, its clients are left out, with a message.
+//! Each client is installed from its package registry and sends logs to Skald. Queries must return each line
+//! exactly once, with its labels and structured metadata, both from memory and after a flush.
+//!
+//! The scripts and package versions are in `crates/system-tests/clients`. Packages are installed under the
+//! target directory. Clients whose language runtime is missing are skipped with a message.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,15 +13,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use skald_harness::server::{Client as Server, Setup};
-use skald_harness::{answer, python, workspace};
+use skald_harness::{python, response, workspace};
 
 /// Options of `clients`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Only clients whose name contains this.
+    /// Run only clients whose name contains this string.
     #[arg(long)]
     only: Option<String>,
-    /// Lines that each client sends.
+    /// Number of lines that each client sends.
     #[arg(long, default_value_t = 200)]
     lines: usize,
     /// Fail if the packages of a language cannot be installed.
@@ -30,29 +32,28 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The language of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Language {
     Python,
     Node,
 }
 
-/// A program that sends lines, and the labels and metadata that they must then have.
-struct Client {
+/// A client script, and the labels and metadata that its entries must have.
+struct ClientCase {
     name: &'static str,
     language: Language,
     script: &'static str,
-    /// Arguments after the address and the number of lines.
+    /// Extra arguments, passed after the server address and the line count.
     arguments: &'static [&'static str],
     selector: &'static str,
-    /// Labels that its streams must have; they may have others, too.
+    /// Required stream labels. Additional labels are allowed.
     labels: &'static [(&'static str, &'static str)],
-    /// Structured metadata that its entries must have; `#` stands for the number of the line.
+    /// Required structured metadata. `#` is a placeholder for the line number.
     metadata: &'static [(&'static str, &'static str)],
 }
 
-const CLIENTS: [Client; 7] = [
-    Client {
+const CLIENTS: [ClientCase; 7] = [
+    ClientCase {
         name: "python-logging-loki (JSON)",
         language: Language::Python,
         script: "python_logging_loki.py",
@@ -61,7 +62,7 @@ const CLIENTS: [Client; 7] = [
         labels: &[("severity", "warning"), ("logger", "clients"), ("team", "a b")],
         metadata: &[],
     },
-    Client {
+    ClientCase {
         name: "loki-logger-handler (JSON, gzip, metadata)",
         language: Language::Python,
         script: "loki_logger_handler_metadata.py",
@@ -70,7 +71,7 @@ const CLIENTS: [Client; 7] = [
         labels: &[],
         metadata: &[("cluster_node", "n1"), ("request", "r#")],
     },
-    Client {
+    ClientCase {
         name: "OpenTelemetry SDK for Python (OTLP protobuf, gzip)",
         language: Language::Python,
         script: "opentelemetry_http.py",
@@ -84,7 +85,7 @@ const CLIENTS: [Client; 7] = [
             ("severity_number", "13"),
         ],
     },
-    Client {
+    ClientCase {
         name: "winston-loki (snappy protobuf)",
         language: Language::Node,
         script: "winston-loki.js",
@@ -93,7 +94,7 @@ const CLIENTS: [Client; 7] = [
         labels: &[("level", "warn"), ("team", "a b")],
         metadata: &[],
     },
-    Client {
+    ClientCase {
         name: "winston-loki (JSON)",
         language: Language::Node,
         script: "winston-loki.js",
@@ -102,7 +103,7 @@ const CLIENTS: [Client; 7] = [
         labels: &[("level", "warn"), ("team", "a b")],
         metadata: &[],
     },
-    Client {
+    ClientCase {
         name: "pino-loki (JSON, metadata)",
         language: Language::Node,
         script: "pino-loki.js",
@@ -111,7 +112,7 @@ const CLIENTS: [Client; 7] = [
         labels: &[("level", "warning")],
         metadata: &[("request", "r#")],
     },
-    Client {
+    ClientCase {
         name: "OpenTelemetry SDK for Node (OTLP JSON)",
         language: Language::Node,
         script: "opentelemetry.js",
@@ -128,48 +129,50 @@ const CLIENTS: [Client; 7] = [
     },
 ];
 
-/// Runs every client that can be installed. Returns true if all their lines were found.
+/// Runs every client that can be installed. Returns `true` if all their lines were found.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let wanted: Vec<&Client> = CLIENTS
+    let selected: Vec<&ClientCase> = CLIENTS
         .iter()
         .filter(|c| args.only.as_ref().is_none_or(|only| c.name.contains(only.as_str())))
         .collect();
-    if wanted.is_empty() {
-        bail!("no client has {:?} in its name", args.only.as_deref().unwrap_or_default());
+    if selected.is_empty() {
+        bail!("no client name contains {:?}", args.only.as_deref().unwrap_or_default());
     }
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut runtimes = HashMap::new();
     for language in [Language::Python, Language::Node] {
-        if wanted.iter().any(|client| client.language == language) {
+        if selected.iter().any(|client| client.language == language) {
             match Runtime::install(language) {
                 Ok(runtime) => drop(runtimes.insert(language.name(), runtime)),
-                Err(why) if args.strict => return Err(why),
-                Err(why) => println!("clients: those in {} are left out: {why:#}", language.name()),
+                Err(error) if args.strict => return Err(error),
+                Err(error) => println!("clients: skipping {} clients: {error:#}", language.name()),
             }
         }
     }
-    let directory =
-        tempfile::Builder::new().prefix("skald-clients-").tempdir().context("no temporary directory")?;
+    let directory = tempfile::Builder::new()
+        .prefix("skald-clients-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
     let setup = Setup::new(&binary, directory.path(), "")?;
     let server = setup.start()?;
     let client = setup.client();
     let mut failed = Vec::new();
-    let mut shipped = Vec::new();
-    for wanted in wanted {
-        let Some(runtime) = runtimes.get(wanted.language.name()) else { continue };
-        let outcome = wanted
-            .ship(runtime, &setup.base(), args.lines)
-            .and_then(|()| wanted.await_lines(&client, args.lines));
+    let mut sent = Vec::new();
+    for case in selected {
+        let Some(runtime) = runtimes.get(case.language.name()) else { continue };
+        let outcome = case
+            .send_lines(runtime, &setup.base_url(), args.lines)
+            .and_then(|()| case.await_lines(&client, args.lines));
         match outcome {
-            Ok(()) => shipped.push(wanted),
-            Err(error) => failed.push(format!("{}: {error:#}", wanted.name)),
+            Ok(()) => sent.push(case),
+            Err(error) => failed.push(format!("{}: {error:#}", case.name)),
         }
     }
     client.flush()?;
-    for shipped in &shipped {
-        match shipped.check(&client, args.lines) {
-            Ok(()) => println!("clients: {}: {} lines found", shipped.name, args.lines),
-            Err(error) => failed.push(format!("{}, after a flush: {error:#}", shipped.name)),
+    for case in &sent {
+        match case.check(&client, args.lines) {
+            Ok(()) => println!("clients: {}: {} lines found", case.name, args.lines),
+            Err(error) => failed.push(format!("{}, after a flush: {error:#}", case.name)),
         }
     }
     server.stop()?;
@@ -177,7 +180,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         println!("clients FAILED: {failure}");
     }
     if failed.is_empty() {
-        println!("clients: the lines of {} of {} clients were found", shipped.len(), CLIENTS.len());
+        println!("clients: {} of {} clients passed", sent.len(), CLIENTS.len());
     }
     Ok(failed.is_empty())
 }
@@ -194,15 +197,15 @@ impl Language {
 /// An interpreter with the packages that the clients need.
 struct Runtime {
     interpreter: PathBuf,
-    /// The folder of the scripts.
+    /// The directory that contains the scripts.
     scripts: PathBuf,
 }
 
 impl Runtime {
-    /// Installs the packages. Fails if this machine does not have the language or cannot reach its registry.
+    /// Installs the packages. Fails if the interpreter is missing or the package registry is unreachable.
     fn install(language: Language) -> Result<Self> {
         let sources = workspace::root().join("crates/system-tests/clients").join(language.name());
-        let target = workspace::target().join("clients").join(language.name());
+        let target = workspace::target_dir().join("clients").join(language.name());
         std::fs::create_dir_all(&target).with_context(|| format!("failed to create {}", target.display()))?;
         match language {
             Language::Python => Self::install_python(sources, &target),
@@ -211,8 +214,8 @@ impl Runtime {
     }
 
     fn install_python(scripts: PathBuf, target: &Path) -> Result<Self> {
-        if let Some(why) = python::missing(&["venv"]) {
-            bail!(why);
+        if let Some(reason) = python::import_error(&["venv"]) {
+            bail!(reason);
         }
         let interpreter = target.join("bin/python");
         if !interpreter.exists() {
@@ -225,15 +228,16 @@ impl Runtime {
         Ok(Self { interpreter, scripts })
     }
 
-    /// Installs Node's packages. Node looks for packages beside the script, so the scripts are copied to them.
+    /// Installs the npm packages and copies the scripts next to them, because Node resolves packages relative
+    /// to the script.
     fn install_node(sources: &Path, target: PathBuf) -> Result<Self> {
         for program in ["node", "npm"] {
             let version = Command::new(program).arg("--version").output();
-            version.with_context(|| format!("{program} cannot be started"))?;
+            version.with_context(|| format!("failed to start {program}"))?;
         }
         for entry in std::fs::read_dir(sources).context("failed to list the scripts")? {
             let path = entry.context("failed to list the scripts")?.path();
-            let name = path.file_name().context("a script has no name")?;
+            let name = path.file_name().context("script path has no file name")?;
             std::fs::copy(&path, target.join(name))
                 .with_context(|| format!("failed to copy {}", path.display()))?;
         }
@@ -244,50 +248,50 @@ impl Runtime {
     }
 }
 
-impl Client {
-    fn ship(&self, runtime: &Runtime, base: &str, lines: usize) -> Result<()> {
+impl ClientCase {
+    fn send_lines(&self, runtime: &Runtime, base: &str, lines: usize) -> Result<()> {
         let mut command = Command::new(&runtime.interpreter);
         command.arg(runtime.scripts.join(self.script)).arg(base).arg(lines.to_string()).args(self.arguments);
         workspace::output(&mut command).map(drop)
     }
 
-    /// Waits until all lines are there, because a client may end before its last request is answered.
+    /// Polls until all lines are queryable, because a client may exit before its last request completes.
     fn await_lines(&self, server: &Server, lines: usize) -> Result<()> {
-        const PATIENCE: Duration = Duration::from_secs(20);
+        const TIMEOUT: Duration = Duration::from_secs(20);
         let start = Instant::now();
         loop {
             match self.check(server, lines) {
-                Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(100)),
+                Err(_) if start.elapsed() < TIMEOUT => std::thread::sleep(Duration::from_millis(100)),
                 outcome => return outcome,
             }
         }
     }
 
-    /// Fails unless each line is there once, with its labels and metadata.
+    /// Fails unless each line is returned exactly once, with its labels and metadata.
     fn check(&self, server: &Server, lines: usize) -> Result<()> {
         let parameters = [("query", self.selector), ("since", "1h"), ("limit", "5000")];
         let found = server.get("/loki/api/v1/query_range", &parameters)?.json()?;
-        let found = answer::entries(&found)?;
+        let found = response::entries(&found)?;
         for number in 0..lines {
-            let text = format!("line {number:04}");
-            let mut with_text = found.iter().filter(|(_, entry)| entry.line.contains(&text));
-            let (Some((labels, entry)), None) = (with_text.next(), with_text.next()) else {
-                bail!("{text:?} is not there exactly once, among {} lines", found.len());
+            let needle = format!("line {number:04}");
+            let mut matching = found.iter().filter(|(_, entry)| entry.line.contains(&needle));
+            let (Some((labels, entry)), None) = (matching.next(), matching.next()) else {
+                bail!("expected {needle:?} exactly once among {} lines", found.len());
             };
             for (name, expected) in self.labels {
                 if labels[name] != *expected {
-                    bail!("{text:?} has the labels {labels}, without {name}={expected}");
+                    bail!("{needle:?}: expected label {name}={expected}, got {labels}");
                 }
             }
             for (name, expected) in self.metadata {
                 let expected = expected.replace('#', &number.to_string());
                 if !entry.metadata.iter().any(|(n, value)| n == name && *value == expected) {
-                    bail!("{text:?} has the metadata {:?}, without {name}={expected}", entry.metadata);
+                    bail!("{needle:?}: expected metadata {name}={expected}, got {:?}", entry.metadata);
                 }
             }
         }
         if found.len() != lines {
-            bail!("{} entries instead of {lines}", found.len());
+            bail!("expected {lines} entries, got {}", found.len());
         }
         Ok(())
     }

@@ -1,9 +1,11 @@
-//! Tests a cluster of real processes. Members are killed, paused, restarted, added and removed while numbered
-//! entries are pushed. Every query must count every acknowledged entry exactly once, and pushes and queries must
-//! go on as long as a quorum is there.
+//! Chaos test of a multi-process cluster.
 //!
-//! The seed decides what happens to whom, but not how the operating system runs the processes. So a seed that
-//! failed may pass the next time.
+//! Members are killed, paused, restarted, added and removed while numbered entries are pushed. Every query
+//! must count every acknowledged entry exactly once, and pushes and queries must make progress as long as a
+//! quorum is available.
+//!
+//! The seed determines the faults and their targets, but not OS scheduling, so a failing seed may pass on a
+//! rerun.
 
 mod archive;
 mod chaos;
@@ -22,7 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use skald_harness::cluster::members::{Members, Plan};
+use skald_harness::cluster::members::{ClusterSpec, Members};
 use skald_harness::python::{self, Reader, Row};
 use skald_harness::seaweed::Seaweed;
 use skald_harness::server::Client;
@@ -34,7 +36,7 @@ use self::expirer::ExpiringEntries;
 use self::pusher::PusherProgress;
 use crate::table_test;
 
-/// Short intervals, so that every part of the cluster works often.
+/// Short intervals, so that flushes, takeovers, compaction and vacuum all run often.
 const SETTINGS: &str = "\
 ingester:
   instance_id: {name}
@@ -72,37 +74,37 @@ limits_config:
 /// Options of `cluster`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Time for which the cluster is disturbed.
+    /// Duration of the fault injection phase.
     #[arg(long, default_value_t = 600)]
     seconds: u64,
-    /// The seed; by default a number from the clock.
+    /// The RNG seed. Defaults to a value derived from the clock.
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of ingesters; one more joins and leaves.
+    /// Number of permanent ingesters. One additional ingester joins and leaves.
     #[arg(long, default_value_t = 3)]
     ingesters: usize,
-    /// Threads that push.
+    /// Number of pusher threads.
     #[arg(long, default_value_t = 4)]
     pushers: usize,
-    /// Store in a SeaweedFS server (`weed` on the PATH) instead of a directory.
+    /// Use a SeaweedFS server (`weed` on the PATH) as the object store instead of a directory.
     #[arg(long)]
     s3: bool,
-    /// Make the object store slow, and let some of its requests fail or lose their answers.
+    /// Inject object store faults: latency, errors and lost responses.
     #[arg(long)]
     faults: bool,
-    /// Also cut members off from each other (Linux, root).
+    /// Also inject network partitions (requires Linux and root).
     #[arg(long, conflicts_with = "s3")]
     network: bool,
-    /// Also fill the disks of ingesters (Linux, root).
+    /// Also fill the disks of ingesters (requires Linux and root).
     #[arg(long)]
     disks: bool,
-    /// Only test two replicas of which one is killed, which otherwise comes first.
+    /// Run only the two-replica outage test, which otherwise runs first.
     #[arg(long)]
     two_replicas: bool,
-    /// Do not disturb the members.
+    /// Do not inject faults into the members.
     #[arg(long)]
     calm: bool,
-    /// Keep the directory of the run.
+    /// Keep the temporary directory after the run.
     #[arg(long)]
     keep: bool,
     /// A binary to use instead of building one.
@@ -110,64 +112,64 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The state that all threads share.
+/// State shared by all test threads.
 pub(crate) struct Shared {
-    /// The doors: each takes pushes and answers queries.
-    doors: Vec<Client>,
+    /// Clients for the gateways, which serve both pushes and queries.
+    gateways: Vec<Client>,
     stop: AtomicBool,
     seed: u64,
     /// The start of the run, in nanoseconds since the Unix epoch.
     start: i64,
-    pushed: Vec<PusherProgress>,
-    /// The rounds of pushes and deletes.
-    rounds: DeleteRounds,
-    /// The entries that are pushed to expire.
+    pushers: Vec<PusherProgress>,
+    delete_rounds: DeleteRounds,
     expiring: ExpiringEntries,
-    /// Number of queries that were answered.
-    answered: AtomicU64,
-    unanswered: AtomicU64,
+    queries_succeeded: AtomicU64,
+    queries_failed: AtomicU64,
     findings: Mutex<Vec<String>>,
 }
 
 impl Shared {
     fn add_finding(&self, text: String) {
         println!("cluster-test FINDING: {text}");
-        self.findings.lock().expect("no thread panics with the findings locked").push(text);
+        self.findings.lock().expect("lock poisoned").push(text);
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
 
-/// Runs the test. Returns true if there are no findings.
+/// Runs the test. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("cluster-test: seed {seed}, {} ingesters, {} s", args.ingesters, args.seconds);
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let of_two = two_replicas::run(&binary).context("two replicas")?;
-    of_two.iter().take(10).for_each(|finding| println!("cluster-test FINDING: {finding}"));
-    if args.two_replicas || !of_two.is_empty() {
-        return Ok(of_two.is_empty());
+    let two_replica_findings = two_replicas::run(&binary).context("two replicas")?;
+    two_replica_findings.iter().take(10).for_each(|finding| println!("cluster-test FINDING: {finding}"));
+    if args.two_replicas || !two_replica_findings.is_empty() {
+        return Ok(two_replica_findings.is_empty());
     }
-    // Before the members start: entries are stamped from here on, and requests to delete are about what lies before them.
+    // Taken before the members start. Entry timestamps start here, and a delete request covers only
+    // timestamps before its arrival.
     let now = clock::now();
-    let directory =
-        tempfile::Builder::new().prefix("skald-cluster-").tempdir().context("no temporary directory")?;
+    let directory = tempfile::Builder::new()
+        .prefix("skald-cluster-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
     let faults = args.faults.then(|| format!("seed:{seed},error:0.03,lost:0.03,slow:0.03"));
     let archive = Archive::new(&binary, directory.path())?;
-    let settings = SETTINGS.replace("{archive}", &archive.place().display().to_string());
-    let mut members = Members::new(&Plan {
+    let settings = SETTINGS.replace("{archive}", &archive.path().display().to_string());
+    let mut members = Members::new(&ClusterSpec {
         binary: &binary,
         directory: directory.path(),
-        doors: 2,
+        endpoints: 2,
         queriers: 2,
         compactors: 2,
         ingesters: args.ingesters,
-        spare_ingesters: 1,
+        transient_ingesters: 1,
         replication_factor: 3,
-        settings: &format!("{settings}{}", expirer::RULE),
+        settings: &format!("{settings}{}", expirer::RETENTION_RULE),
         store: store.as_ref(),
         faults: faults.as_deref(),
         network: args.network,
@@ -175,101 +177,103 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     })?;
     members.start_all()?;
     let shared = Shared {
-        doors: members.doors(),
+        gateways: members.endpoint_clients(),
         stop: AtomicBool::new(false),
         seed,
         start: now,
-        pushed: (0..args.pushers).map(|_| PusherProgress::default()).collect(),
-        rounds: DeleteRounds::default(),
+        pushers: (0..args.pushers).map(|_| PusherProgress::default()).collect(),
+        delete_rounds: DeleteRounds::default(),
         expiring: ExpiringEntries::new(now, Duration::from_secs(args.seconds)),
-        answered: AtomicU64::new(0),
-        unanswered: AtomicU64::new(0),
+        queries_succeeded: AtomicU64::new(0),
+        queries_failed: AtomicU64::new(0),
         findings: Mutex::default(),
     };
     let outcome = thread::scope(|scope| {
         let shared = &shared;
-        for number in 0..args.pushers {
-            scope.spawn(move || pusher::run(shared, number));
+        for index in 0..args.pushers {
+            scope.spawn(move || pusher::run(shared, index));
         }
         scope.spawn(move || deleter::run(shared));
         scope.spawn(move || expirer::run(shared));
-        for number in 0..2 {
-            scope.spawn(move || checker::run(shared, number));
+        for index in 0..2 {
+            scope.spawn(move || checker::run(shared, index));
         }
         let deadline = Instant::now() + Duration::from_secs(args.seconds);
-        let outcome = match args.calm {
-            true => {
-                thread::sleep(Duration::from_secs(args.seconds));
-                Ok(())
-            }
-            false => chaos::run(&mut members, seed, deadline),
+        let outcome = if args.calm {
+            thread::sleep(Duration::from_secs(args.seconds));
+            Ok(())
+        } else {
+            chaos::run(&mut members, seed, deadline)
         };
         shared.stop.store(true, Ordering::Relaxed);
         outcome
     });
     outcome?;
     if let Err(error) = finish(&mut members, &archive, &shared, args) {
-        shared.add_finding(format!("after the end of chaos: {error:#}"));
+        shared.add_finding(format!("final verification failed: {error:#}"));
     }
     let findings = shared.findings.into_inner().context("a thread panicked")?;
     if args.keep || !findings.is_empty() {
-        println!("everything of this run is kept in {}", directory.keep().display());
+        println!("test artifacts are in {}", directory.keep().display());
     }
     match findings.len() {
-        0 => println!("cluster-test: every query counted every acknowledged entry once (seed {seed})"),
+        0 => {
+            println!("cluster-test: every query counted every acknowledged entry exactly once (seed {seed})")
+        }
         n => println!("cluster-test FAILED with {n} findings (seed {seed})"),
     }
     Ok(findings.is_empty())
 }
 
-/// Returns all rows of the only table in a directory, read by the Python package deltalake.
-fn rows_of_table(place: &Path) -> Result<Vec<Row>> {
-    let table = table_test::find_table(place)?;
-    python::table_rows(Reader::Deltalake, &table, "true")?.context("the Python package went away")
+/// Reads all rows of the only table in `directory` with the Python package deltalake.
+fn read_table_rows(directory: &Path) -> Result<Vec<Row>> {
+    let table = table_test::find_table(directory)?;
+    python::table_rows(Reader::Deltalake, &table, "true")?.context("deltalake is no longer available")
 }
 
-/// Brings all members back and checks everything: in memory, in the table, and as other programs read it.
+/// Restores all members and verifies the data in memory, in the table, and through an external Delta reader.
 fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args) -> Result<()> {
     members.heal()?;
-    let entries: u64 = shared.pushed.iter().map(PusherProgress::acknowledged).sum();
-    let repeats: u64 = shared.pushed.iter().map(|p| p.repeats.load(Ordering::Relaxed)).sum();
-    let longest = shared.pushed.iter().map(|p| p.longest_wait_ms.load(Ordering::Relaxed)).max().unwrap_or(0);
+    let entries: u64 = shared.pushers.iter().map(PusherProgress::acknowledged).sum();
+    let retries: u64 = shared.pushers.iter().map(|p| p.retries.load(Ordering::Relaxed)).sum();
+    let max_latency_ms =
+        shared.pushers.iter().map(|p| p.max_latency_ms.load(Ordering::Relaxed)).max().unwrap_or(0);
     println!(
-        "cluster-test: {entries} entries acknowledged, {repeats} pushes repeated, longest wait for an acknowledgement \
-         {longest} ms; {} queries answered, {} not",
-        shared.answered.load(Ordering::Relaxed),
-        shared.unanswered.load(Ordering::Relaxed)
+        "cluster-test: {entries} entries acknowledged, {retries} push retries, max push latency \
+         {max_latency_ms} ms; {} queries succeeded, {} failed",
+        shared.queries_succeeded.load(Ordering::Relaxed),
+        shared.queries_failed.load(Ordering::Relaxed)
     );
     if entries == 0 {
-        shared.add_finding("nothing was acknowledged".into());
+        shared.add_finding("no push was acknowledged".into());
     }
-    checker::count_all(shared, "with everything healed")?;
+    checker::count_all(shared, "after recovery")?;
     members.flush()?;
     checker::count_all(shared, "after a flush")?;
     checker::read_all(shared)?;
     deleter::finish(shared)?;
     expirer::finish(shared)?;
     members.stop_all_but_compactors()?;
-    table::come_to_rest(members, archive, shared)?;
+    table::await_convergence(members, archive, shared)?;
     members.stop_all()?;
-    table::check("table", members.tool(), shared);
-    table::check("archive", archive.tool(), shared);
-    if let Some(reason) = python::missing(&["deltalake"]) {
-        println!("the table was not read by SQL: {reason} (pip install deltalake)");
+    table::check("table", members.cli_setup(), shared);
+    table::check("archive", archive.cli_setup(), shared);
+    if let Some(reason) = python::import_error(&["deltalake"]) {
+        println!("cluster-test: skipping the SQL check: {reason} (pip install deltalake)");
         return Ok(());
     }
-    expirer::check_archive(shared, &rows_of_table(archive.place())?);
+    expirer::check_archive(shared, &read_table_rows(archive.path())?);
     if args.s3 {
         return Ok(());
     }
-    let rows = rows_of_table(&members.tables())?;
+    let rows = read_table_rows(&members.tables_dir())?;
     let (deleted, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.labels["job"] == "deleted");
-    let (least, most) = shared.rounds.left();
-    let left: BTreeSet<_> = deleted.iter().map(|r| (r.labels.to_string(), r.entry.timestamp)).collect();
-    if !(least..=most).contains(&(left.len() as u64)) {
-        let left = left.len();
+    let (min, max) = shared.delete_rounds.remaining_bounds();
+    let remaining: BTreeSet<_> = deleted.iter().map(|r| (r.labels.to_string(), r.entry.timestamp)).collect();
+    if !(min..=max).contains(&(remaining.len() as u64)) {
+        let remaining = remaining.len();
         shared.add_finding(format!(
-            "the table has {left} entries of deleted streams; {least} to {most} came later"
+            "expected {min} to {max} rows pushed after their delete request, got {remaining}"
         ));
     }
     let (expiring, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.labels["job"] == "expiring");
@@ -278,15 +282,15 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, args: &Args
         rows.iter().map(|r| (r.labels.to_string(), r.entry.timestamp, &r.entry.line)).collect();
     distinct.sort();
     distinct.dedup();
-    let copies = rows.len() as f64 / distinct.len().max(1) as f64;
+    let duplication = rows.len() as f64 / distinct.len().max(1) as f64;
     println!(
-        "cluster-test: {} rows in the table for {} entries: {copies:.3} copies",
+        "cluster-test: {} rows in the table for {} entries: {duplication:.3} rows per entry",
         rows.len(),
         distinct.len()
     );
     if (distinct.len() as u64) < entries {
         shared.add_finding(format!(
-            "the table has {} distinct entries, {entries} were acknowledged",
+            "the table has {} distinct entries, but {entries} were acknowledged",
             distinct.len()
         ));
     }

@@ -1,6 +1,8 @@
-//! Runs the real collector and the real server, with files that are rotated, compressed, emptied and made anew. Meanwhile both
-//! are killed and paused, positions cannot be written, and the collector's clock jumps. In the end every line that was written
-//! must be found once.
+//! Chaos test of the collector and the server.
+//!
+//! Log files are rotated, compressed, truncated and recreated. Meanwhile both processes are killed, the
+//! server is paused, writes to the positions file fail, and the collector's clock jumps. In the end, every
+//! written line must be stored exactly once.
 
 mod agent;
 mod writer;
@@ -13,38 +15,38 @@ use anyhow::{Context, Result, bail};
 use skald_harness::process::Process;
 use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
-use skald_harness::{answer, clock, workspace};
+use skald_harness::{clock, response, workspace};
 
 use agent::Agent;
 use writer::{LogFile, Writer};
 
-/// Most entries of one answer.
-const PAGE: usize = 20_000;
+/// Maximum number of entries per query.
+const QUERY_LIMIT: usize = 20_000;
 
-/// The longest wait for the last lines.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum time to wait for the last lines to arrive.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The farthest that the collector's clock is off. The server refuses entries of the future.
-const CLOCK_ERROR_SECONDS: u64 = 300;
+/// Maximum offset of the collector's clock. The server rejects entries that are too far in the future.
+const MAX_CLOCK_SKEW_SECONDS: u64 = 300;
 
 /// Options of `collector`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Length of the run.
+    /// Duration of the run.
     #[arg(long, default_value_t = 600)]
     seconds: u64,
-    /// Lines per second, over all files.
+    /// Lines per second, across all files.
     #[arg(long, default_value_t = 500)]
     rate: u64,
-    /// The seed of the run; a new one each time, if it is not given.
+    /// The RNG seed. Defaults to a value derived from the clock.
     #[arg(long)]
     seed: Option<u64>,
-    /// A server to use instead of building one. `skald-collector` is expected beside it.
+    /// A server binary to use instead of building one. `skald-collector` must be in the same directory.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
 
-/// Runs the test. Returns true if every line was found once.
+/// Runs the test. Returns `true` if every line was stored exactly once.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let collector = binary.with_file_name("skald-collector");
@@ -54,37 +56,38 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);
     let directory = tempfile::Builder::new().prefix("skald-collector-").tempdir();
-    let directory = directory.context("no temporary directory")?;
+    let directory = directory.context("failed to create a temporary directory")?;
     let limits = format!(
-        "limits_config:\n  max_entries_limit_per_query: {PAGE}\n  per_stream_rate_limit: 1GB\n  \
+        "limits_config:\n  max_entries_limit_per_query: {QUERY_LIMIT}\n  per_stream_rate_limit: 1GB\n  \
          per_stream_rate_limit_burst: 1GB\n"
     );
     let setup = Setup::new(&binary, &directory.path().join("store"), &limits)?;
-    let agent = Agent::new(&collector, &directory.path().join("agent"), &setup.base())?;
-    let begin = clock::now();
-    let mut files = LogFile::all(&agent.logs())?;
+    let agent = Agent::new(&collector, &directory.path().join("agent"), &setup.base_url())?;
+    let run_start = clock::now();
+    let mut files = LogFile::create_all(&agent.log_directory())?;
     let writer = Writer::new(args.rate, seed);
-    let mut started = (setup.start()?, agent.start()?);
-    agent.wait_for_positions(&mut started.1)?;
+    let store = setup.start()?;
+    let mut running = agent.start()?;
+    agent.wait_for_positions(&mut running)?;
     let (store, running) = thread::scope(|scope| {
-        let writing = scope.spawn(|| writer.run(&mut files));
+        let writer_thread = scope.spawn(|| writer.run(&mut files));
         let mut chaos = Chaos { setup: &setup, agent: &agent, writer: &writer, random: Random::new(seed, 1) };
-        let left = chaos.run(started, Duration::from_secs(args.seconds));
+        let processes = chaos.run(store, running, Duration::from_secs(args.seconds));
         writer.stop();
-        writing.join().expect("the writer does not panic")?;
-        left
+        writer_thread.join().expect("writer thread panicked")?;
+        processes
     })?;
-    let passed = check(&setup.client(), &files, begin)?;
+    let passed = check(&setup.client(), &files, run_start)?;
     if !passed {
-        println!("collector: the last lines of its log:\n{}", running.log_tail());
-        println!("collector: the folder of the run is {}", directory.keep().display());
+        println!("collector: tail of the collector's log:\n{}", running.log_tail());
+        println!("collector: test artifacts are in {}", directory.keep().display());
     }
     running.stop()?;
     store.stop()?;
     Ok(passed)
 }
 
-/// Does harm to both processes.
+/// Injects faults into the server and the collector.
 struct Chaos<'t> {
     setup: &'t Setup,
     agent: &'t Agent,
@@ -93,19 +96,20 @@ struct Chaos<'t> {
 }
 
 impl Chaos<'_> {
-    /// Runs for so long. Returns both processes, which are well in the end.
+    /// Injects faults for `duration`. Returns the server and the collector, both running.
     fn run(
         &mut self,
-        (mut store, mut agent): (Process, Process),
-        time: Duration,
+        mut store: Process,
+        mut agent: Process,
+        duration: Duration,
     ) -> Result<(Process, Process)> {
-        let end = Instant::now() + time;
+        let deadline = Instant::now() + duration;
         let mut counts = [0; 6];
-        while Instant::now() < end {
+        while Instant::now() < deadline {
             sleep(self.random.millis(200..3000));
-            let harm = self.random.within(0..6) as usize;
-            counts[harm] += 1;
-            match harm {
+            let fault = self.random.within(0..6) as usize;
+            counts[fault] += 1;
+            match fault {
                 0 => {
                     kill(agent)?;
                     sleep(self.random.millis(0..2000));
@@ -116,7 +120,7 @@ impl Chaos<'_> {
                     sleep(self.random.millis(0..3000));
                     store = self.setup.start()?;
                 }
-                // Longer than the collector waits for an answer.
+                // The pause may exceed the collector's request timeout.
                 2 => {
                     store.signal("STOP")?;
                     sleep(self.random.millis(100..6000));
@@ -133,67 +137,70 @@ impl Chaos<'_> {
                 }
                 4 => self.writer.rotate_all(),
                 _ => {
-                    let seconds = self.random.within(0..2 * CLOCK_ERROR_SECONDS) as i64;
-                    self.agent.set_clock(seconds - CLOCK_ERROR_SECONDS as i64)?;
+                    let seconds = self.random.within(0..2 * MAX_CLOCK_SKEW_SECONDS) as i64;
+                    self.agent.set_clock(seconds - MAX_CLOCK_SKEW_SECONDS as i64)?;
                 }
             }
         }
-        let [agents, stores, pauses, blocks, rotations, jumps] = counts;
+        let [collector_kills, server_kills, pauses, position_faults, rotations, jumps] = counts;
         println!(
-            "collector: killed {agents} times, the store {stores} times; {pauses} pauses of the store, {blocks} times no \
-             positions, {rotations} rotations of all files at once"
+            "collector: {collector_kills} collector kills, {server_kills} server kills, {pauses} server pauses, \
+             {position_faults} positions file faults, {rotations} rotations of all files"
         );
-        match self.agent.has_clock() {
-            true => println!("collector: its clock jumped {jumps} times"),
-            false => println!("collector: its clock did not jump, which needs Debian's package faketime"),
+        if self.agent.has_fake_clock() {
+            println!("collector: {jumps} clock jumps");
+        } else {
+            println!("collector: skipped clock jumps (install the Debian package faketime)");
         }
         Ok((store, agent))
     }
 }
 
-/// Kills the collector. Fails if it has ended by itself, which the restart would hide.
+/// Kills the collector. Fails if it has already exited, because the restart would hide the crash.
 fn kill(mut agent: Process) -> Result<()> {
-    if let Some(status) = agent.ended()? {
-        bail!("the collector ended by itself: {status}\n{}", agent.log_tail());
+    if let Some(status) = agent.try_wait()? {
+        bail!("the collector exited unexpectedly: {status}\n{}", agent.log_tail());
     }
     agent.kill()
 }
 
-/// Waits until all lines are there. Returns true if each is there once.
-fn check(client: &Client, files: &[LogFile], begin: i64) -> Result<bool> {
+/// Waits until all lines have arrived. Returns `true` if each was stored exactly once.
+fn check(client: &Client, files: &[LogFile], run_start: i64) -> Result<bool> {
     let written: u64 = files.iter().map(|file| file.lines).sum();
-    let end = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
     loop {
-        let found: Vec<Found> = files.iter().map(|file| find(client, file, begin)).collect::<Result<_>>()?;
-        let missing: u64 = found.iter().map(|found| found.missing).sum();
-        if missing > 0 && Instant::now() < end {
+        let reports: Vec<FileReport> =
+            files.iter().map(|file| verify_file(client, file, run_start)).collect::<Result<_>>()?;
+        let missing: u64 = reports.iter().map(|report| report.missing).sum();
+        if missing > 0 && Instant::now() < deadline {
             sleep(Duration::from_millis(500));
             continue;
         }
-        let doubled: u64 = found.iter().map(|found| found.doubled).sum();
-        println!("collector: {written} lines written, {missing} missing, {doubled} doubled");
-        for (file, found) in files.iter().zip(&found).filter(|(_, found)| !found.examples.is_empty()) {
-            println!("collector FINDING: {}: {}", file.name, found.examples.join("; "));
+        let duplicated: u64 = reports.iter().map(|report| report.duplicated).sum();
+        println!("collector: {written} lines written, {missing} missing, {duplicated} duplicated");
+        for (file, report) in files.iter().zip(&reports).filter(|(_, report)| !report.examples.is_empty()) {
+            println!("collector FINDING: {}: {}", file.name, report.examples.join("; "));
         }
-        return Ok(missing == 0 && doubled == 0);
+        return Ok(missing == 0 && duplicated == 0);
     }
 }
 
-/// The result for one file.
+/// The missing and duplicated lines of one file.
 #[derive(Default)]
-struct Found {
+struct FileReport {
     missing: u64,
-    doubled: u64,
+    duplicated: u64,
     examples: Vec<String>,
 }
 
-fn find(client: &Client, file: &LogFile, begin: i64) -> Result<Found> {
+fn verify_file(client: &Client, file: &LogFile, run_start: i64) -> Result<FileReport> {
     let query = format!("{{job=\"chaos\", file=\"{}\"}}", file.name);
-    let mut times: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
-    // A clock may have gone back, and lines without a time get that of reading.
-    let (mut start, end) = (begin - 3_600_000_000_000, clock::now() + 7_200_000_000_000);
+    let mut timestamps: Vec<Vec<i64>> = vec![vec![]; file.lines as usize + 1];
+    // Use a wide range: lines without a timestamp get the collector's time of reading, and its clock may be
+    // skewed.
+    let (mut start, end) = (run_start - 3_600_000_000_000, clock::now() + 7_200_000_000_000);
     loop {
-        let (from, to, limit) = (start.to_string(), end.to_string(), PAGE.to_string());
+        let (from, to, limit) = (start.to_string(), end.to_string(), QUERY_LIMIT.to_string());
         let parameters = [
             ("query", query.as_str()),
             ("start", &from),
@@ -201,34 +208,34 @@ fn find(client: &Client, file: &LogFile, begin: i64) -> Result<Found> {
             ("limit", &limit),
             ("direction", "forward"),
         ];
-        let answer = client.get("/loki/api/v1/query_range", &parameters)?.json()?;
-        let entries = answer::entries(&answer)?;
+        let response = client.get("/loki/api/v1/query_range", &parameters)?.json()?;
+        let entries = response::entries(&response)?;
         for (_, entry) in &entries {
             let number = entry.line.split(' ').next().and_then(|text| text.parse::<usize>().ok());
-            let number = number.filter(|number| *number < times.len());
-            let times = number.and_then(|number| times.get_mut(number));
-            let times = times.with_context(|| format!("a line that nobody wrote: {:?}", entry.line))?;
+            let number = number.filter(|number| *number < timestamps.len());
+            let timestamps = number.and_then(|number| timestamps.get_mut(number));
+            let timestamps = timestamps.with_context(|| format!("unexpected line: {:?}", entry.line))?;
             // The last entry of a page is also the first of the next one.
-            if !times.contains(&entry.timestamp) {
-                times.push(entry.timestamp);
+            if !timestamps.contains(&entry.timestamp) {
+                timestamps.push(entry.timestamp);
             }
         }
         let last = entries.iter().map(|(_, entry)| entry.timestamp).max();
         match last {
-            Some(last) if entries.len() == PAGE => start = last,
+            Some(last) if entries.len() == QUERY_LIMIT => start = last,
             _ => break,
         }
     }
-    let mut found = Found::default();
-    for (number, times) in times.iter().enumerate().skip(1) {
-        match times.len() {
+    let mut report = FileReport::default();
+    for (number, timestamps) in timestamps.iter().enumerate().skip(1) {
+        match timestamps.len() {
             1 => continue,
-            0 => found.missing += 1,
-            _ => found.doubled += 1,
+            0 => report.missing += 1,
+            _ => report.duplicated += 1,
         }
-        if found.examples.len() < 5 {
-            found.examples.push(format!("line {number} at {times:?}"));
+        if report.examples.len() < 5 {
+            report.examples.push(format!("line {number} at {timestamps:?}"));
         }
     }
-    Ok(found)
+    Ok(report)
 }

@@ -1,7 +1,12 @@
-//! Compares a server with recorded answers of Loki, by the runner that comes with the recordings.
+//! Compares the server's responses with responses recorded from Loki, using the runner in
+//! `conformance/server`.
 //!
-//! Three modes: everything still in memory; after a flush and a restart, so that only the table can answer; and the
-//! few queries that Loki refuses and Skald answers (`cases_extensions.jsonl`, with `loki_strict` off).
+//! There are three modes:
+//!
+//! - memory: all data is still in the ingester;
+//! - table: after a flush and a restart, so that all data is read from the table;
+//! - extensions: queries that Loki rejects but Skald supports (`cases_extensions.jsonl`, with `loki_strict`
+//!   off).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,19 +19,19 @@ use skald_harness::{python, workspace};
 /// Options of `conformance`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Only cases whose "id category" matches this regular expression.
+    /// Run only cases whose "id category" matches this regular expression.
     #[arg(long)]
     only: Option<String>,
-    /// Only the mode where everything is in memory.
+    /// Run the mode in which all data is in memory.
     #[arg(long)]
     memory: bool,
-    /// Only the mode where everything is in the table.
+    /// Run the mode in which all data is in the table.
     #[arg(long)]
     flush: bool,
-    /// Only the queries that Loki refuses and Skald answers.
+    /// Run the queries that Loki rejects but Skald supports.
     #[arg(long)]
     extensions: bool,
-    /// Ask a cluster with three ingesters, which all keep every entry, instead of one process.
+    /// Test a cluster of three ingesters with replication factor 3 instead of a single process.
     #[arg(long)]
     cluster: bool,
     /// Print each failing case.
@@ -62,13 +67,13 @@ struct Count {
 
 type Report = BTreeMap<String, Count>;
 
-/// Runs the chosen modes. Returns true if there were cases and none failed.
+/// Runs the selected modes. Returns `true` if at least one case ran and none failed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    let folder = workspace::root().join("conformance/server");
+    let suite_directory = workspace::root().join("conformance/server");
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut reports = Vec::new();
     for mode in modes(args) {
-        reports.push((mode, run_mode(args, mode, &folder, &binary)?));
+        reports.push((mode, run_mode(args, mode, &suite_directory, &binary)?));
     }
     print_table(&reports);
     let counts: Vec<_> = reports.iter().flat_map(|(_, report)| report.values()).collect();
@@ -76,35 +81,35 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 fn modes(args: &Args) -> Vec<Mode> {
-    let any = args.memory || args.flush || args.extensions;
+    let is_explicit = args.memory || args.flush || args.extensions;
     let mut modes = Vec::new();
-    if args.memory || !any {
+    if args.memory || !is_explicit {
         modes.push(Mode::Memory);
     }
-    if args.flush || !any {
+    if args.flush || !is_explicit {
         modes.push(Mode::Flushed);
     }
-    if args.extensions || !any {
+    if args.extensions || !is_explicit {
         modes.push(Mode::Extensions);
     }
     modes
 }
 
-fn run_mode(args: &Args, mode: Mode, folder: &Path, binary: &Path) -> Result<Report> {
+fn run_mode(args: &Args, mode: Mode, suite_directory: &Path, binary: &Path) -> Result<Report> {
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
     let replication_factor = args.cluster.then_some(3);
     let config = config(mode != Mode::Extensions);
     let mut skald = Deployment::start(binary, directory.path(), replication_factor, &config)?;
-    let base = skald.client().base().to_owned();
+    let base = skald.client().base_url().to_owned();
     println!("\n--- {}: {base}", mode.name());
     let runner = |arguments: &[&str]| {
         let mut command = python::command();
-        command.arg(folder.join("run.py")).args(["--base", &base]).args(arguments);
+        command.arg(suite_directory.join("run.py")).args(["--base", &base]).args(arguments);
         command
     };
     workspace::run(&mut runner(&["--push-only", "--settle", "0"])).context("failed to push the data set")?;
     if mode == Mode::Flushed {
-        // After this only the table can answer.
+        // After the restart, all data must come from the table.
         skald.client().flush()?;
         skald = skald.restart()?;
     }
@@ -112,16 +117,16 @@ fn run_mode(args: &Args, mode: Mode, folder: &Path, binary: &Path) -> Result<Rep
     let mut command = runner(&["--settle", "0", "--max-diffs", if args.verbose { "1000000" } else { "20" }]);
     command.arg("--report").arg(&report);
     if mode == Mode::Extensions {
-        command.arg("--cases").arg(folder.join("cases_extensions.jsonl"));
+        command.arg("--cases").arg(suite_directory.join("cases_extensions.jsonl"));
     }
     if let Some(only) = &args.only {
         command.args(["--only", only]);
     }
-    // Its exit status tells what the report tells; without a report something else went wrong.
+    // The report supersedes the exit status, which matters only if the runner wrote no report.
     let status = command.status().context("failed to start the runner")?;
-    skald.check()?;
+    skald.check_alive()?;
     skald.stop()?;
-    let report = std::fs::read(&report).with_context(|| format!("the runner left no report ({status})"))?;
+    let report = std::fs::read(&report).with_context(|| format!("the runner wrote no report ({status})"))?;
     parse_report(&serde_json::from_slice(&report).context("the report is not JSON")?)
 }
 
@@ -163,7 +168,7 @@ fn print_table(reports: &[(Mode, Report)]) {
     }
 }
 
-/// Returns the configuration that the recordings were made with; their README describes it.
+/// Returns the configuration with which the responses were recorded; see the suite's README.
 fn config(strict: bool) -> String {
     format!(
         "\

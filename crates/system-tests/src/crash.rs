@@ -1,8 +1,9 @@
-//! Kills a real server at random moments while entries are pushed, starts it again, and reads everything back.
-//! Each acknowledged entry must be there once, and nothing that was never sent.
+//! Crash recovery test: kills a server at random points during pushes, restarts it, and reads the data back.
 //!
-//! The seed decides sizes, encodings and moments, but not how the operating system runs the threads. So a seed
-//! that failed may pass the next time.
+//! Each acknowledged entry must be returned exactly once, and no entry that was never sent may be returned.
+//!
+//! The seed determines push sizes, encodings and kill points, but not OS scheduling, so a failing seed may
+//! pass on a rerun.
 
 mod check;
 mod ledger;
@@ -32,25 +33,25 @@ use crate::table_test;
 /// Options of `crash`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The seed; by default a number from the clock.
+    /// The RNG seed. Defaults to a value derived from the clock.
     #[arg(long)]
     seed: Option<u64>,
     /// Number of times that the server is killed.
     #[arg(long, default_value_t = 50)]
     kills: u32,
-    /// Threads that push.
+    /// Number of pusher threads.
     #[arg(long, default_value_t = 4)]
     pushers: usize,
-    /// Make the object store slow, and let some of its requests fail, break off, or lose their answers.
+    /// Inject object store faults: latency, errors, torn uploads and lost responses.
     #[arg(long)]
     faults: bool,
-    /// Store in a SeaweedFS server (`weed` on the PATH) instead of a directory.
+    /// Use a SeaweedFS server (`weed` on the PATH) as the object store instead of a directory.
     #[arg(long)]
     s3: bool,
     /// Fail if the run takes longer than this many minutes.
     #[arg(long, default_value_t = 30)]
     minutes: u64,
-    /// Keep the directory of the run.
+    /// Keep the temporary directory after the run.
     #[arg(long)]
     keep: bool,
     /// A binary to use instead of building one.
@@ -58,27 +59,30 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The moments at which a server is killed.
+/// The phase in which the server is killed.
 #[derive(Clone, Copy, Debug)]
-enum Moment {
-    /// While it takes pushes.
+enum KillPoint {
+    /// While it serves pushes.
     Running,
-    /// While it writes to the table.
+    /// During a flush to the table.
     Flushing,
-    /// Before it is ready: most likely while the log is replayed.
+    /// Before it is ready, most likely during WAL replay.
     Starting,
     /// After SIGTERM, while it shuts down.
     Stopping,
 }
 
-/// Runs the test. Returns true if every acknowledged entry was found once and nothing else.
+/// Runs the test. Returns `true` if every acknowledged entry was found exactly once, and no unsent entry was
+/// found.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let now = clock::now();
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("crash-test: seed {seed}, {} kills, {} pushers", args.kills, args.pushers);
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory =
-        tempfile::Builder::new().prefix("skald-crash-").tempdir().context("no temporary directory")?;
+    let directory = tempfile::Builder::new()
+        .prefix("skald-crash-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
     let mut setup = Setup::new(&binary, directory.path(), &config(store.as_ref()))?;
     if args.faults {
@@ -92,14 +96,14 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         checking: AtomicBool::new(false),
         stop: AtomicBool::new(false),
         pushes: AtomicU64::new(0),
-        repeats: AtomicU64::new(0),
-        refusals: Mutex::default(),
+        retries: AtomicU64::new(0),
+        rejections: Mutex::default(),
     };
     let run = Run {
         setup: &setup,
         shared: &shared,
         deadline: Instant::now() + Duration::from_secs(args.minutes * 60),
-        start: vec![0; args.pushers * workload::STREAMS_PER_PUSHER],
+        first_entries: vec![0; args.pushers * workload::STREAMS_PER_PUSHER],
     };
 
     let outcome = thread::scope(|scope| {
@@ -113,7 +117,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     });
     let readers: &[Reader] = match (args.s3, args.faults) {
         (true, _) => &[],
-        // A torn upload leaves a file that is no Parquet, which only a reader of the log passes over.
+        // A torn upload leaves an invalid Parquet file, which only readers that follow the Delta log ignore.
         (false, true) => &[Reader::Deltalake],
         (false, false) => &[Reader::DuckdbFiles, Reader::Deltalake],
     };
@@ -126,82 +130,84 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
     };
     if args.keep || !passed {
-        println!("everything of this run is kept in {}", directory.keep().display());
+        println!("test artifacts are in {}", directory.keep().display());
     }
     if passed {
-        println!("crash-test: every acknowledged entry was found once (seed {seed})");
+        println!("crash-test: every acknowledged entry was found exactly once (seed {seed})");
     }
     Ok(passed)
 }
 
-/// One run over all restarts.
+/// A test run, spanning all restarts.
 struct Run<'a> {
     setup: &'a Setup,
     shared: &'a Shared,
     deadline: Instant,
-    /// The first entry of each stream.
-    start: Vec<usize>,
+    /// The number of each stream's first entry, from which a full check starts.
+    first_entries: Vec<usize>,
 }
 
-/// After this many kills everything is read back, and not only new entries.
+/// How often all entries are read back, rather than only the new ones.
 const ROUNDS_PER_FULL_CHECK: u32 = 5;
 
 impl Run<'_> {
-    /// Kills the server `kills` times and returns it running.
+    /// Kills and restarts the server `kills` times. Returns the running server.
     fn rounds(&self, kills: u32) -> Result<Process> {
         let mut random = Random::new(self.shared.workload.seed, 0xdead);
         let mut server = self.setup.start()?;
         let mut since = vec![0; self.shared.workload.streams()];
         for round in 1..=kills {
             if Instant::now() > self.deadline {
-                bail!("out of time after {round} kills; see --minutes");
+                bail!("timed out after {round} kills; see --minutes");
             }
-            let moment = match random.within(0..100) {
-                0..40 => Moment::Running,
-                40..65 => Moment::Flushing,
-                65..85 => Moment::Starting,
-                _ => Moment::Stopping,
+            let kill_point = match random.within(0..100) {
+                0..40 => KillPoint::Running,
+                40..65 => KillPoint::Flushing,
+                65..85 => KillPoint::Starting,
+                _ => KillPoint::Stopping,
             };
-            self.kill(server, moment, &mut random)?;
+            self.kill(server, kill_point, &mut random)?;
             let start = Instant::now();
             server = self.setup.start()?;
-            let ready = start.elapsed().as_secs_f64();
-            // Mostly only what is new since the round before; everything now and then.
-            let all = round % ROUNDS_PER_FULL_CHECK == 0;
-            let lengths = self.lengths();
-            let count = self.check(if all { &self.start } else { &since }, &mut random)?;
-            let scope = if all { "all" } else { "new" };
-            println!("{round:4} {moment:?}: ready after {ready:.2} s, {count} entries read back ({scope})");
-            since = lengths;
+            let startup_seconds = start.elapsed().as_secs_f64();
+            // Most rounds check only the entries sent since the previous round.
+            let is_full_check = round % ROUNDS_PER_FULL_CHECK == 0;
+            let sent_counts = self.sent_counts();
+            let count = self.check(if is_full_check { &self.first_entries } else { &since }, &mut random)?;
+            let scope = if is_full_check { "all" } else { "new" };
+            println!(
+                "{round:4} {kill_point:?}: ready after {startup_seconds:.2} s, {count} entries read back ({scope})"
+            );
+            since = sent_counts;
         }
         Ok(server)
     }
 
-    /// Lets the server work for a while and kills it at the given moment.
-    fn kill(&self, server: Process, moment: Moment, random: &mut Random) -> Result<()> {
+    /// Lets the server run for a random time, then kills it at `kill_point`.
+    fn kill(&self, server: Process, kill_point: KillPoint, random: &mut Random) -> Result<()> {
         sleep(random.millis(50..1200));
         if random.percent(30) {
-            // Errors of flushes are the server's own business: nothing may be lost either way.
+            // Ignore flush errors: no data may be lost either way.
             let _ = self.shared.client.flush();
         }
-        match moment {
-            Moment::Running => server.kill(),
-            Moment::Flushing => {
+        match kill_point {
+            KillPoint::Running => server.kill(),
+            KillPoint::Flushing => {
                 let wait = random.millis(0..80);
                 thread::scope(|scope| {
-                    // The answer is lost with the server.
+                    // The request fails when the server is killed.
                     scope.spawn(|| self.shared.client.flush().is_ok());
                     sleep(wait);
                     server.kill()
                 })
             }
-            Moment::Starting => {
+            KillPoint::Starting => {
                 server.kill()?;
                 let server = self.setup.spawn()?;
                 sleep(random.millis(0..60));
                 server.kill()
             }
-            Moment::Stopping => {
+            KillPoint::Stopping => {
                 server.terminate()?;
                 sleep(random.millis(0..100));
                 server.kill()
@@ -210,42 +216,42 @@ impl Run<'_> {
     }
 
     /// Returns the number of entries that were sent to each stream.
-    fn lengths(&self) -> Vec<usize> {
+    fn sent_counts(&self) -> Vec<usize> {
         self.shared.ledger.snapshot().iter().map(Vec::len).collect()
     }
 
-    /// Reads entries back while pushes go on. Returns their number.
+    /// Reads back and verifies entries while pushes continue. Returns the number of entries read.
     fn check(&self, since: &[usize], random: &mut Random) -> Result<usize> {
         self.shared.checking.store(true, Ordering::Relaxed);
         let result = check::read_back(self.shared, since, random);
         self.shared.checking.store(false, Ordering::Relaxed);
         let (mut violations, count) = result?;
-        violations.append(&mut self.shared.refusals.lock().expect("refusals are never poisoned"));
-        fail_on(&violations)?;
+        violations.append(&mut self.shared.rejections.lock().expect("lock poisoned"));
+        ensure_no_violations(&violations)?;
         Ok(count)
     }
 
-    /// Reads everything back after all pushers have ended: from memory, from the table, and by SQL.
+    /// Verifies all entries after the pushers have stopped: from memory, from the table, and with SQL.
     fn finish(&self, server: Process, readers: &[Reader]) -> Result<()> {
         let mut random = Random::new(self.shared.workload.seed, 0xe0d);
-        let count = self.check(&self.start, &mut random)?;
+        let count = self.check(&self.first_entries, &mut random)?;
         let pushes = self.shared.pushes.load(Ordering::Relaxed);
-        let repeats = self.shared.repeats.load(Ordering::Relaxed);
-        println!("{count} entries in {pushes} acknowledged pushes, {repeats} pushes repeated");
+        let retries = self.shared.retries.load(Ordering::Relaxed);
+        println!("{count} entries in {pushes} acknowledged pushes, {retries} push retries");
         self.flush()?;
-        self.check(&self.start, &mut random).context("after the last flush")?;
+        self.check(&self.first_entries, &mut random).context("after the last flush")?;
         server.stop()?;
         let server = self.setup.start()?;
-        self.check(&self.start, &mut random).context("after the last restart")?;
+        self.check(&self.first_entries, &mut random).context("after the last restart")?;
         self.check_table(readers)?;
         server.stop()?;
-        if self.setup.data().join("tables").is_dir() {
+        if self.setup.data_dir().join("tables").is_dir() {
             print!("{}", self.setup.check_table()?);
         }
         Ok(())
     }
 
-    /// Flushes. If the store fails, this may need several attempts.
+    /// Flushes with retries, because injected store faults can make a flush fail.
     fn flush(&self) -> Result<()> {
         let mut result = Ok(());
         for _ in 0..20 {
@@ -258,43 +264,43 @@ impl Run<'_> {
         result
     }
 
-    /// Checks the table with other readers: every acknowledged entry must be there, and nothing that was never
-    /// sent. An entry may be there twice, because a reader that lists files also finds uploads whose commit a
-    /// crash prevented.
+    /// Verifies the table with external readers: it must contain every acknowledged entry and no unsent one.
+    /// Duplicates are allowed, because a reader that lists files also finds blocks that were uploaded but not
+    /// committed before a crash.
     fn check_table(&self, readers: &[Reader]) -> Result<()> {
         if readers.is_empty() {
             return Ok(());
         }
-        if let Some(reason) = python::missing(&["duckdb", "deltalake"]) {
-            println!("the table was not read by SQL: {reason} (pip install duckdb deltalake)");
+        if let Some(reason) = python::import_error(&["duckdb", "deltalake"]) {
+            println!("crash-test: skipping the SQL check: {reason} (pip install duckdb deltalake)");
             return Ok(());
         }
-        let table = table_test::find_table(&self.setup.data())?;
+        let table = table_test::find_table(&self.setup.data_dir())?;
         for &reader in readers {
-            let rows =
-                python::table_rows(reader, &table, "true")?.context("the Python packages went away")?;
+            let rows = python::table_rows(reader, &table, "true")?
+                .context("the Python packages are no longer available")?;
             let mut found = FoundEntries::new(self.shared.workload);
             rows.iter().for_each(|row| found.add(&row.labels, &row.entry));
             println!("{}: {} rows, {} entries", reader.name(), rows.len(), found.len());
             let states = self.shared.ledger.snapshot();
-            fail_on(&found.violations(&states, &states, &self.start, false))
+            ensure_no_violations(&found.violations(&states, &states, &self.first_entries, false))
                 .with_context(|| reader.name())?;
         }
         Ok(())
     }
 }
 
-fn fail_on(violations: &[String]) -> Result<()> {
+fn ensure_no_violations(violations: &[String]) -> Result<()> {
     if violations.is_empty() {
         return Ok(());
     }
-    const SHOWN: usize = 20;
+    const MAX_SHOWN: usize = 20;
     let shown: Vec<String> =
-        violations.iter().take(SHOWN).map(|text| text.chars().take(600).collect()).collect();
+        violations.iter().take(MAX_SHOWN).map(|text| text.chars().take(600).collect()).collect();
     bail!("{} violations:\n  {}", violations.len(), shown.join("\n  "))
 }
 
-/// Small segments and short intervals, so that every part of the server works often.
+/// Uses small segments and short intervals, so that flushes, compaction and vacuum all run often.
 fn config(store: Option<&Seaweed>) -> String {
     let storage = store.map(Seaweed::config).unwrap_or_default();
     format!(
@@ -341,10 +347,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_violations_are_counted_and_the_first_are_shown() {
-        assert!(fail_on(&[]).is_ok());
+    fn truncates_long_violation_list() {
+        assert!(ensure_no_violations(&[]).is_ok());
         let violations: Vec<String> = (0..100).map(|n| format!("violation {n}")).collect();
-        let message = format!("{:#}", fail_on(&violations).unwrap_err());
+        let message = format!("{:#}", ensure_no_violations(&violations).unwrap_err());
         assert!(message.starts_with("100 violations"));
         assert!(message.contains("violation 19") && !message.contains("violation 20"));
     }

@@ -1,5 +1,7 @@
-//! Asks everything that Grafana's dashboards in `deploy/grafana` ask, and what two public dashboards for Loki ask, of a Skald
-//! that has logs like those of an ML platform. Each panel must get data. Grafana itself is not needed.
+//! Runs the queries of the Grafana dashboards in `deploy/grafana`, and of two public Loki dashboards.
+//!
+//! The server is loaded with logs that resemble those of an ML platform. Every panel must get data. Grafana
+//! itself is not required.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -8,21 +10,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use skald_harness::push::{Entry, Stream, as_json};
+use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::{Client, Setup, free_port};
 use skald_harness::{clock, workspace};
 
 /// Options of `dashboards`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// A binary to use instead of building one. The collector must lie beside it.
+    /// A binary to use instead of building one. `skald-collector` must be in the same directory.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
 
-const FOLDER: &str = "deploy/grafana/provisioning/dashboards";
-/// Queries of the dashboards 13639 (first two) and 12611 on grafana.com, with their variables as these start.
-const PUBLIC: [&str; 6] = [
+const DASHBOARD_DIRECTORY: &str = "deploy/grafana/provisioning/dashboards";
+/// Queries of the grafana.com dashboards 13639 (the first two) and 12611, with their variables at the default
+/// values.
+const PUBLIC_QUERIES: [&str; 6] = [
     r#"sum(count_over_time({job="airflow/scheduler-0"} |= "" [1m]))"#,
     r#"{job="airflow/scheduler-0"} |= "" | logfmt"#,
     r#"{container="main", pod=~".*", stream=~".*"} |~ "(?i)""#,
@@ -30,15 +33,14 @@ const PUBLIC: [&str; 6] = [
     r#"sum(count_over_time({container="main", pod=~".*", stream=~".*"} [1h])) by (stream)"#,
     r#"sum(rate({container="main", pod=~".*", stream=~".*"} |~ "(?i)error" [1m])) by (pod)"#,
 ];
-/// The values of the dashboards' variables when they are opened.
+/// The default values of the dashboard variables.
 const VARIABLES: [(&str, &str); 5] =
     [("$namespace", ".+"), ("$app", ".+"), ("$search", ""), ("$__auto", "1m"), ("$__rate_interval", "1m")];
-/// The beginnings of names of metrics.
-const METRICS: [&str; 4] = ["loki_", "skald_", "promtail_", "process_"];
-/// Longest time until the collector has sent its line.
-const PATIENCE: Duration = Duration::from_secs(60);
+const METRIC_PREFIXES: [&str; 4] = ["loki_", "skald_", "promtail_", "process_"];
+/// Maximum time for the collector to send its line.
+const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the check. Returns true if every panel gets data.
+/// Runs the check. Returns `true` if every panel gets data.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
@@ -46,46 +48,49 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let server = setup.start()?;
     let client = setup.client();
     push(&client)?;
-    let collector = Collector::start(&binary, directory.path(), client.base())?;
+    let collector = Collector::start(&binary, directory.path(), client.base_url())?;
 
     let mut findings = Vec::new();
-    for query in PUBLIC {
-        findings.extend(ask(&client, query)?.map(|finding| format!("a public dashboard: {finding}")));
+    for query in PUBLIC_QUERIES {
+        findings.extend(check_logql(&client, query)?.map(|finding| format!("public dashboard: {finding}")));
     }
-    // Queries give metrics about queries, so logs come first.
-    let panels = panels()?;
-    for panel in panels.iter().filter(|panel| panel.source == "loki") {
-        findings.extend(ask(&client, &panel.query)?.map(|finding| format!("{}: {finding}", panel.name)));
+    // Run the LogQL queries first, because they populate the query metrics.
+    let panel_queries = panel_queries()?;
+    for panel in panel_queries.iter().filter(|panel| panel.source == "loki") {
+        findings
+            .extend(check_logql(&client, &panel.query)?.map(|finding| format!("{}: {finding}", panel.name)));
     }
-    for panel in panels.iter().filter(|panel| panel.source == "prometheus") {
-        let process = if panel.is_about_collector { &collector.client } else { &client };
+    for panel in panel_queries.iter().filter(|panel| panel.source == "prometheus") {
+        let process = if panel.is_collector_dashboard { &collector.client } else { &client };
         let metrics = process.get("/metrics", &[])?.body;
         let finding = missing_metric(&String::from_utf8_lossy(&metrics), &panel.query);
         findings.extend(finding.map(|finding| format!("{}: {finding}", panel.name)));
     }
-    let asked = PUBLIC.len() + panels.len();
+    let query_count = PUBLIC_QUERIES.len() + panel_queries.len();
     drop(collector);
     server.stop()?;
     findings.iter().for_each(|finding| println!("{finding}"));
-    println!("dashboards: {asked} queries, {} findings", findings.len());
+    println!("dashboards: {query_count} queries, {} findings", findings.len());
     Ok(findings.is_empty())
 }
 
-/// A question of a panel.
-struct Question {
-    /// The titles of dashboard and panel.
+/// One query of a dashboard panel.
+struct PanelQuery {
+    /// The dashboard and panel titles.
     name: String,
-    /// The type of the data source.
+    /// The data source type.
     source: String,
     query: String,
-    is_about_collector: bool,
+    is_collector_dashboard: bool,
 }
 
-/// Returns the questions of all panels.
-fn panels() -> Result<Vec<Question>> {
-    let mut found = Vec::new();
-    let folder = workspace::root().join(FOLDER);
-    for file in std::fs::read_dir(&folder).with_context(|| format!("failed to read {FOLDER}"))? {
+/// Loads the queries of all panels.
+fn panel_queries() -> Result<Vec<PanelQuery>> {
+    let mut queries = Vec::new();
+    let directory = workspace::root().join(DASHBOARD_DIRECTORY);
+    for file in
+        std::fs::read_dir(&directory).with_context(|| format!("failed to read {DASHBOARD_DIRECTORY}"))?
+    {
         let path = file.context("failed to read a directory")?.path();
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
@@ -96,42 +101,42 @@ fn panels() -> Result<Vec<Question>> {
             serde_json::from_str(&text).with_context(|| format!("{} is not JSON", path.display()))?;
         for panel in dashboard["panels"].as_array().into_iter().flatten() {
             for target in panel["targets"].as_array().into_iter().flatten() {
-                found.push(Question {
+                queries.push(PanelQuery {
                     name: format!("{}, {}", dashboard["title"], panel["title"]),
                     source: panel["datasource"]["type"].as_str().unwrap_or_default().to_owned(),
                     query: target["expr"].as_str().context("a target has no expr")?.to_owned(),
-                    is_about_collector: dashboard["uid"] == "skald-collector",
+                    is_collector_dashboard: dashboard["uid"] == "skald-collector",
                 });
             }
         }
     }
-    Ok(found)
+    Ok(queries)
 }
 
-/// Asks a LogQL query over the last hour. Returns a finding if it gets nothing.
-fn ask(client: &Client, query: &str) -> Result<Option<String>> {
+/// Runs a LogQL query over the last hour. Returns a finding if it fails or its result is empty.
+fn check_logql(client: &Client, query: &str) -> Result<Option<String>> {
     let query = VARIABLES.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value));
-    let answer = client.get("/loki/api/v1/query_range", &[("query", &query), ("since", "1h")])?;
-    if answer.status != 200 {
-        return Ok(Some(format!("{query}: status {}: {}", answer.status, answer.text())));
+    let response = client.get("/loki/api/v1/query_range", &[("query", &query), ("since", "1h")])?;
+    if response.status != 200 {
+        return Ok(Some(format!("{query}: status {}: {}", response.status, response.text())));
     }
-    let results = answer.json()?["data"]["result"].as_array().map_or(0, Vec::len);
-    Ok((results == 0).then(|| format!("{query}: nothing found")))
+    let results = response.json()?["data"]["result"].as_array().map_or(0, Vec::len);
+    Ok((results == 0).then(|| format!("{query}: empty result")))
 }
 
-/// Returns a finding if a PromQL query names a metric that nobody has.
+/// Returns a finding if a PromQL query refers to a metric that is not in the `/metrics` output.
 fn missing_metric(metrics: &str, query: &str) -> Option<String> {
     let words = query.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let mut names = words.filter(|word| METRICS.iter().any(|beginning| word.starts_with(beginning)));
-    // Routes are values of labels, not metrics.
+    let mut names = words.filter(|word| METRIC_PREFIXES.iter().any(|prefix| word.starts_with(prefix)));
+    // Names that start with `loki_api_` are values of the route label, not metrics.
     let missing = names.find(|name| {
         !name.starts_with("loki_api_")
             && !metrics.lines().any(|line| line.split(['{', ' ']).next() == Some(name))
     })?;
-    Some(format!("there is no metric {missing}"))
+    Some(format!("metric {missing} is not exported"))
 }
 
-/// Pushes some lines of each application, and one that is too old.
+/// Pushes a few lines per application, and one that is rejected as too old.
 fn push(client: &Client) -> Result<()> {
     let pods = [
         ("airflow", "scheduler-0", "airflow/scheduler-0", "ERROR - Task failed with exception"),
@@ -141,7 +146,7 @@ fn push(client: &Client) -> Result<()> {
     ];
     let now = clock::now();
     let old = ("old", "old", "old", "too old");
-    for (number, (namespace, pod, job, line)) in pods.into_iter().chain([old]).enumerate() {
+    for (index, (namespace, pod, job, line)) in pods.into_iter().chain([old]).enumerate() {
         let app = if namespace == "airflow" { namespace } else { pod };
         let labels = [
             ("namespace", namespace),
@@ -155,22 +160,22 @@ fn push(client: &Client) -> Result<()> {
         let stream = Stream {
             labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
             entries: vec![Entry {
-                timestamp: now - age * 1_000_000_000 + number as i64,
+                timestamp: now - age * 1_000_000_000 + index as i64,
                 line: line.to_owned(),
                 metadata: Vec::new(),
             }],
         };
-        let body = as_json(&[stream])?;
-        let answer = client.push(&body)?;
+        let body = encode_json(&[stream])?;
+        let response = client.push(&body)?;
         let expected = if namespace == "old" { 400 } else { 204 };
-        if answer.status != expected {
-            bail!("a push got {}: {}", answer.status, answer.text());
+        if response.status != expected {
+            bail!("push returned status {}: {}", response.status, response.text());
         }
     }
     client.flush()
 }
 
-/// A running collector that has sent a line; killed when dropped.
+/// A running collector that has sent a line. It is killed on drop.
 struct Collector {
     process: Child,
     client: Client,
@@ -196,21 +201,21 @@ impl Collector {
         command.arg(format!("-config.file={}", config.display()));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().with_context(|| format!("failed to start {}", binary.display()))?;
-        let this = Self { process, client: Client::new(format!("http://127.0.0.1:{port}")) };
-        let begun = Instant::now();
-        while this.client.metric("promtail_sent_entries_total").unwrap_or(0.0) < 1.0 {
-            if begun.elapsed() > PATIENCE {
-                bail!("the collector sent nothing in {PATIENCE:?}");
+        let collector = Self { process, client: Client::new(format!("http://127.0.0.1:{port}")) };
+        let start = Instant::now();
+        while collector.client.metric("promtail_sent_entries_total").unwrap_or(0.0) < 1.0 {
+            if start.elapsed() > COLLECTOR_TIMEOUT {
+                bail!("the collector sent nothing within {COLLECTOR_TIMEOUT:?}");
             }
             sleep(Duration::from_millis(100));
         }
-        Ok(this)
+        Ok(collector)
     }
 }
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        // Both fail only when the process has ended already.
+        // These calls fail only if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

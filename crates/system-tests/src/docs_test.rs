@@ -1,15 +1,16 @@
-//! Runs the commands of documents as they stand in the text, so that what a reader types works.
+//! Runs the code blocks of Markdown documents verbatim, to verify that the documented commands work.
 //!
-//! The blocks marked `sh` of a document run one after the other in one shell, in an empty directory. A block `text` or
-//! `json` right below one is the output that it must have; `…` stands for any text. Blocks `sql` and `python` are given
-//! to DuckDB and Python. A comment above a block says what else to do with it:
+//! A document's `sh` blocks run sequentially in one shell, in an empty directory. A `text` or `json` block
+//! directly below a command is its expected output, in which `…` is a wildcard. `sql` and `python` blocks are
+//! piped to DuckDB and Python. An HTML comment above a block changes how it is handled:
 //!
-//! - `<!-- docs-test: server -->`: it starts a server, which runs until the next one or the end of the document.
-//! - `<!-- docs-test: file NAME -->`: it is the content of a file.
-//! - `<!-- docs-test: if COMMAND -->`: it runs only where this command succeeds.
-//! - `<!-- docs-test: skip REASON -->`: it does not run.
+//! - `<!-- docs-test: server -->`: start a server that runs until the next server block or the end of the
+//!   document.
+//! - `<!-- docs-test: file NAME -->`: write the block to a file.
+//! - `<!-- docs-test: if COMMAND -->`: run the block only if the command succeeds.
+//! - `<!-- docs-test: skip REASON -->`: skip the block.
 //!
-//! The commands reach a port and directories of this test instead of those that the text names.
+//! The documented port and data directory are replaced with temporary ones.
 
 mod document;
 mod script;
@@ -19,16 +20,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use skald_harness::workspace;
 
-use self::document::{Action, matches};
+use self::document::{Action, matches_output};
 use self::script::Outcome;
 
 /// Options of `docs`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The documents, as paths from the root of the checkout.
+    /// The documents, relative to the repository root.
     #[arg(default_values = ["README.md", "docs/getting-started.md", "docs/sql.md", "docs/archive.md"])]
     documents: Vec<PathBuf>,
-    /// Fail if a block does not run because a program is missing.
+    /// Fail if a block is skipped because a required tool is missing.
     #[arg(long)]
     strict: bool,
     /// A binary to use instead of building one.
@@ -36,7 +37,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs the commands of all documents. Returns true if each succeeded and had the output that the text shows.
+/// Runs the commands of all documents. Returns `true` if each succeeded with the documented output.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut passed = true;
@@ -47,35 +48,33 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 fn check(document: &Path, binary: &Path, strict: bool) -> Result<bool> {
-    let text = std::fs::read_to_string(workspace::root().join(document)).context("failed to read it")?;
-    let blocks = document::blocks(&text)?;
+    let text =
+        std::fs::read_to_string(workspace::root().join(document)).context("failed to read the document")?;
+    let blocks = document::parse_blocks(&text)?;
     let outcomes = script::run(&blocks, binary)?;
-    let (mut ran, mut left_out, mut findings) = (0, 0, 0);
+    let (mut ran, mut skipped, mut failed) = (0, 0, 0);
     for (block, outcome) in blocks.iter().zip(outcomes) {
-        let place = format!("{}:{}", document.display(), block.line);
-        match (outcome, &block.output) {
-            (Outcome::Passed(output), Some(shown)) if !matches(shown, &output) => {
+        let location = format!("{}:{}", document.display(), block.line);
+        match (outcome, &block.expected_output) {
+            (Outcome::Passed(output), Some(expected)) if !matches_output(expected, &output) => {
                 println!(
-                    "{place}: the output is not what the text shows\n--- text\n{shown}--- output\n{output}"
+                    "{location}: output differs from the document\n--- expected\n{expected}--- actual\n{output}"
                 );
-                findings += 1;
+                failed += 1;
             }
             (Outcome::Passed(_), _) => ran += 1,
             (Outcome::Failed(output), _) => {
-                println!("{place}: the block failed, and those after it did not run\n{}{output}", block.text);
-                findings += 1;
+                println!("{location}: block failed, skipping the remaining blocks\n{}{output}", block.text);
+                failed += 1;
             }
             (Outcome::NotRun, _) => {
-                if let (Action::Run { condition: Some(condition), .. }, 0) = (&block.action, findings) {
-                    println!("{place}: not run, because this command fails: {condition}");
-                    left_out += 1;
+                if let (Action::Run { condition: Some(condition), .. }, 0) = (&block.action, failed) {
+                    println!("{location}: skipped, condition failed: {condition}");
+                    skipped += 1;
                 }
             }
         }
     }
-    println!(
-        "docs-test: {}: {ran} blocks passed, {findings} failed, {left_out} left out",
-        document.display()
-    );
-    Ok(findings == 0 && (left_out == 0 || !strict))
+    println!("docs-test: {}: {ran} blocks passed, {failed} failed, {skipped} skipped", document.display());
+    Ok(failed == 0 && (skipped == 0 || !strict))
 }

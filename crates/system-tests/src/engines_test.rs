@@ -19,7 +19,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs the test. Returns true if all engines agree.
+/// Runs the test. Returns `true` if all engines agree.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let mut command = python::command();

@@ -1,7 +1,8 @@
-//! Runs random queries over odd entries. None may panic, overflow the stack, take long, or take much memory.
+//! LogQL fuzzer: runs random queries over edge-case entries. No query may panic, overflow the stack, time
+//! out, or use excessive memory.
 //!
-//! The queries run in a process of their own, because some faults end a process. It says which one comes next, so that a
-//! finding has a number.
+//! The queries run in a worker process, because a stack overflow or allocation failure aborts the process.
+//! The worker prints each seed before it runs the query, so that a crash can be attributed to that seed.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -13,33 +14,33 @@ use anyhow::{Context, Result};
 use skald_harness::usage::resident_bytes;
 use skald_logql::random;
 
-/// Longest time of a query, also in a debug build.
-const QUERY_MAX: Duration = Duration::from_secs(20);
+/// Maximum run time of one query, even in a debug build.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Most memory of the process that runs the queries, one after the other.
-const RESIDENT_MAX: u64 = 400 << 20;
+/// Maximum RSS of the worker, which runs one query at a time.
+const MAX_RESIDENT_BYTES: u64 = 400 << 20;
 
-/// The stack of the thread that runs the queries: that of a worker of the server.
+/// Stack size of the query thread. It equals that of the server's worker threads.
 const STACK_BYTES: usize = 2 << 20;
 
 /// Options of `fuzz-queries`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long to go on.
+    /// Duration of the run.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The number of the first query. The others follow it.
+    /// The seed of the first query. Each further query uses the next seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only the first query, and show it.
+    /// Run only the first query, and print it.
     #[arg(long)]
     one: bool,
-    /// Run queries in this process until it is killed. The command starts itself so.
+    /// Internal: run as the worker process until killed.
     #[arg(long, hide = true)]
     worker: bool,
 }
 
-/// Runs queries. Returns true if there are no findings.
+/// Runs queries. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.one {
         println!("{}", random::query(args.seed));
@@ -50,7 +51,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.worker {
         on_small_stack(args.seed, |first| {
             for seed in first.. {
-                // The parent has gone if nobody reads.
+                // A write error means that the parent has exited.
                 writeln!(std::io::stdout(), "{seed}").map_err(|e| e.to_string())?;
                 if let Err(finding) = random::check(seed) {
                     writeln!(std::io::stdout(), "finding {finding}").map_err(|e| e.to_string())?;
@@ -61,10 +62,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         .map_err(anyhow::Error::msg)?;
         return Ok(true);
     }
-    let end = Instant::now() + Duration::from_secs(args.seconds);
+    let deadline = Instant::now() + Duration::from_secs(args.seconds);
     let (mut seed, mut findings) = (args.seed, 0);
-    while Instant::now() < end && findings < 20 {
-        let (last, finding) = watch(&Worker::start(seed)?, seed, end);
+    while Instant::now() < deadline && findings < 20 {
+        let (last, finding) = supervise(&Worker::start(seed)?, seed, deadline);
         if let Some(finding) = finding {
             findings += 1;
             println!("query {last}: {finding}\n  cargo system-test fuzz-queries --one --seed {last}");
@@ -81,10 +82,10 @@ fn on_small_stack(
 ) -> std::result::Result<(), String> {
     let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || work(seed));
     let outcome = thread.map_err(|e| e.to_string())?.join();
-    outcome.unwrap_or_else(|_| Err("it panicked".to_owned()))
+    outcome.unwrap_or_else(|_| Err("panicked".to_owned()))
 }
 
-/// A process that runs queries, and the lines that it writes.
+/// The worker process and the lines of its stdout.
 struct Worker {
     child: Child,
     lines: Receiver<String>,
@@ -92,13 +93,13 @@ struct Worker {
 
 impl Worker {
     fn start(seed: u64) -> Result<Self> {
-        let program = std::env::current_exe().context("this program has no file")?;
-        let mut child = Command::new(program)
+        let executable = std::env::current_exe().context("failed to locate the current executable")?;
+        let mut child = Command::new(executable)
             .args(["fuzz-queries", "--worker", "--seed", &seed.to_string()])
             .stdout(Stdio::piped())
             .spawn()
-            .context("failed to start a process for the queries")?;
-        let output = child.stdout.take().context("the process has no output")?;
+            .context("failed to start the worker")?;
+        let output = child.stdout.take().context("the worker has no stdout")?;
         let (sender, lines) = mpsc::sync_channel(1000);
         thread::spawn(move || {
             BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -109,32 +110,33 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // Both fail only when the process has ended already.
+        // These calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Watches a process until `end` or the first finding. Returns the number of its last query.
-fn watch(worker: &Worker, first: u64, end: Instant) -> (u64, Option<String>) {
+/// Supervises the worker until `deadline` or the first finding. Returns the seed of its last query, and the
+/// finding.
+fn supervise(worker: &Worker, first: u64, deadline: Instant) -> (u64, Option<String>) {
     let mut seed = first;
     loop {
-        if Instant::now() > end {
+        if Instant::now() > deadline {
             return (seed, None);
         }
-        match worker.lines.recv_timeout(QUERY_MAX) {
+        match worker.lines.recv_timeout(QUERY_TIMEOUT) {
             Ok(line) => match line.parse() {
                 Ok(next) => seed = next,
                 Err(_) => return (seed, Some(line)),
             },
             Err(RecvTimeoutError::Timeout) => {
-                return (seed, Some(format!("takes longer than {QUERY_MAX:?}")));
+                return (seed, Some(format!("timed out after {QUERY_TIMEOUT:?}")));
             }
-            Err(RecvTimeoutError::Disconnected) => return (seed, Some("ends the process".to_owned())),
+            Err(RecvTimeoutError::Disconnected) => return (seed, Some("the worker crashed".to_owned())),
         }
         let resident = resident_bytes(worker.child.id()).unwrap_or_default();
-        if resident > RESIDENT_MAX {
-            return (seed, Some(format!("leads to {} MiB of memory", resident >> 20)));
+        if resident > MAX_RESIDENT_BYTES {
+            return (seed, Some(format!("RSS grew to {} MiB", resident >> 20)));
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Damages what a server has stored for one tenant, and starts the server again. It must start, and another tenant must find
-//! all of its entries and go on.
+//! Stored-state fuzzer: corrupts one tenant's delete requests and limit overrides, then restarts the server.
+//!
+//! The server must start, and another tenant must still be able to push and to query all of its entries.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,14 +11,13 @@ use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
 use skald_logql::random;
 
-/// The tenant whose files are damaged.
+/// The tenant whose files are corrupted.
 const VICTIM: &str = "victim";
 
-/// The tenant that must not notice.
-const OTHER: &str = "other";
+/// The tenant that must be unaffected.
+const BYSTANDER: &str = "other";
 
-/// Longest time of a start.
-const START_MAX: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 const CONFIG: &str = "
 auth_enabled: true
@@ -27,10 +27,10 @@ compactor: {compaction_interval: 1s, delete_request_cancel_period: 1s, retention
 /// Options of `fuzz-stored`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long to go on.
+    /// Duration of the run.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The number of the first round.
+    /// The seed of the first round. Each further round uses the next seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// A binary to use instead of building one.
@@ -38,15 +38,17 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs rounds. Returns true if there are no findings.
+/// Runs rounds until the time is up. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let end = Instant::now() + Duration::from_secs(args.seconds);
+    let deadline = Instant::now() + Duration::from_secs(args.seconds);
     let (mut seed, mut findings) = (args.seed, 0);
-    while Instant::now() < end && findings < 20 {
-        let directory =
-            tempfile::Builder::new().prefix("skald-stored-").tempdir().context("no temporary directory")?;
-        if let Err(error) = round(seed, &binary, directory.path()) {
+    while Instant::now() < deadline && findings < 20 {
+        let directory = tempfile::Builder::new()
+            .prefix("skald-stored-")
+            .tempdir()
+            .context("failed to create a temporary directory")?;
+        if let Err(error) = run_round(seed, &binary, directory.path()) {
             findings += 1;
             println!("round {seed}: {error:#}\n  {}", directory.keep().display());
         }
@@ -56,7 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     Ok(findings == 0)
 }
 
-fn round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
+fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
     let mut random = Random::new(seed, 0);
     let overrides = directory.join("overrides.yaml");
     std::fs::write(&overrides, "").context("failed to write the overrides")?;
@@ -66,13 +68,13 @@ fn round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
     let mut server = setup.start()?;
     for n in 0..3 {
         push(&client, VICTIM, n)?;
-        push(&client, OTHER, n)?;
-        // The first request makes the table know of a list.
+        push(&client, BYSTANDER, n)?;
+        // The first request is always valid, so that the table refers to a delete request list.
         let query = if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { random_query(&mut random) };
         let parameters = [("query", query.as_str()), ("start", "1700000000")];
-        let answer = client.post_to(VICTIM, "/loki/api/v1/delete", &parameters)?;
-        if !matches!(answer.status, 204 | 400) {
-            bail!("the delete request {query} got status {}: {}", answer.status, answer.text());
+        let response = client.post_params_as(VICTIM, "/loki/api/v1/delete", &parameters)?;
+        if !matches!(response.status, 204 | 400) {
+            bail!("delete request {query} returned status {}: {}", response.status, response.text());
         }
         if n == 1 {
             client.flush()?;
@@ -80,44 +82,48 @@ fn round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
     }
     server.stop()?;
 
-    let lists = directory.join("data").join("tables").join(VICTIM).join("_skald").join("deletes");
-    for file in files(&lists)? {
-        let text = std::fs::read(&file).context("failed to read a list")?;
-        std::fs::write(&file, damaged(&mut random, &text)).context("failed to damage a list")?;
+    let deletes_directory = directory.join("data").join("tables").join(VICTIM).join("_skald").join("deletes");
+    for file in files(&deletes_directory)? {
+        let bytes = std::fs::read(&file).context("failed to read a delete request list")?;
+        std::fs::write(&file, corrupt(&mut random, &bytes))
+            .context("failed to corrupt a delete request list")?;
     }
-    std::fs::write(&overrides, format!("overrides:\n  {VICTIM}: {}\n", limits(&mut random)))
+    std::fs::write(&overrides, format!("overrides:\n  {VICTIM}: {}\n", random_limits(&mut random)))
         .context("failed to write the overrides")?;
 
     server = setup.spawn()?;
-    setup.wait_ready(&mut server, START_MAX)?;
+    setup.wait_ready(&mut server, STARTUP_TIMEOUT)?;
     for n in 3..5 {
-        push(&client, OTHER, n)?;
-        // Whatever the answer is, it must come.
+        push(&client, BYSTANDER, n)?;
+        // Any status is acceptable, but the server must respond.
         client.get_as(VICTIM, "/loki/api/v1/query_range", &[("query", r#"{app="x"}"#)])?;
         client.flush().or_else(|e| if n == 3 { Ok(()) } else { Err(e) }).ok();
         let query = [("query", r#"sum(count_over_time({app="x"}[1h]))"#)];
-        let found = client.get_as(OTHER, "/loki/api/v1/query", &query)?.json()?;
+        let found = client.get_as(BYSTANDER, "/loki/api/v1/query", &query)?.json()?;
         let found = found["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();
         if found != (n + 1).to_string() {
-            bail!("the other tenant finds {found} of {} entries", n + 1);
+            bail!("expected {} entries for the bystander, got {found}", n + 1);
         }
     }
     server.stop_within(Duration::from_secs(35))?;
     let log = std::fs::read_to_string(directory.join("server.log")).context("failed to read the log")?;
-    log.lines().find(|line| line.contains("panicked")).map_or(Ok(()), |line| bail!("in the log: {line}"))
+    log.lines()
+        .find(|line| line.contains("panicked"))
+        .map_or(Ok(()), |line| bail!("panic in the server log: {line}"))
 }
 
 fn push(client: &Client, tenant: &str, n: u64) -> Result<()> {
     let values = serde_json::json!([[clock::now().to_string(), format!("number {n}")]]);
     let body = serde_json::json!({"streams": [{"stream": {"app": "x"}, "values": values}]}).to_string();
     match client.post_as(tenant, "/loki/api/v1/push", "application/json", body.as_bytes())? {
-        answer if answer.status == 204 => Ok(()),
-        answer => bail!("a push of {tenant} got status {}: {}", answer.status, answer.text()),
+        response if response.status == 204 => Ok(()),
+        response => bail!("push for {tenant} returned status {}: {}", response.status, response.text()),
     }
 }
 
 fn files(directory: &Path) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(directory).with_context(|| format!("no {}", directory.display()))?;
+    let entries =
+        std::fs::read_dir(directory).with_context(|| format!("failed to list {}", directory.display()))?;
     Ok(entries.filter_map(|entry| Some(entry.ok()?.path())).filter(|path| path.is_file()).collect())
 }
 
@@ -125,20 +131,21 @@ fn random_query(random: &mut Random) -> String {
     random::query(random.next())
 }
 
-/// Returns a list of delete requests as a fault, an earlier version or a bad day may have left it.
-fn damaged(random: &mut Random, text: &[u8]) -> Vec<u8> {
-    let at = random.within(0..text.len().max(1) as u64) as usize;
+/// Corrupts a serialized delete request list: empties or truncates it, flips a bit, or substitutes garbage or
+/// random queries.
+fn corrupt(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
+    let offset = random.within(0..bytes.len().max(1) as u64) as usize;
     match random.within(0..6) {
         0 => Vec::new(),
-        1 => text[..at].to_vec(),
+        1 => bytes[..offset].to_vec(),
         2 => {
-            let mut text = text.to_vec();
-            text.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << random.within(0..8));
-            text
+            let mut bytes = bytes.to_vec();
+            bytes.iter_mut().skip(offset).take(1).for_each(|byte| *byte ^= 1 << random.within(0..8));
+            bytes
         }
         3 => (0..random.within(1..1000)).map(|_| random.within(0..256) as u8).collect(),
         _ => {
-            let Ok(mut list) = serde_json::from_slice::<serde_json::Value>(text) else { return Vec::new() };
+            let Ok(mut list) = serde_json::from_slice::<serde_json::Value>(bytes) else { return Vec::new() };
             for request in list["requests"].as_array_mut().into_iter().flatten() {
                 request["query"] = random_query(random).into();
                 if random.percent(20) {
@@ -150,8 +157,8 @@ fn damaged(random: &mut Random, text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns limits that are wrong more often than not.
-fn limits(random: &mut Random) -> &'static str {
+/// Returns random limit overrides, most of which are invalid.
+fn random_limits(random: &mut Random) -> &'static str {
     const LIMITS: &[&str] = &[
         "{}",
         "7",

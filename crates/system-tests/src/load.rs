@@ -1,5 +1,7 @@
-//! Sends more pushes and queries at once than small budgets allow. Memory must stay bounded, every refusal must be
-//! a 429, and each acknowledged entry must be found once afterwards.
+//! Overload test: sends more concurrent pushes and queries than the small memory budgets allow.
+//!
+//! The server must apply backpressure: memory stays bounded, every rejection is a 429, and each acknowledged
+//! entry is stored exactly once.
 
 mod pusher;
 mod querier;
@@ -12,41 +14,41 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use skald_harness::server::{Client, Setup};
-use skald_harness::usage::{Sampler, alarming};
-use skald_harness::{answer, clock, workspace};
+use skald_harness::usage::{MemorySampler, error_lines};
+use skald_harness::{clock, response, workspace};
 
 use self::pusher::AcknowledgedPushes;
 use crate::budgets;
 
-/// Memory for the program itself, in MiB: code (36 MiB of a release binary), threads, connections, and memory that
-/// the allocator has not returned yet. The last part grows if other programs use the processor.
-const ALLOWANCE: u64 = 80;
+/// Memory allowed on top of the budgets: code (36 MiB in a release build), threads, connections, and pages
+/// that the allocator has not released yet. The last of these grows under CPU contention.
+const OVERHEAD_MIB: u64 = 80;
 
 /// Options of `load`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Length of the run.
+    /// Duration of the run.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// Threads that send one push after the other.
+    /// Number of threads that push in a closed loop.
     #[arg(long, default_value_t = 20)]
     pushers: usize,
-    /// Threads that send one query after the other.
+    /// Number of threads that query in a closed loop.
     #[arg(long, default_value_t = 10)]
     queries: usize,
     /// The tenant's rate limit in MB per second.
     #[arg(long, default_value_t = 6)]
     rate_mb: u64,
-    /// Range of the queries. Metric queries over a longer time need more memory.
+    /// Time range of the queries. Metric queries over longer ranges need more memory.
     #[arg(long, default_value = "1m")]
     since: String,
-    /// Ask only the query with this number, to find out what it costs.
+    /// Run only the query with this index, to measure its cost.
     #[arg(long)]
     query: Option<usize>,
-    /// The seed that decides sizes and queries.
+    /// The RNG seed for push sizes and query selection.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Keep the directory of the run.
+    /// Keep the temporary directory after the run.
     #[arg(long)]
     keep: bool,
     /// A binary to use instead of building one.
@@ -54,12 +56,12 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// The state that all threads share.
+/// State shared by all test threads.
 pub(crate) struct Shared {
     client: Client,
     stop: AtomicBool,
     seed: u64,
-    only: Option<usize>,
+    only_query: Option<usize>,
     since: String,
     /// The start of the run, in nanoseconds since the Unix epoch.
     start: i64,
@@ -68,19 +70,19 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn add_finding(&self, text: String) {
-        self.findings.lock().expect("no thread panics with the findings locked").push(text);
+        self.findings.lock().expect("lock poisoned").push(text);
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
 
-/// The times of answered requests, and the number of refused ones.
+/// The latencies of successful requests, and the number of rejected requests.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
     micros: Vec<u64>,
-    refused: u64,
+    rejected: u64,
 }
 
 impl Latencies {
@@ -88,76 +90,78 @@ impl Latencies {
         self.micros.push(latency.as_micros() as u64);
     }
 
-    fn join(parts: impl IntoIterator<Item = Self>) -> Self {
-        let mut all = Self::default();
+    fn merge(parts: impl IntoIterator<Item = Self>) -> Self {
+        let mut merged = Self::default();
         for part in parts {
-            all.micros.extend(part.micros);
-            all.refused += part.refused;
+            merged.micros.extend(part.micros);
+            merged.rejected += part.rejected;
         }
-        all.micros.sort_unstable();
-        all
+        merged.micros.sort_unstable();
+        merged
     }
 
-    fn show(&self, what: &str) {
-        let at = |percent: usize| {
+    fn print(&self, name: &str) {
+        let percentile = |percent: usize| {
             let index = (self.micros.len() * percent / 100).min(self.micros.len().saturating_sub(1));
             self.micros.get(index).map_or(f64::NAN, |micros| *micros as f64 / 1000.0)
         };
         println!(
-            "load: {what}: {} answered, {} refused with 429; p50 {:.1} ms, p99 {:.1} ms",
+            "load: {name}: {} succeeded, {} rejected with 429; p50 {:.1} ms, p99 {:.1} ms",
             self.micros.len(),
-            self.refused,
-            at(50),
-            at(99)
+            self.rejected,
+            percentile(50),
+            percentile(99)
         );
     }
 }
 
-/// Runs the load. Returns true if there are no findings.
+/// Runs the test. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    let directory =
-        tempfile::Builder::new().prefix("skald-load-").tempdir().context("no temporary directory")?;
+    let directory = tempfile::Builder::new()
+        .prefix("skald-load-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
     let setup = Setup::new(&binary, directory.path(), &config(args.rate_mb))?;
     let server = setup.start()?;
     let shared = Shared {
         client: setup.client(),
         stop: AtomicBool::new(false),
         seed: args.seed,
-        only: args.query,
+        only_query: args.query,
         since: args.since.clone(),
         start: clock::now(),
         findings: Mutex::default(),
     };
-    let sampler = Sampler::default();
-    let (pushed, answered) = thread::scope(|scope| {
+    let sampler = MemorySampler::default();
+    let (pushed, query_latencies) = thread::scope(|scope| {
         let (shared, sampler) = (&shared, &sampler);
         let pid = server.id();
         scope.spawn(move || sampler.run(pid));
         let pushers: Vec<_> =
-            (0..args.pushers).map(|number| scope.spawn(move || pusher::run(shared, number))).collect();
+            (0..args.pushers).map(|index| scope.spawn(move || pusher::run(shared, index))).collect();
         let queriers: Vec<_> =
-            (0..args.queries).map(|number| scope.spawn(move || querier::run(shared, number))).collect();
+            (0..args.queries).map(|index| scope.spawn(move || querier::run(shared, index))).collect();
         sleep(Duration::from_secs(args.seconds));
         shared.stop.store(true, Ordering::Relaxed);
         let pushed: Vec<AcknowledgedPushes> =
-            pushers.into_iter().map(|t| t.join().expect("pushers do not panic")).collect();
-        let answered: Vec<Latencies> =
-            queriers.into_iter().map(|t| t.join().expect("queriers do not panic")).collect();
+            pushers.into_iter().map(|t| t.join().expect("pusher thread panicked")).collect();
+        let query_latencies: Vec<Latencies> =
+            queriers.into_iter().map(|t| t.join().expect("querier thread panicked")).collect();
         sampler.stop();
-        (pushed, answered)
+        (pushed, query_latencies)
     });
     report(args, &pushed, &sampler, &shared);
-    Latencies::join(answered).show("queries");
+    Latencies::merge(query_latencies).print("queries");
     shared.client.flush()?;
-    for (number, pushed) in pushed.iter().enumerate() {
-        verify(&shared, number, pushed)?;
+    for (index, pushed) in pushed.iter().enumerate() {
+        verify(&shared, index, pushed)?;
     }
     server.stop()?;
     let log =
         std::fs::read_to_string(setup.directory.join("server.log")).context("failed to read the log")?;
-    for line in alarming(&log) {
-        shared.add_finding(format!("in the log: {line}"));
+    for line in error_lines(&log) {
+        shared.add_finding(format!("server log: {line}"));
     }
     let findings = shared.findings.into_inner().context("a thread panicked")?;
     for finding in findings.iter().take(20) {
@@ -165,7 +169,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     println!("load: {} findings", findings.len());
     if args.keep {
-        println!("everything of this run is kept in {}", directory.keep().display());
+        println!("test artifacts are in {}", directory.keep().display());
     }
     Ok(findings.is_empty())
 }
@@ -179,7 +183,7 @@ fn config(rate_mb: u64) -> String {
     )
 }
 
-fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &Sampler, shared: &Shared) {
+fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &MemorySampler, shared: &Shared) {
     let entries: u64 = pushed.iter().map(|p| p.entries).sum();
     let bytes: u64 = pushed.iter().map(|p| p.bytes).sum();
     println!(
@@ -190,39 +194,41 @@ fn report(args: &Args, pushed: &[AcknowledgedPushes], sampler: &Sampler, shared:
         bytes >> 20,
         bytes as f64 / (1 << 20) as f64 / args.seconds as f64
     );
-    let pushes = Latencies::join(
-        pushed.iter().map(|p| Latencies { micros: p.latencies.micros.clone(), refused: p.latencies.refused }),
+    let pushes = Latencies::merge(
+        pushed
+            .iter()
+            .map(|p| Latencies { micros: p.latencies.micros.clone(), rejected: p.latencies.rejected }),
     );
-    pushes.show("pushes");
+    pushes.print("pushes");
     if entries == 0 {
-        shared.add_finding("nothing was acknowledged".into());
+        shared.add_finding("no push was acknowledged".into());
     }
-    if pushes.refused == 0 {
+    if pushes.rejected == 0 {
         shared.add_finding(
-            "nothing was refused, so no limit was met: raise --pushers or lower --rate-mb".into(),
+            "no push was rejected, so no limit was reached: raise --pushers or lower --rate-mb".into(),
         );
     }
-    let budget = budgets::sum();
+    let budget = budgets::total_mib();
     let peak = sampler.peak() >> 20;
     println!(
-        "load: at most {peak} MiB resident; budgets of {budget} MiB and an allowance of {ALLOWANCE} MiB make {} MiB",
-        budget + ALLOWANCE
+        "load: peak RSS {peak} MiB; budgets of {budget} MiB plus {OVERHEAD_MIB} MiB of overhead allow {} MiB",
+        budget + OVERHEAD_MIB
     );
     if peak == 0 {
-        println!("load: this system does not show the memory of a process, so it was not checked");
+        println!("load: skipping the memory check: RSS is not available on this platform");
     }
-    if peak > budget + ALLOWANCE {
-        shared.add_finding(format!("{peak} MiB resident, more than {} MiB", budget + ALLOWANCE));
+    if peak > budget + OVERHEAD_MIB {
+        shared.add_finding(format!("peak RSS of {peak} MiB exceeds {} MiB", budget + OVERHEAD_MIB));
     }
 }
 
-/// Counts the entries of a pusher's stream, and compares some of its pushes line by line.
-fn verify(shared: &Shared, number: usize, pushed: &AcknowledgedPushes) -> Result<()> {
-    let selector = pusher::selector(number);
-    // Whole seconds: what is after the last entry does no harm.
+/// Verifies the entry count of a pusher's stream, and compares a sample of its pushes line by line.
+fn verify(shared: &Shared, index: usize, pushed: &AcknowledgedPushes) -> Result<()> {
+    let selector = pusher::selector(index);
+    // Round up to whole seconds. The range may extend past the last entry.
     let end = pushed.end / 1_000_000_000 + 2;
-    let length = end - shared.start / 1_000_000_000 + 1;
-    let query = format!("sum(count_over_time({selector}[{length}s]))");
+    let range_seconds = end - shared.start / 1_000_000_000 + 1;
+    let query = format!("sum(count_over_time({selector}[{range_seconds}s]))");
     let counted =
         shared.client.get("/loki/api/v1/query", &[("query", &query), ("time", &end.to_string())])?.json()?;
     let counted = counted["data"]["result"][0]["value"][1].as_str().unwrap_or("0").to_owned();
@@ -244,11 +250,11 @@ fn verify(shared: &Shared, number: usize, pushed: &AcknowledgedPushes) -> Result
         }
         let found = found.json()?;
         let mut lines: Vec<_> =
-            answer::entries(&found)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();
+            response::entries(&found)?.into_iter().map(|(_, e)| (e.timestamp, e.line)).collect();
         lines.sort();
-        if lines != batch.lines(shared.seed, number) {
+        if lines != batch.lines(shared.seed, index) {
             shared.add_finding(format!(
-                "{selector}: the push of {} entries at {start} is not as it was sent",
+                "{selector}: the {} entries at {start} differ from those that were pushed",
                 batch.count
             ));
         }

@@ -1,9 +1,10 @@
-//! Tests of the real programs: `cargo system-test NAME`.
+//! End-to-end tests of Skald's binaries: `cargo system-test NAME`.
 //!
-//! They need other programs, minutes of time or a machine to themselves, so they are not part of `cargo test`. Each test is one
-//! module. It starts its processes through `skald-harness`, on free ports and in a temporary directory.
+//! These tests need external tools, run for minutes or require an idle machine, so they are not part of
+//! `cargo test`. Each test is one module. It starts its processes through `skald-harness`, on free ports and
+//! in a temporary directory.
 
-#![expect(clippy::print_stdout, reason = "a command line tool answers on standard output")]
+#![expect(clippy::print_stdout, reason = "the test runner reports to stdout")]
 #![expect(clippy::disallowed_methods, reason = "tests use real threads and the real clock")]
 
 mod airflow_test;
@@ -41,44 +42,46 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare the answers of a server with recorded answers of Loki.
+    /// Compare the server's responses with responses recorded from Loki.
     Conformance(conformance::Args),
-    /// Try the ruler with the real Alertmanager and Prometheus.
+    /// Test the ruler against a real Alertmanager and Prometheus.
     Alert(alert_test::Args),
-    /// Compare the ruler with the recorded behaviour of Loki's.
+    /// Compare the ruler with the recorded behavior of Loki's ruler.
     RulerConformance(ruler_conformance::Args),
-    /// Kill a server again and again while entries are pushed, and check that each acknowledged entry is there
-    /// once.
+    /// Repeatedly kill a server during pushes, and check that each acknowledged entry is stored exactly once.
     Crash(crash::Args),
-    /// Kill, stop, restart, add and remove members of a cluster, and check all answers meanwhile.
+    /// Kill, pause, restart, add and remove cluster members while verifying query results.
     Cluster(cluster::Args),
-    /// Kill and pause the collector and the server while log files are written and rotated, and look for each line once.
+    /// Kill and pause the collector and the server during log rotation, and check that each line is stored
+    /// exactly once.
     Collector(collector_test::Args),
-    /// Compare answers to LogQL with SQL over the table, by DuckDB and by the Python package deltalake.
+    /// Compare LogQL results with SQL results from DuckDB and the Python package deltalake.
     Table(table_test::Args),
-    /// Send logs with other people's clients, and find them by query.
+    /// Send logs with third-party client libraries and query them back.
     Clients(clients::Args),
-    /// Run a DAG in real Airflow, which keeps its logs in Skald and shows them from there.
+    /// Run a DAG in a real Airflow that uses Skald for remote logging.
     Airflow(airflow_test::Args),
     /// Compare Skald with real Spark, Trino and DuckDB on flushed, compacted, partly deleted and restored tables.
     Engines(engines_test::Args),
-    /// Send malformed requests, and check that each is refused with a reason and stores nothing.
+    /// Send malformed requests, and check that each is rejected with an error message and stores nothing.
     FuzzRequests(fuzz::Args),
-    /// Run random queries over odd entries, and check that none panics, takes long, or takes much memory.
+    /// Run random queries over edge-case entries, and check for panics, timeouts and excessive memory use.
     FuzzQueries(fuzz_queries::Args),
-    /// Damage what is stored of one tenant, and check that the server starts and others go on.
+    /// Corrupt one tenant's stored state, and check that the server starts and other tenants are unaffected.
     FuzzStored(fuzz_stored::Args),
-    /// Push and query more than small budgets allow, and check that memory stays bounded and nothing is lost.
+    /// Overload a server with small memory budgets, and check that memory stays bounded and nothing is lost.
     Load(load::Args),
-    /// Attack a server as strangers may, and check that it lives, answers others, and stays within its budgets.
+    /// Attack a server as an untrusted client, and check that it stays available and within its memory
+    /// budgets.
     Attack(attack::Args),
-    /// Try the page for people in a browser, and build its files again to compare them.
+    /// Test the web UI in a browser, and check that its built assets are up to date.
     Ui(ui_test::Args),
-    /// Follow pushes by live tail, and check that each line comes once and within a second.
+    /// Check that live tail delivers each pushed line exactly once and within a second.
     Tail(tail_test::Args),
-    /// Run the commands that stand in README.md and other documents, and compare their output with the text.
+    /// Run the commands in README.md and other documents, and compare their output with the documented
+    /// output.
     Docs(docs_test::Args),
-    /// Ask everything that Grafana's dashboards ask, and check that each panel gets data.
+    /// Run every query of the Grafana dashboards, and check that each panel gets data.
     Dashboards(dashboards::Args),
 }
 

@@ -1,7 +1,8 @@
-//! Compares the ruler with the recorded behaviour of Loki's, by the runner that comes with the recordings.
+//! Compares the ruler with the recorded behavior of Loki's ruler, using the runner in `conformance/ruler`.
 //!
-//! The runner starts the server itself, in several configurations, and plays Alertmanager and the receiver of series. Some cases
-//! have the real ones instead; they are left out where these programs are not installed.
+//! The runner starts the server in several configurations, and mocks Alertmanager and the remote write
+//! receiver. Some cases use a real Alertmanager or Prometheus instead, and are skipped if it is not
+//! installed.
 
 use std::path::PathBuf;
 
@@ -11,10 +12,10 @@ use skald_harness::{python, workspace};
 /// Options of `ruler-conformance`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Only cases whose "id area server" matches this regular expression.
+    /// Run only cases whose "id area server" matches this regular expression.
     #[arg(long)]
     only: Option<String>,
-    /// Show each case.
+    /// Print each case.
     #[arg(long, short)]
     verbose: bool,
     /// A binary to use instead of building one.
@@ -22,7 +23,7 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Runs the cases. Returns true if all passed.
+/// Runs the cases. Returns `true` if all passed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let runner = workspace::root().join("conformance/ruler/run.py");
     let binary = workspace::release_binary(args.binary.as_deref())?;

@@ -1,6 +1,9 @@
-//! Asks the same questions in LogQL and in SQL, and compares the answers. SQL runs in programs that know nothing
-//! of Skald. Then deletes rows while these programs read. Then they read the table by a checkpoint alone. At last more programs join logs
-//! with another table.
+//! Interoperability test of the Delta table with external SQL engines. It has four phases:
+//!
+//! 1. Run equivalent LogQL and SQL queries, during and after compaction, and compare the results.
+//! 2. Delete rows while the engines are reading.
+//! 3. Read the table from a checkpoint alone.
+//! 4. Join logs with another table.
 
 mod checkpoints;
 mod deletes;
@@ -11,7 +14,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use skald_harness::push::{Entry, Stream, as_json, as_protobuf};
+use skald_harness::push::{Entry, Stream, encode_json, encode_protobuf};
 use skald_harness::python::{self, Reader};
 use skald_harness::server::{Client, Setup};
 use skald_harness::workspace;
@@ -27,38 +30,43 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Noon of a day. Most entries lie near it, so they have one date; only the last stream crosses midnight.
+/// Noon on 2026-01-01 UTC. Most entries are near it and share one date; only the last stream crosses
+/// midnight.
 const NOON: i64 = 1_767_268_800_000_000_000;
 const SECOND: i64 = 1_000_000_000;
-const ENTRIES: i64 = 3_000;
+const ENTRIES_PER_STREAM: i64 = 3_000;
 
-/// The same question in both languages.
-struct Question {
+/// Equivalent queries in LogQL and as an SQL predicate.
+struct QueryPair {
     logql: &'static str,
     sql: &'static str,
-    /// The number of entries in the right answer.
+    /// The expected number of entries.
     expected: usize,
 }
 
-const QUESTIONS: [Question; 4] = [
-    Question { logql: "{job=\"table-test\"}", sql: "true", expected: 4 * ENTRIES as usize },
-    Question {
+const QUERIES: [QueryPair; 4] = [
+    QueryPair { logql: "{job=\"table-test\"}", sql: "true", expected: 4 * ENTRIES_PER_STREAM as usize },
+    QueryPair {
         logql: "{app=\"checkout\"} |= \"timeout\"",
         sql: "labels LIKE '%\"app\":\"checkout\"%' AND line LIKE '%timeout%'",
-        expected: ENTRIES as usize / 10,
+        expected: ENTRIES_PER_STREAM as usize / 10,
     },
-    Question {
+    QueryPair {
         logql: "{app=\"night\"}",
         sql: "labels LIKE '%\"app\":\"night\"%'",
-        expected: ENTRIES as usize,
+        expected: ENTRIES_PER_STREAM as usize,
     },
-    Question { logql: "{app=~\".+\"} |= \"no such thing\"", sql: "line LIKE '%no such thing%'", expected: 0 },
+    QueryPair {
+        logql: "{app=~\".+\"} |= \"no such thing\"",
+        sql: "line LIKE '%no such thing%'",
+        expected: 0,
+    },
 ];
 
-/// Runs the comparison. Returns true if all readers agree with LogQL.
+/// Runs the test. Returns `true` if all readers agree with LogQL.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    if let Some(reason) = python::missing(&["duckdb", "deltalake"]) {
-        println!("table-test: left out, because {reason} (pip install duckdb deltalake)");
+    if let Some(reason) = python::import_error(&["duckdb", "deltalake"]) {
+        println!("table-test: skipped: {reason} (pip install duckdb deltalake)");
         return Ok(!args.require);
     }
     let binary = workspace::release_binary(args.binary.as_deref())?;
@@ -68,19 +76,19 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let client = setup.client();
     push(&client)?;
 
-    // Compaction is at work meanwhile, or has not begun.
-    let table = find_table(&setup.data())?;
-    println!("while it is compacted:");
+    // Compaction may be running or may not have started yet.
+    let table = find_table(&setup.data_dir())?;
+    println!("during compaction:");
     let mut passed = compare_all(&client, &table)?;
-    // Everything again, which the table then has twice until compaction erases it.
+    // Push everything again. The table then contains duplicates until compaction deduplicates them.
     push(&client)?;
     wait_for_compaction(&client, &table)?;
-    println!("compacted:");
+    println!("after compaction:");
     passed &= compare_all(&client, &table)?;
-    println!("while entries are deleted:");
+    println!("during deletes:");
     passed &= deletes::run(&client, &table)?;
     server.stop()?;
-    println!("by a checkpoint:");
+    println!("from a checkpoint:");
     passed &= checkpoints::run(&table)?;
     print!("{}", setup.check_table()?);
     println!("joined with a table of runs:");
@@ -91,39 +99,41 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
 fn compare_all(client: &Client, table: &Path) -> Result<bool> {
     let mut passed = true;
-    for question in QUESTIONS {
-        let answer = ask(client, question.logql)?;
-        if answer.len() != question.expected {
-            println!("FAIL {}: {} entries, pushed were {}", question.logql, answer.len(), question.expected);
+    for query in QUERIES {
+        let entries = run_logql(client, query.logql)?;
+        if entries.len() != query.expected {
+            println!("FAIL {}: expected {} entries, got {}", query.logql, query.expected, entries.len());
             passed = false;
         }
         for reader in Reader::ALL {
-            passed &= compare(reader, table, &question, &answer)?;
+            passed &= compare(reader, table, &query, &entries)?;
         }
     }
     Ok(passed)
 }
 
-/// Longest time until compaction is finished, and time between two looks.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(200));
+/// Maximum time for the compactor to finish its pending work.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until the newest version of the table has every row once and nothing is left to merge.
+/// Waits until the latest table version has no duplicate rows and no pending merges.
 fn wait_for_compaction(client: &Client, table: &Path) -> Result<()> {
     let log = table.join("_delta_log");
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         let status = client.get_json("/compactor/status")?;
-        let seen = &status["tables"][0];
-        let (rows, due) = (seen["rows"].as_u64(), seen["pending"]["merges"].as_u64());
-        let next = seen["version"].as_i64().unwrap_or(-1) + 1;
-        let is_newest = !log.join(format!("{next:020}.json")).exists();
-        if is_newest && rows == Some(QUESTIONS[0].expected as u64) && due == Some(0) {
+        let table_status = &status["tables"][0];
+        let (rows, pending_merges) =
+            (table_status["rows"].as_u64(), table_status["pending"]["merges"].as_u64());
+        let next = table_status["version"].as_i64().unwrap_or(-1) + 1;
+        let is_latest = !log.join(format!("{next:020}.json")).exists();
+        if is_latest && rows == Some(QUERIES[0].expected as u64) && pending_merges == Some(0) {
             return Ok(());
         }
-        if begun.elapsed() > PATIENCE.0 {
-            bail!("the table is not compacted after {:?}: {status}", PATIENCE.0);
+        if start.elapsed() > COMPACTION_TIMEOUT {
+            bail!("compaction did not finish within {COMPACTION_TIMEOUT:?}: {status}");
         }
-        sleep(PATIENCE.1);
+        sleep(POLL_INTERVAL);
     }
 }
 
@@ -148,14 +158,14 @@ limits_config:
 
 fn push(client: &Client) -> Result<()> {
     let streams = data_set();
-    for (number, stream) in streams.iter().enumerate() {
+    for (index, stream) in streams.iter().enumerate() {
         let stream = std::slice::from_ref(stream);
-        let body = if number % 2 == 0 { as_json(stream)? } else { as_protobuf(stream)? };
-        let answer = client.push(&body)?;
-        if answer.status != 204 {
-            bail!("push: status {}: {}", answer.status, answer.text());
+        let body = if index % 2 == 0 { encode_json(stream)? } else { encode_protobuf(stream)? };
+        let response = client.push(&body)?;
+        if response.status != 204 {
+            bail!("push: status {}: {}", response.status, response.text());
         }
-        // A block of its own.
+        // Write each stream to its own block.
         client.flush()?;
     }
     Ok(())
@@ -166,10 +176,14 @@ fn data_set() -> Vec<Stream> {
     apps.iter()
         .map(|&(app, pod)| {
             let labels = [("job", "table-test"), ("app", app), ("pod", pod)];
-            let first = if app == "night" { NOON + 12 * 3600 * SECOND - ENTRIES / 2 * SECOND } else { NOON };
+            let first = if app == "night" {
+                NOON + 12 * 3600 * SECOND - ENTRIES_PER_STREAM / 2 * SECOND
+            } else {
+                NOON
+            };
             Stream {
                 labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
-                entries: (0..ENTRIES).map(|n| entry(app, first, n)).collect(),
+                entries: (0..ENTRIES_PER_STREAM).map(|n| entry(app, first, n)).collect(),
             }
         })
         .collect()
@@ -178,7 +192,7 @@ fn data_set() -> Vec<Stream> {
 fn entry(app: &str, first: i64, n: i64) -> Entry {
     let result = if n % 20 == 7 { "timeout" } else { "done" };
     Entry {
-        // Odd nanoseconds, and quotes, tabs and letters beyond ASCII: what a reader could get wrong.
+        // Nanosecond precision, quotes, tabs and non-ASCII characters are all easy for a reader to get wrong.
         timestamp: first + n * SECOND + n * 7919 % 1000,
         line: format!(
             "{{\"n\":{n},\"result\":\"{result}\",\"app\":\"{app}\",\"text\":\"tab\\tand ünïcode\"}}"
@@ -193,14 +207,14 @@ fn entry(app: &str, first: i64, n: i64) -> Entry {
     }
 }
 
-fn ask(client: &Client, logql: &str) -> Result<Vec<Entry>> {
+fn run_logql(client: &Client, logql: &str) -> Result<Vec<Entry>> {
     let start = (NOON - 24 * 3600 * SECOND).to_string();
     let end = (NOON + 48 * 3600 * SECOND).to_string();
     let parameters = [("query", logql), ("start", &start), ("end", &end), ("limit", "100000")];
-    let answer =
+    let response =
         client.get("/loki/api/v1/query_range", &parameters)?.json().with_context(|| logql.to_owned())?;
     let mut entries: Vec<Entry> =
-        skald_harness::answer::entries(&answer)?.into_iter().map(|(_, entry)| entry).collect();
+        skald_harness::response::entries(&response)?.into_iter().map(|(_, entry)| entry).collect();
     sort(&mut entries);
     Ok(entries)
 }
@@ -209,28 +223,28 @@ fn sort(entries: &mut [Entry]) {
     entries.sort_by(|a, b| (a.timestamp, &a.line, &a.metadata).cmp(&(b.timestamp, &b.line, &b.metadata)));
 }
 
-fn compare(reader: Reader, table: &Path, question: &Question, answer: &[Entry]) -> Result<bool> {
-    let Some(rows) = python::table_rows(reader, table, question.sql)? else {
-        println!("skip {} ({} is not installed)", question.sql, reader.name());
+fn compare(reader: Reader, table: &Path, query: &QueryPair, expected: &[Entry]) -> Result<bool> {
+    let Some(rows) = python::table_rows(reader, table, query.sql)? else {
+        println!("skip {} ({} is not installed)", query.sql, reader.name());
         return Ok(true);
     };
     let mut rows: Vec<Entry> = rows.into_iter().map(|row| row.entry).collect();
     sort(&mut rows);
-    let same = rows == answer;
+    let is_equal = rows == expected;
     println!(
         "{} {:13} {} rows: WHERE {}",
-        if same { "ok  " } else { "FAIL" },
+        if is_equal { "ok  " } else { "FAIL" },
         reader.name(),
         rows.len(),
-        question.sql
+        query.sql
     );
-    if let Some((row, entry)) = rows.iter().zip(answer).find(|(row, entry)| row != entry) {
+    if let Some((row, entry)) = rows.iter().zip(expected).find(|(row, entry)| row != entry) {
         println!("     SQL   {row:?}\n     LogQL {entry:?}");
     }
-    Ok(same)
+    Ok(is_equal)
 }
 
-/// Finds the directory below `data` that has a Delta table.
+/// Finds the Delta table under `data`.
 pub(crate) fn find_table(data: &Path) -> Result<PathBuf> {
     fn search(directory: &Path, depth: usize) -> Option<PathBuf> {
         if directory.join("_delta_log").is_dir() {
@@ -239,7 +253,7 @@ pub(crate) fn find_table(data: &Path) -> Result<PathBuf> {
         let children = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
         children.filter(|path| depth > 0 && path.is_dir()).find_map(|path| search(&path, depth - 1))
     }
-    search(data, 4).with_context(|| format!("no table with a _delta_log below {}", data.display()))
+    search(data, 4).with_context(|| format!("no table with a _delta_log under {}", data.display()))
 }
 
 #[cfg(test)]
@@ -247,13 +261,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_set_has_what_the_questions_expect_and_crosses_midnight() {
+    fn data_set_matches_expected_counts_and_crosses_midnight() {
         let streams = data_set();
         let entries = || streams.iter().flat_map(|stream| &stream.entries);
-        assert_eq!(entries().count(), QUESTIONS[0].expected);
+        assert_eq!(entries().count(), QUERIES[0].expected);
         let timeouts =
             entries().filter(|e| e.line.contains("timeout") && e.line.contains("checkout")).count();
-        assert_eq!(timeouts, QUESTIONS[1].expected);
+        assert_eq!(timeouts, QUERIES[1].expected);
         let day = |entry: &Entry| entry.timestamp / (24 * 3600 * SECOND);
         let night = &streams[3].entries;
         assert_ne!(day(&night[0]), day(&night[night.len() - 1]));

@@ -1,4 +1,4 @@
-//! Measures what the machine can do, so that figures of different machines can be compared.
+//! Calibration benchmarks, for comparing results across machines.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use skald_harness::random::Random;
 
-/// Measures zstd level 1 in blocks of 256 KiB, its decompression, and memmem for a text that is not there, over
-/// generated lines. Returns MB/s of one core, the best of several rounds.
+/// Measures zstd level 1 compression and decompression of 256 KiB pages, and a memmem search without a match,
+/// over generated lines. Returns single-core throughput in MB/s, the best of five runs.
 pub(crate) fn measure() -> Result<Vec<(&'static str, f64)>> {
-    let lines = lines(64 << 20);
+    let lines = generate_lines(64 << 20);
     let pages: Vec<&[u8]> = lines.chunks(256 << 10).collect();
     let mut compressed: Vec<Vec<u8>> = Vec::new();
-    let compress = best(|| {
+    let compress = fastest_run(|| {
         compressed.clear();
         for page in &pages {
             let mut out = vec![0; zstd_safe::compress_bound(page.len())];
@@ -23,14 +23,14 @@ pub(crate) fn measure() -> Result<Vec<(&'static str, f64)>> {
         Ok(())
     })?;
     let mut page = vec![0; 256 << 10];
-    let decompress = best(|| {
+    let decompress = fastest_run(|| {
         for bytes in &compressed {
             black_box(zstd_safe::decompress(&mut page[..], bytes).map_err(zstd_error)?);
         }
         Ok(())
     })?;
     let finder = memchr::memmem::Finder::new("0123456789abcdefghij-not-there");
-    let search = best(|| {
+    let search = fastest_run(|| {
         for page in &pages {
             black_box(finder.find(page));
         }
@@ -44,7 +44,7 @@ pub(crate) fn measure() -> Result<Vec<(&'static str, f64)>> {
     ])
 }
 
-fn best(mut work: impl FnMut() -> Result<()>) -> Result<Duration> {
+fn fastest_run(mut work: impl FnMut() -> Result<()>) -> Result<Duration> {
     let mut best = Duration::MAX;
     for _ in 0..5 {
         let start = Instant::now();
@@ -58,8 +58,8 @@ fn zstd_error(code: usize) -> anyhow::Error {
     anyhow!("zstd: {}", zstd_safe::get_error_name(code))
 }
 
-/// Generates lines with ids, times and repeated words, about 200 bytes each.
-fn lines(bytes: usize) -> Vec<u8> {
+/// Generates lines of about 200 bytes with IDs, timestamps and repeated words.
+fn generate_lines(bytes: usize) -> Vec<u8> {
     let mut random = Random::new(1, 1);
     let mut out = Vec::with_capacity(bytes + 512);
     let paths = ["/api/v1/orders", "/api/v1/users", "/healthz", "/checkout", "/login"];

@@ -1,4 +1,4 @@
-//! Compares the CPU time of one process with that of clusters that keep everything once and three times.
+//! Compares the CPU cost of a single process with that of clusters with replication factors 1 and 3.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,16 +10,17 @@ use skald_harness::workspace;
 
 use super::product::{self, Options};
 
-/// Processes that use next to no CPU for this long are idle.
-const QUIET: Duration = Duration::from_millis(1500);
-/// CPU seconds that gossip and heartbeats of all processes take in that time, at most.
-const QUIET_CPU: f64 = 0.15;
-/// Each query is sent at least so many times, and for at least so long, because CPU time is counted in hundredths of a second.
-const REPEATS: u32 = 5;
-const REPEATED: Duration = Duration::from_millis(500);
+/// The processes count as idle after using almost no CPU for this long.
+const IDLE_WINDOW: Duration = Duration::from_millis(1500);
+/// Upper bound on the CPU time that gossip and heartbeats of all processes use within [`IDLE_WINDOW`].
+const MAX_IDLE_CPU_SECONDS: f64 = 0.15;
+/// Each query runs at least this many times and for at least [`MIN_DURATION`], because CPU time has a
+/// resolution of 10 ms.
+const MIN_RUNS: u32 = 5;
+const MIN_DURATION: Duration = Duration::from_millis(500);
 
-/// Returns queries with their names: some read little, the others everything. The second one is what Grafana asks beside
-/// each log query.
+/// Returns named queries, ranging from selective ones to full scans. The second is the log volume query that
+/// Grafana sends with every log query.
 fn queries(needle: &str) -> [(&'static str, String); 5] {
     [
         ("one id", format!(r#"{{cluster="c1"}} |= "{needle}""#)),
@@ -34,38 +35,37 @@ fn queries(needle: &str) -> [(&'static str, String); 5] {
 }
 
 /// Returns the CPU time of each component, in seconds.
-fn cpu(skald: &Deployment) -> Vec<(&'static str, f64)> {
-    let of = |pids: Vec<u32>| pids.into_iter().filter_map(cpu_seconds).sum();
-    skald.components().into_iter().map(|(name, pids)| (name, of(pids))).collect()
+fn cpu_by_component(skald: &Deployment) -> Vec<(&'static str, f64)> {
+    let total_cpu = |pids: Vec<u32>| pids.into_iter().filter_map(cpu_seconds).sum();
+    skald.components().into_iter().map(|(name, pids)| (name, total_cpu(pids))).collect()
 }
 
-/// Waits until all processes are idle.
-fn settle(skald: &Deployment) {
-    let total = || cpu(skald).iter().map(|(_, seconds)| seconds).sum::<f64>();
+fn wait_until_idle(skald: &Deployment) {
+    let total = || cpu_by_component(skald).iter().map(|(_, seconds)| seconds).sum::<f64>();
     let (mut before, mut since) = (total(), Instant::now());
-    while since.elapsed() < QUIET {
+    while since.elapsed() < IDLE_WINDOW {
         std::thread::sleep(Duration::from_millis(100));
         let now = total();
-        if now - before > QUIET_CPU {
+        if now - before > MAX_IDLE_CPU_SECONDS {
             (before, since) = (now, Instant::now());
         }
     }
 }
 
-/// Measures one process, a cluster that keeps everything once, and one that keeps it three times.
+/// Benchmarks a single process, then clusters with replication factors 1 and 3.
 pub(super) fn run(options: &Options) -> Result<bool> {
-    let (folder, cache) = product::folders(options)?;
-    let lbench = product::lbench(&folder, &cache)?;
-    let corpus = product::corpus(options, &folder, &cache, &lbench)?;
+    let (bench_dir, cache) = product::directories(options)?;
+    let lbench = product::lbench(&bench_dir, &cache)?;
+    let corpus = product::corpus(options, &bench_dir, &cache, &lbench)?;
     let binary = workspace::release_binary(options.binary.as_deref())?;
     let limits = product::limits(options);
     for replication_factor in [None, Some(1), Some(3)] {
-        let directory = tempfile::tempdir_in(&cache).context("no temporary directory")?;
+        let directory = tempfile::tempdir_in(&cache).context("failed to create a temporary directory")?;
         let skald = Deployment::start(&binary, directory.path(), replication_factor, &limits)?;
         match replication_factor {
-            None => println!("\none process"),
+            None => println!("\nsingle process"),
             Some(n) => {
-                println!("\na cluster of a door, three ingesters and two queriers, replication factor {n}")
+                println!("\ncluster with a gateway, three ingesters and two queriers, replication factor {n}")
             }
         }
         measure(&skald, directory.path(), &lbench, &corpus)?;
@@ -76,19 +76,19 @@ pub(super) fn run(options: &Options) -> Result<bool> {
 
 fn measure(skald: &Deployment, directory: &Path, lbench: &Path, corpus: &Path) -> Result<()> {
     let client = skald.client();
-    let before = cpu(skald);
+    let before = cpu_by_component(skald);
     let report = product::replay(&client, lbench, corpus)?;
-    let number =
-        |name: &str| report[name].as_f64().with_context(|| format!("the report of lbench has no {name}"));
+    let field =
+        |name: &str| report[name].as_f64().with_context(|| format!("missing {name} in lbench report"));
     client.flush()?;
-    settle(skald);
-    let (wall, gigabytes) = (number("wall_s")?, number("raw_bytes")? / 1e9);
+    wait_until_idle(skald);
+    let (wall, gigabytes) = (field("wall_s")?, field("raw_bytes")? / 1e9);
     println!(
         "  ingest: {:.0} pushes/s of 1 MB, {:.0} MB/s, p99 {:.0} ms; CPU-seconds per GB: {}",
-        number("requests")? / wall,
+        field("requests")? / wall,
         gigabytes * 1e3 / wall,
-        number("p99_ms")?,
-        shares(&before, &cpu(skald), gigabytes, 1.0)
+        field("p99_ms")?,
+        format_cpu_usage(&before, &cpu_by_component(skald), gigabytes, 1.0)
     );
     println!(
         "  stored: {:.1} MB for {:.0} MB of lines",
@@ -96,47 +96,47 @@ fn measure(skald: &Deployment, directory: &Path, lbench: &Path, corpus: &Path) -
         gigabytes * 1e3
     );
     let resident = |(name, pids): (&str, Vec<u32>)| {
-        let most = pids.into_iter().filter_map(resident_bytes).max().unwrap_or(0);
-        format!("{name} {} MB", most / 1_000_000)
+        let max_bytes = pids.into_iter().filter_map(resident_bytes).max().unwrap_or(0);
+        format!("{name} {} MB", max_bytes / 1_000_000)
     };
     let resident: Vec<_> = skald.components().into_iter().map(resident).collect();
-    println!("  resident at the end, the largest of each: {}", resident.join(", "));
+    println!("  final RSS, largest process per component: {}", resident.join(", "));
     let meta = product::meta(corpus)?;
     let end = meta["end_ns"].as_i64().context("meta.json has no end_ns")?;
     let needle = meta["needle"].as_str().context("meta.json has no needle")?;
     for (name, query) in &queries(needle) {
-        let times = [(end - 86_400_000_000_000).to_string(), end.to_string()];
+        let range = [(end - 86_400_000_000_000).to_string(), end.to_string()];
         let parameters = [
             ("query", query.as_str()),
-            ("start", &times[0]),
-            ("end", &times[1]),
+            ("start", &range[0]),
+            ("end", &range[1]),
             ("step", "300"),
             ("limit", "1000"),
         ];
-        let ask = || client.get("/loki/api/v1/query_range", &parameters)?.json();
-        ask()?;
-        let (before, began) = (cpu(skald), Instant::now());
+        let run_query = || client.get("/loki/api/v1/query_range", &parameters)?.json();
+        run_query()?;
+        let (before, started) = (cpu_by_component(skald), Instant::now());
         let mut sent = 0;
-        while sent < REPEATS || began.elapsed() < REPEATED {
-            ask()?;
+        while sent < MIN_RUNS || started.elapsed() < MIN_DURATION {
+            run_query()?;
             sent += 1;
         }
-        let wall = began.elapsed().as_secs_f64() / f64::from(sent) * 1e3;
-        let cpu = shares(&before, &cpu(skald), f64::from(sent), 1e3);
+        let wall = started.elapsed().as_secs_f64() / f64::from(sent) * 1e3;
+        let cpu = format_cpu_usage(&before, &cpu_by_component(skald), f64::from(sent), 1e3);
         println!("  {name}: {wall:.0} ms; CPU-ms: {cpu}");
     }
     Ok(())
 }
 
-/// Writes the CPU time that each component used between two measurements, divided by `by` and multiplied by
-/// `times`.
-fn shares(before: &[(&str, f64)], after: &[(&str, f64)], by: f64, times: f64) -> String {
-    let taken: Vec<_> =
-        before.iter().zip(after).map(|((name, a), (_, b))| (*name, (b - a) / by * times)).collect();
-    let all: f64 = taken.iter().map(|(_, cpu)| cpu).sum();
-    let digits = if times > 1.0 { 0 } else { 2 };
-    let each: Vec<_> = taken.iter().map(|(name, cpu)| format!("{name} {cpu:.digits$}")).collect();
-    format!("{all:.digits$} ({})", each.join(", "))
+/// Formats the CPU time that each component used between two samples, divided by `divisor` and multiplied by
+/// `scale`.
+fn format_cpu_usage(before: &[(&str, f64)], after: &[(&str, f64)], divisor: f64, scale: f64) -> String {
+    let usage: Vec<_> =
+        before.iter().zip(after).map(|((name, a), (_, b))| (*name, (b - a) / divisor * scale)).collect();
+    let total: f64 = usage.iter().map(|(_, cpu)| cpu).sum();
+    let digits = if scale > 1.0 { 0 } else { 2 };
+    let components: Vec<_> = usage.iter().map(|(name, cpu)| format!("{name} {cpu:.digits$}")).collect();
+    format!("{total:.digits$} ({})", components.join(", "))
 }
 
 fn parquet_bytes(directory: &Path) -> Result<u64> {
@@ -146,7 +146,7 @@ fn parquet_bytes(directory: &Path) -> Result<u64> {
     {
         let entry = entry.context("failed to list a directory")?;
         let path = entry.path();
-        let metadata = entry.metadata().context("failed to look at a file")?;
+        let metadata = entry.metadata().context("failed to read file metadata")?;
         if metadata.is_dir() && path.file_name().is_some_and(|name| name != "_delta_log") {
             bytes += parquet_bytes(&path)?;
         } else if path.extension().is_some_and(|extension| extension == "parquet") {

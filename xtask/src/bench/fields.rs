@@ -1,4 +1,5 @@
-//! Measures questions about the fields of lines in JSON: one hour of 300,000 lines with 25 fields, of twelve services.
+//! Benchmarks queries on JSON fields. The data set is one hour of logs from twelve services: 300,000 lines
+//! with 25 fields each.
 
 use std::fmt::Write as _;
 use std::thread::sleep;
@@ -10,30 +11,30 @@ use skald_harness::server::Setup;
 use skald_harness::usage::cpu_seconds;
 use skald_harness::workspace;
 
-use super::growth::{Question, ask};
+use super::growth::{Request, measure};
 use super::product::{self, Options};
 
 /// 2026-01-15T10:00:00Z
 const START: i64 = 1_768_471_200_000_000_000;
 const HOUR: i64 = 3_600_000_000_000;
 const LINES: i64 = 300_000;
-/// So often lines are flushed. Then they are merged into one block.
+/// Number of flushes during ingestion. Their blocks are then compacted into one.
 const FLUSHES: i64 = 20;
-const PUSH_LINES: i64 = 1000;
+const LINES_PER_PUSH: i64 = 1000;
 const SERVICES: [&str; 12] = [
     "cart", "checkout", "catalog", "search", "payment", "shipping", "mail", "users", "gateway", "prices",
     "stock", "ads",
 ];
-/// Each question is asked so many times after a restart, and again.
+/// Each query runs cold once after each of `RESTARTS` restarts, and warm `REPEATS` times.
 const RESTARTS: u32 = 5;
 const REPEATS: u32 = 50;
-const PATIENCE: Duration = Duration::from_secs(300);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Measures ingest, size and questions, and prints them.
+/// Measures and prints ingestion cost, storage size and query cost.
 pub(super) fn run(options: &Options) -> Result<bool> {
-    let cache = product::cache(options)?;
+    let cache = product::cache_dir(options)?;
     let binary = workspace::release_binary(options.binary.as_deref())?;
-    let directory = tempfile::tempdir_in(&cache).context("no temporary directory")?;
+    let directory = tempfile::tempdir_in(&cache).context("failed to create a temporary directory")?;
     let config = format!(
         "auth_enabled: false\nserver: {{log_level: warn}}\ncompactor: {{compaction_interval: 1000h, close_after: 0s}}\n{}",
         product::limits(options)
@@ -43,22 +44,22 @@ pub(super) fn run(options: &Options) -> Result<bool> {
     let server = setup.start()?;
     let client = setup.client();
     let mut bytes = 0;
-    for first in (0..LINES).step_by(PUSH_LINES as usize) {
-        let (body, pushed) = push(first..first + PUSH_LINES);
-        let answer = client.post("/loki/api/v1/push", "application/json", body.as_bytes())?;
-        ensure!(answer.status == 204, "a push got {}: {}", answer.status, answer.text());
+    for first in (0..LINES).step_by(LINES_PER_PUSH as usize) {
+        let (body, pushed) = push_body(first..first + LINES_PER_PUSH);
+        let response = client.post("/loki/api/v1/push", "application/json", body.as_bytes())?;
+        ensure!(response.status == 204, "push failed with status {}: {}", response.status, response.text());
         bytes += pushed;
-        if (first + PUSH_LINES) % (LINES / FLUSHES) == 0 {
+        if (first + LINES_PER_PUSH) % (LINES / FLUSHES) == 0 {
             client.flush()?;
         }
     }
-    let ingest = cpu_seconds(server.id()).context("the server has ended")?;
+    let ingest = cpu_seconds(server.id()).context("server has exited")?;
     server.stop()?;
-    // All is merged at once, as if a day was over.
+    // Compact everything in one run, as at the end of a day.
     setup.environment = vec![("SKALD_COMPACTOR__COMPACTION_INTERVAL".to_owned(), "1s".to_owned())];
     let server = setup.start()?;
-    wait_for_fields(&setup)?;
-    let compaction = cpu_seconds(server.id()).context("the server has ended")?;
+    wait_for_compaction(&setup)?;
+    let compaction = cpu_seconds(server.id()).context("server has exited")?;
     server.stop()?;
     let per_gigabyte = 1e9 / bytes as f64;
     println!(
@@ -67,56 +68,57 @@ pub(super) fn run(options: &Options) -> Result<bool> {
         ingest * per_gigabyte,
         compaction * per_gigabyte,
     );
-    print!("{}", setup.command(&["table", "fields"])?);
+    print!("{}", setup.run_command(&["table", "fields"])?);
 
-    println!("\n{:50} {:>12} {:>12} {:>12}", "CPU ms", "first time", "not cached", "again");
-    for question in questions() {
+    println!("\n{:50} {:>12} {:>12} {:>12}", "CPU ms", "cold", "uncached", "warm");
+    for request in requests() {
         setup.environment.clear();
-        let (mut first, mut again) = (0.0, 0.0);
+        let (mut cold, mut warm) = (0.0, 0.0);
         for restart in 0..RESTARTS {
             let server = setup.start()?;
-            first += ask(&setup.client(), server.id(), &question, 1)?.cpu / f64::from(RESTARTS);
+            cold += measure(&setup.client(), server.id(), &request, 1)?.cpu / f64::from(RESTARTS);
             if restart == 0 {
-                again = ask(&setup.client(), server.id(), &question, REPEATS)?.cpu;
+                warm = measure(&setup.client(), server.id(), &request, REPEATS)?.cpu;
             }
             server.stop()?;
         }
         setup.environment = vec![("SKALD_QUERY_RANGE__CACHE_RESULTS".to_owned(), "false".to_owned())];
         let server = setup.start()?;
-        ask(&setup.client(), server.id(), &question, 1)?;
-        let uncached = ask(&setup.client(), server.id(), &question, REPEATS)?.cpu;
+        measure(&setup.client(), server.id(), &request, 1)?;
+        let uncached = measure(&setup.client(), server.id(), &request, REPEATS)?.cpu;
         server.stop()?;
-        println!("{:50} {:>12.1} {:>12.1} {:>12.1}", question.name, first * 1e3, uncached * 1e3, again * 1e3);
+        println!("{:50} {:>12.1} {:>12.1} {:>12.1}", request.name, cold * 1e3, uncached * 1e3, warm * 1e3);
     }
     Ok(true)
 }
 
-/// Waits until the lines lie in compacted blocks.
-fn wait_for_fields(setup: &Setup) -> Result<()> {
-    let began = Instant::now();
+/// Waits until all blocks are compacted, which creates their field columns.
+fn wait_for_compaction(setup: &Setup) -> Result<()> {
+    let started = Instant::now();
     loop {
-        let text = setup.command(&["table", "fields"])?;
-        let counts =
-            text.split_once("Compaction makes them: ").and_then(|(_, rest)| rest.split_once(" blocks"));
-        let (compacted, all) = counts.and_then(|(counts, _)| counts.split_once(" of ")).unwrap_or_default();
-        if !all.is_empty() && compacted == all {
+        let output = setup.run_command(&["table", "fields"])?;
+        let counts = output
+            .split_once("Compaction creates field columns: ")
+            .and_then(|(_, rest)| rest.split_once(" blocks"));
+        let (compacted, total) = counts.and_then(|(counts, _)| counts.split_once(" of ")).unwrap_or_default();
+        if !total.is_empty() && compacted == total {
             return Ok(());
         }
-        ensure!(began.elapsed() < PATIENCE, "the lines are not compacted:\n{text}");
+        ensure!(started.elapsed() < COMPACTION_TIMEOUT, "timed out waiting for compaction:\n{output}");
         sleep(Duration::from_millis(500));
     }
 }
 
-/// Returns a push of some lines, and the bytes of the lines.
-fn push(lines: std::ops::Range<i64>) -> (String, usize) {
+/// Returns the JSON push body for a range of line numbers, and the total size of the lines in bytes.
+fn push_body(lines: std::ops::Range<i64>) -> (String, usize) {
     let mut body = String::from(r#"{"streams":["#);
     let mut bytes = 0;
-    for (number, service) in SERVICES.iter().enumerate() {
-        let comma = if number > 0 { "," } else { "" };
+    for (index, service) in SERVICES.iter().enumerate() {
+        let comma = if index > 0 { "," } else { "" };
         let _ = write!(body, r#"{comma}{{"stream":{{"namespace":"shop","app":"{service}"}},"values":["#);
-        let of_service = lines.clone().filter(|line| *line % SERVICES.len() as i64 == number as i64);
-        for (position, line) in of_service.enumerate() {
-            let (text, comma) = (text(line, service), if position > 0 { "," } else { "" });
+        let service_lines = lines.clone().filter(|line| *line % SERVICES.len() as i64 == index as i64);
+        for (position, line) in service_lines.enumerate() {
+            let (text, comma) = (generate_line(line, service), if position > 0 { "," } else { "" });
             bytes += text.len();
             let _ = write!(
                 body,
@@ -131,15 +133,14 @@ fn push(lines: std::ops::Range<i64>) -> (String, usize) {
     (body, bytes)
 }
 
-/// Returns the trace id of a line.
 fn trace_id(line: i64) -> String {
     format!("{:016x}{:016x}", mix(line as u64), mix(!line as u64))
 }
 
-/// Returns a line with 25 fields.
-fn text(line: i64, service: &str) -> String {
+/// Generates a JSON line with 25 fields.
+fn generate_line(line: i64, service: &str) -> String {
     let mut random = Random::new(line as u64, 21);
-    let mut pick = |of: &[&'static str]| of[random.within(0..of.len() as u64) as usize];
+    let mut pick = |choices: &[&'static str]| choices[random.within(0..choices.len() as u64) as usize];
     let (method, route) =
         (pick(&["GET", "GET", "GET", "POST", "PUT"]), pick(&["orders", "items", "users", "carts", "login"]));
     let (region, version) =
@@ -190,11 +191,11 @@ fn text(line: i64, service: &str) -> String {
     )
 }
 
-fn questions() -> Vec<Question> {
-    let question = |name, query: String, own: &[(&'static str, String)]| {
+fn requests() -> Vec<Request> {
+    let range_query = |name, query: String, extra: &[(&'static str, String)]| {
         let mut parameters = vec![("query", query)];
-        parameters.extend_from_slice(own);
-        Question { name, path: "/loki/api/v1/query_range", parameters }
+        parameters.extend_from_slice(extra);
+        Request { name, path: "/loki/api/v1/query_range", parameters }
     };
     let end = START + HOUR;
     let hour = [("start", end.to_string()), ("end", end.to_string()), ("step", "3600".to_owned())];
@@ -202,27 +203,27 @@ fn questions() -> Vec<Question> {
     let minutes = [("start", START.to_string()), ("end", end.to_string()), ("step", "60".to_owned())];
     let json = r#"{namespace="shop"} | json"#;
     vec![
-        question(
+        range_query(
             "errors by service",
             format!(r#"sum by (app) (count_over_time({json} | level="error" [1h]))"#),
             &hour,
         ),
-        question(
+        range_query(
             "errors by service, each minute",
             format!(r#"sum by (app) (count_over_time({json} | level="error" [1m]))"#),
             &minutes,
         ),
-        question(
+        range_query(
             "p99 of a duration where status >= 500",
             format!("quantile_over_time(0.99, {json} | status >= 500 | unwrap duration_ms [1h]) by (app)"),
             &hour,
         ),
-        question(
+        range_query(
             "mean duration by route",
             format!("avg_over_time({json} | unwrap duration_ms [1h]) by (route)"),
             &hour,
         ),
-        question("a trace id", format!(r#"{{namespace="shop"}} |= "{}""#, trace_id(LINES / 2)), &logs),
-        question("newest lines with status 503", format!("{json} | status = 503"), &logs),
+        range_query("a trace id", format!(r#"{{namespace="shop"}} |= "{}""#, trace_id(LINES / 2)), &logs),
+        range_query("newest lines with status 503", format!("{json} | status = 503"), &logs),
     ]
 }

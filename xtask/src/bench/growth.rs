@@ -1,7 +1,7 @@
-//! Shows how the cost of questions grows with the number of blocks.
+//! Measures how query cost scales with the number of blocks.
 //!
-//! The cost of a question should follow what matches, not what is stored. A table gets one small block for each day. The
-//! same questions are asked when it has some blocks, and again when it has many.
+//! Cost should be proportional to the matching data, not to the stored data. The table gets one small block
+//! per day, and the same requests run at increasing table sizes.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -17,60 +17,60 @@ use super::product::{self, Options};
 const DAY: i64 = 86_400_000_000_000;
 /// The first day of the table: 1990-01-01.
 const FIRST_DAY: i64 = 7305;
-/// Days that are flushed together.
-const FLUSHED_DAYS: usize = 20;
+const DAYS_PER_FLUSH: usize = 20;
 const APPS: u64 = 20;
-/// Each question is asked so many times with caches filled, because CPU time is counted in hundredths of a second.
+/// Number of warm runs per request. CPU time has a resolution of 10 ms, so one run is too short to measure.
 const REPEATS: u32 = 50;
 
-/// Asks the questions at each of the numbers of blocks that `--growth` names.
+/// Runs the requests at each block count given with `--growth`.
 pub(super) fn run(options: &Options) -> Result<bool> {
-    let cache = product::cache(options)?;
+    let cache = product::cache_dir(options)?;
     let binary = workspace::release_binary(options.binary.as_deref())?;
-    let directory = tempfile::tempdir_in(&cache).context("no temporary directory")?;
+    let directory = tempfile::tempdir_in(&cache).context("failed to create a temporary directory")?;
     let config = format!(
         "auth_enabled: false\nserver: {{log_level: warn}}\ncompactor: {{compaction_interval: 1000h}}\n{}",
         product::limits(options)
     );
     let setup = Setup::new(&binary, directory.path(), &config)?;
     let mut blocks = 0;
-    for wanted in &options.growth {
+    for target_blocks in &options.growth {
         let server = setup.start()?;
-        fill(&setup.client(), blocks..*wanted)?;
+        push_days(&setup.client(), blocks..*target_blocks)?;
         server.stop()?;
-        blocks = blocks.max(*wanted);
-        println!("\n{blocks} blocks, {blocks} MB of lines{:>47} {:>24}", "first time", "again");
+        blocks = blocks.max(*target_blocks);
+        println!("\n{blocks} blocks, {blocks} MB of lines{:>47} {:>24}", "cold", "warm");
         println!(
             "{:40} {:>8} {:>6} {:>8} {:>8} {:>8} {:>6} {:>8} {:>8}",
             "", "ms", "CPU ms", "requests", "kB", "ms", "CPU ms", "requests", "kB"
         );
-        for question in questions(blocks as i64) {
+        for request in requests(blocks as i64) {
             let server = setup.start()?;
-            let first = ask(&setup.client(), server.id(), &question, 1)?;
-            let again = ask(&setup.client(), server.id(), &question, REPEATS)?;
-            println!("{:40} {first} {again}", question.name);
+            let cold = measure(&setup.client(), server.id(), &request, 1)?;
+            let warm = measure(&setup.client(), server.id(), &request, REPEATS)?;
+            println!("{:40} {cold} {warm}", request.name);
             server.stop()?;
         }
     }
     Ok(true)
 }
 
-/// Pushes a megabyte of lines for each of some days.
-fn fill(client: &Client, days: std::ops::Range<usize>) -> Result<()> {
+/// Pushes about 1 MB of lines per day.
+fn push_days(client: &Client, days: std::ops::Range<usize>) -> Result<()> {
     for day in days.clone() {
-        let answer = client.post("/loki/api/v1/push", "application/json", body(day as u64).as_bytes())?;
-        if answer.status != 204 {
-            bail!("status {} for a push: {}", answer.status, answer.text());
+        let response =
+            client.post("/loki/api/v1/push", "application/json", push_body(day as u64).as_bytes())?;
+        if response.status != 204 {
+            bail!("push failed with status {}: {}", response.status, response.text());
         }
-        if (day + 1) % FLUSHED_DAYS == 0 || day + 1 == days.end {
+        if (day + 1) % DAYS_PER_FLUSH == 0 || day + 1 == days.end {
             client.flush()?;
         }
     }
     Ok(())
 }
 
-/// The lines of one day: twenty streams with an id in each line.
-fn body(day: u64) -> String {
+/// Returns the JSON push body for one day: 20 streams with a trace ID in every line.
+fn push_body(day: u64) -> String {
     let (mut random, mut body) = (Random::new(day, 7), String::from(r#"{"streams":["#));
     for app in 0..APPS {
         let comma = if app > 0 { "," } else { "" };
@@ -98,28 +98,28 @@ fn body(day: u64) -> String {
     body
 }
 
-/// Half of the id of a line.
+/// Returns 64 bits of a line's 128-bit trace ID.
 fn id(day: u64, app: u64, line: u64) -> u64 {
     mix(day << 32 ^ app << 16 ^ line)
 }
 
-/// A request, with its range in days.
-pub(super) struct Question {
+/// A named HTTP request to benchmark.
+pub(super) struct Request {
     pub(super) name: &'static str,
     pub(super) path: &'static str,
     pub(super) parameters: Vec<(&'static str, String)>,
 }
 
-/// Returns the questions about a table of so many days.
-fn questions(days: i64) -> Vec<Question> {
-    let question = |name, path, range: std::ops::Range<i64>, own: &[(&'static str, &str)]| {
+/// Returns the requests for a table that spans `days` days.
+fn requests(days: i64) -> Vec<Request> {
+    let request = |name, path, range: std::ops::Range<i64>, extra: &[(&'static str, &str)]| {
         let time = |day: i64| ((FIRST_DAY + day) * DAY).to_string();
         let mut parameters = vec![("start", time(range.start)), ("end", time(range.end))];
-        parameters.extend(own.iter().map(|(name, value)| (*name, (*value).to_owned())));
-        Question { name, path, parameters }
+        parameters.extend(extra.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        Request { name, path, parameters }
     };
     let (range, log) = ("/loki/api/v1/query_range", [("limit", "1000")]);
-    // The first id of a day in the middle.
+    // Search for the first trace ID of the middle day.
     let day = days as u64 / 2;
     let id = format!(r#"{{cluster="c1"}} |= "{:016x}{:016x}""#, id(day, 0, 0), id(!day, 0, 0));
     let logs = |query| [&[("query", query)][..], &log].concat();
@@ -127,24 +127,24 @@ fn questions(days: i64) -> Vec<Question> {
     let all = 0..days;
     let last = days - 1..days;
     vec![
-        question("one id, all days", range, all.clone(), &logs(&id)),
-        question(
-            "one id that is nowhere, all days",
+        request("one id, all days", range, all.clone(), &logs(&id)),
+        request(
+            "absent id, all days",
             range,
             all.clone(),
             &logs(r#"{cluster="c1"} |= "0123456789abcdef0123456789abcdef""#),
         ),
-        question("newest 1,000 lines of an app, all days", range, all.clone(), &logs(r#"{app="app-7"}"#)),
-        question(
+        request("newest 1,000 lines of an app, all days", range, all.clone(), &logs(r#"{app="app-7"}"#)),
+        request(
             "newest 1,000 lines with a word, all days",
             range,
             all.clone(),
             &logs(r#"{cluster="c1"} |= "backend""#),
         ),
-        question("count by app, last day", range, last.clone(), &[("query", count), ("step", "3600")]),
-        question("label names, all days", "/loki/api/v1/labels", all.clone(), &[]),
-        question("values of app, all days", "/loki/api/v1/label/app/values", all, &[]),
-        question(
+        request("count by app, last day", range, last.clone(), &[("query", count), ("step", "3600")]),
+        request("label names, all days", "/loki/api/v1/labels", all.clone(), &[]),
+        request("values of app, all days", "/loki/api/v1/label/app/values", all, &[]),
+        request(
             "series of an app, last day",
             "/loki/api/v1/series",
             last,
@@ -153,10 +153,10 @@ fn questions(days: i64) -> Vec<Question> {
     ]
 }
 
-/// The cost of a question.
+/// The mean cost of a request.
 pub(super) struct Cost {
     wall: Duration,
-    /// Seconds.
+    /// CPU time in seconds.
     pub(super) cpu: f64,
     requests: f64,
     bytes: f64,
@@ -169,24 +169,23 @@ impl std::fmt::Display for Cost {
     }
 }
 
-/// Asks a question some times and returns the mean cost.
-pub(super) fn ask(client: &Client, pid: u32, question: &Question, times: u32) -> Result<Cost> {
-    let parameters: Vec<_> =
-        question.parameters.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let now = || {
+/// Sends `request` `runs` times and returns its mean cost.
+pub(super) fn measure(client: &Client, pid: u32, request: &Request, runs: u32) -> Result<Cost> {
+    let parameters: Vec<_> = request.parameters.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let sample = || {
         let process = cpu_seconds(pid).zip(read_bytes(pid));
-        let (cpu, bytes) = process.context("the system does not tell what the server has used")?;
+        let (cpu, bytes) = process.context("failed to read the server's resource usage")?;
         Ok::<_, anyhow::Error>((cpu, client.metric("loki_objstore_bucket_operations_total")?, bytes as f64))
     };
-    let (before, began) = (now()?, Instant::now());
-    for _ in 0..times {
-        client.get(question.path, &parameters)?.json().with_context(|| question.name)?;
+    let (before, started) = (sample()?, Instant::now());
+    for _ in 0..runs {
+        client.get(request.path, &parameters)?.json().with_context(|| request.name)?;
     }
-    let (wall, after, times) = (began.elapsed(), now()?, f64::from(times));
+    let (wall, after, runs) = (started.elapsed(), sample()?, f64::from(runs));
     Ok(Cost {
-        wall: wall.div_f64(times),
-        cpu: (after.0 - before.0) / times,
-        requests: (after.1 - before.1) / times,
-        bytes: (after.2 - before.2) / times,
+        wall: wall.div_f64(runs),
+        cpu: (after.0 - before.0) / runs,
+        requests: (after.1 - before.1) / runs,
+        bytes: (after.2 - before.2) / runs,
     })
 }

@@ -1,4 +1,4 @@
-//! Measures ingest and queries of the whole program, with `bench.py` from the benchmark folder.
+//! End-to-end ingestion and query benchmarks, driven by `bench/bench.py`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,85 +11,86 @@ use skald_harness::{python, workspace};
 /// Options of `bench --product`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Bytes of the generated lines: 200M, 1G, …
+    /// Size of the generated corpus, such as 200M or 1G.
     #[arg(long, default_value = "1G")]
     size: String,
-    /// Directory for the generated lines and the data; by default one in the system's temporary directory.
+    /// Directory for the corpus and the server's data. Defaults to one in the system's temporary directory.
     #[arg(long)]
     cache: Option<PathBuf>,
-    /// File for the results as JSON.
+    /// Write the results to this JSON file.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// One ingest run, three warm runs, one cold run.
+    /// Run ingestion once, and each query three times warm and once cold.
     #[arg(long)]
     quick: bool,
-    /// Also measure pushes in JSON.
+    /// Also measure JSON pushes.
     #[arg(long)]
     json: bool,
-    /// Only queries whose id begins with this regular expression.
+    /// Run only queries whose ID starts with a match of this regular expression.
     #[arg(long)]
     only: Option<String>,
-    /// Keep the data of the last run instead of pushing again.
+    /// Reuse the data of the last run instead of pushing again.
     #[arg(long)]
     skip_ingest: bool,
-    /// Ingest only.
+    /// Measure ingestion only.
     #[arg(long)]
     skip_queries: bool,
-    /// Detect no levels, add no service name and divide no streams, as the other servers in the comparison.
+    /// Disable level detection, service name discovery and stream sharding, to match the other servers in the
+    /// comparison.
     #[arg(long)]
     plain: bool,
-    /// Compare a cluster with one process, instead of running all queries of bench.py.
+    /// Compare a cluster with a single process instead of running the queries of bench.py.
     #[arg(long)]
     pub(super) cluster: bool,
-    /// Show how the cost of questions grows with the number of blocks, at each of these numbers.
+    /// Measure how query cost scales, at each of these block counts.
     #[arg(long, value_name = "BLOCKS", value_delimiter = ',', num_args = 0.., default_missing_value = "100,1000")]
     pub(super) growth: Vec<usize>,
-    /// Show what so many rules cost that are evaluated each minute.
+    /// Measure the cost of evaluating this many rules every minute.
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "1000")]
     pub(super) rules: Option<usize>,
-    /// Show what questions about fields cost, over lines in JSON with many fields.
+    /// Measure queries on JSON lines with many fields.
     #[arg(long)]
     pub(super) fields: bool,
-    /// A binary to use instead of building one.
+    /// Use this binary instead of building one.
     #[arg(long)]
     pub(super) binary: Option<PathBuf>,
 }
 
-/// Returns the folder of bench.py, and the one for generated files.
-pub(super) fn folders(options: &Options) -> Result<(PathBuf, PathBuf)> {
-    Ok((workspace::root().join("bench"), cache(options)?))
+/// Returns the directory of `bench.py` and the directory for generated files.
+pub(super) fn directories(options: &Options) -> Result<(PathBuf, PathBuf)> {
+    Ok((workspace::root().join("bench"), cache_dir(options)?))
 }
 
-/// Returns the folder for generated files.
-pub(super) fn cache(options: &Options) -> Result<PathBuf> {
+/// Returns the directory for generated files, creating it if necessary.
+pub(super) fn cache_dir(options: &Options) -> Result<PathBuf> {
     let cache = options.cache.clone().unwrap_or_else(|| std::env::temp_dir().join("skald-bench"));
     let cache = workspace::absolute(&cache)?;
     std::fs::create_dir_all(&cache).with_context(|| format!("failed to create {}", cache.display()))?;
     Ok(cache)
 }
 
-/// Returns the folder of the generated lines, and makes them first if they are not there.
-pub(super) fn corpus(options: &Options, folder: &Path, cache: &Path, lbench: &Path) -> Result<PathBuf> {
+/// Returns the corpus directory, generating the corpus if necessary.
+pub(super) fn corpus(options: &Options, bench_dir: &Path, cache: &Path, lbench: &Path) -> Result<PathBuf> {
     let corpus = cache.join(format!("corpus-{}", options.size.to_lowercase()));
     if !corpus.join("meta.json").exists() {
-        let mut command = bench(folder, lbench, "gen");
+        let mut command = bench_command(bench_dir, lbench, "gen");
         command.arg("--corpus").arg(&corpus).args(["--size", &options.size, "--seed", "1"]);
         workspace::run(&mut command)?;
     }
     Ok(corpus)
 }
 
-/// Returns what is known of the generated lines, such as their times.
+/// Reads the corpus metadata, such as its time range.
 pub(super) fn meta(corpus: &Path) -> Result<Value> {
-    let meta = std::fs::read(corpus.join("meta.json")).context("the corpus has no meta.json")?;
-    serde_json::from_slice(&meta).context("meta.json is not JSON")
+    let meta = std::fs::read(corpus.join("meta.json")).context("failed to read the corpus's meta.json")?;
+    serde_json::from_slice(&meta).context("failed to parse meta.json")
 }
 
-/// Pushes the generated lines over four connections, and returns the report of lbench.
+/// Pushes the corpus over four connections and returns lbench's report.
 pub(super) fn replay(client: &Client, lbench: &Path, corpus: &Path) -> Result<Value> {
     let mut command = Command::new(lbench);
     command.arg("replay").arg("--file").arg(corpus.join("corpus.pb"));
-    command.args(["--url", &format!("{}/loki/api/v1/push", client.base()), "--conns", "4"]);
+    command.args(["--url", &format!("{}/loki/api/v1/push", client.base_url()), "--conns", "4"]);
     let output = command.output().context("failed to start lbench")?;
     let report: Value = serde_json::from_slice(&output.stdout).context("lbench did not print a report")?;
     match report["errors"].as_f64() {
@@ -100,31 +101,31 @@ pub(super) fn replay(client: &Client, lbench: &Path, corpus: &Path) -> Result<Va
 
 /// Runs bench.py, which prints its results as tables.
 pub(crate) fn run(options: &Options) -> Result<bool> {
-    let (folder, cache) = folders(options)?;
-    let lbench = lbench(&folder, &cache)?;
-    let corpus = corpus(options, &folder, &cache, &lbench)?;
+    let (bench_dir, cache) = directories(options)?;
+    let lbench = lbench(&bench_dir, &cache)?;
+    let corpus = corpus(options, &bench_dir, &cache, &lbench)?;
     let binary = workspace::release_binary(options.binary.as_deref())?;
     let config = cache.join("skald.yaml");
     let text = format!("auth_enabled: false\nserver:\n  log_level: warn\n{}", limits(options));
     std::fs::write(&config, text).context("failed to write the configuration")?;
 
-    let mut command = bench(&folder, &lbench, "run");
+    let mut command = bench_command(&bench_dir, &lbench, "run");
     command.arg("--corpus").arg(&corpus).arg("--work").arg(cache.join("work"));
-    command.args(["--new", "skald", "--new-cmd", &server(&binary, &config)?]);
+    command.args(["--new", "skald", "--new-cmd", &server_command(&binary, &config)?]);
     if options.size.eq_ignore_ascii_case("1G") {
         // Loki's and VictoriaLogs' figures are those of this corpus.
-        command.arg("--baseline").arg(folder.join("baseline-1g.json"));
+        command.arg("--baseline").arg(bench_dir.join("baseline-1g.json"));
     }
     command.arg("--out").arg(options.out.clone().unwrap_or_else(|| cache.join("results.json")));
     if options.quick {
         command.args(["--ingest-runs", "1", "--runs", "3", "--cold-runs", "1"]);
     }
-    for (asked, flag) in [
+    for (enabled, flag) in [
         (options.json, "--json-ingest"),
         (options.skip_ingest, "--skip-ingest"),
         (options.skip_queries, "--skip-queries"),
     ] {
-        command.args(asked.then_some(flag));
+        command.args(enabled.then_some(flag));
     }
     if let Some(only) = &options.only {
         command.args(["--only", only]);
@@ -133,46 +134,46 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     Ok(true)
 }
 
-/// Returns the command that starts the server; bench.py fills in port and data directory.
-fn server(binary: &Path, config: &Path) -> Result<String> {
-    let text = |path: &Path| {
-        let text = path.to_str().context("a path is not UTF-8")?;
-        // bench.py splits the command as a shell does.
+/// Returns the server's command line. `bench.py` substitutes the port and the data directory.
+fn server_command(binary: &Path, config: &Path) -> Result<String> {
+    let quote = |path: &Path| {
+        let text = path.to_str().context("path is not valid UTF-8")?;
+        // `bench.py` splits the command with shell quoting rules.
         Ok::<_, anyhow::Error>(format!("'{}'", text.replace('\'', "'\\''")))
     };
     Ok(format!(
         "{} serve --listen 127.0.0.1:{{port}} --data {{data}} --config.file {}",
-        text(binary)?,
-        text(config)?
+        quote(binary)?,
+        quote(config)?
     ))
 }
 
-fn bench(folder: &Path, lbench: &Path, subcommand: &str) -> Command {
+fn bench_command(bench_dir: &Path, lbench: &Path, subcommand: &str) -> Command {
     let mut command = python::command();
-    command.arg(folder.join("bench.py")).arg(subcommand).arg("--lbench").arg(lbench);
+    command.arg(bench_dir.join("bench.py")).arg(subcommand).arg("--lbench").arg(lbench);
     command
 }
 
-/// Returns the program that generates lines: the one that `LBENCH` names, or one that is built here.
-pub(super) fn lbench(folder: &Path, cache: &Path) -> Result<PathBuf> {
+/// Returns the path of the load generator: `$LBENCH` if set, otherwise a fresh build.
+pub(super) fn lbench(bench_dir: &Path, cache: &Path) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("LBENCH") {
         return Ok(path.into());
     }
     let target = cache.join("lbench-target");
     let mut command = workspace::cargo();
-    command.args(["build", "--release", "--manifest-path"]).arg(folder.join("lbench/Cargo.toml"));
+    command.args(["build", "--release", "--manifest-path"]).arg(bench_dir.join("lbench/Cargo.toml"));
     command.arg("--target-dir").arg(&target);
     workspace::run(&mut command)?;
     Ok(target.join("release/lbench"))
 }
 
-/// Returns the section of limits: those of a fresh install, but nothing that the generated lines need is refused.
+/// Returns the `limits_config` section: the defaults, raised so that the corpus is not rejected.
 pub(super) fn limits(options: &Options) -> String {
-    format!("{RAISED}{}", if options.plain { PLAIN } else { "" })
+    format!("{RAISED_LIMITS}{}", if options.plain { PLAIN_LIMITS } else { "" })
 }
 
-/// Limits that would refuse a day of lines in a minute, or the queries over it.
-const RAISED: &str = "\
+/// Raises the limits that would reject a day of logs pushed in a minute, or the queries over them.
+const RAISED_LIMITS: &str = "\
 limits_config:
   reject_old_samples: false
   ingestion_rate_mb: 10000
@@ -187,8 +188,8 @@ limits_config:
   query_timeout: 10m
 ";
 
-/// Limits that `--plain` adds, so that nothing is done with the lines but storing them.
-const PLAIN: &str = "  \
+/// Settings that `--plain` adds, so that lines are stored without further processing.
+const PLAIN_LIMITS: &str = "  \
   discover_log_levels: false
   discover_service_name: []
   shard_streams: {enabled: false}

@@ -1,6 +1,6 @@
-//! Measures what rules cost that are evaluated each minute over the generated lines.
+//! Measures the cost of rules that are evaluated every minute over the corpus.
 //!
-//! These are the lines of one day in the past. The rules look back by the time since then, as if that day went on.
+//! The corpus covers one day in the past. The rules use an `offset` into that day, which simulates live data.
 
 use std::fmt::Write as _;
 use std::thread::sleep;
@@ -14,11 +14,11 @@ use skald_harness::{clock, workspace};
 use super::product::{self, Options};
 
 const MINUTE: i64 = 60_000_000_000;
-/// The time for which rules are measured.
+/// Duration of the measurement.
 const MINUTES: u32 = 3;
-const GROUP_RULES: usize = 50;
+const RULES_PER_GROUP: usize = 50;
 
-/// The queries of rules, with the places for an app, a range and the time by which they look back.
+/// Rule query templates, with placeholders for the app, range and offset.
 const QUERIES: [&str; 6] = [
     r#"sum(count_over_time({app="APP"} |= "error" [RANGE] offset OFFSET)) > 10"#,
     r#"sum(count_over_time({app="APP"} |~ "timeout|refused" [RANGE] offset OFFSET)) > 0"#,
@@ -30,13 +30,13 @@ const QUERIES: [&str; 6] = [
 const RANGES: [&str; 6] = ["5m", "10m", "1m", "15m", "30m", "1h"];
 const CACHES: [&str; 3] = ["results", "page", "block"];
 
-/// Measures so many rules.
+/// Measures the evaluation of `rules` rules.
 pub(super) fn run(options: &Options, rules: usize) -> Result<bool> {
-    let (folder, cache) = product::folders(options)?;
-    let lbench = product::lbench(&folder, &cache)?;
-    let corpus = product::corpus(options, &folder, &cache, &lbench)?;
+    let (bench_dir, cache) = product::directories(options)?;
+    let lbench = product::lbench(&bench_dir, &cache)?;
+    let corpus = product::corpus(options, &bench_dir, &cache, &lbench)?;
     let binary = workspace::release_binary(options.binary.as_deref())?;
-    let directory = tempfile::tempdir_in(&cache).context("no temporary directory")?;
+    let directory = tempfile::tempdir_in(&cache).context("failed to create a temporary directory")?;
     let config = format!("auth_enabled: false\nserver: {{log_level: warn}}\n{}", product::limits(options));
     let setup = Setup::new(&binary, directory.path(), &config)?;
     let server = setup.start()?;
@@ -51,59 +51,59 @@ pub(super) fn run(options: &Options, rules: usize) -> Result<bool> {
     let range = range.each_ref().map(|(name, time)| (*name, time.as_str()));
     let apps = client.get("/loki/api/v1/label/app/values", &range)?.json()?;
     let apps: Vec<_> = apps["data"].as_array().into_iter().flatten().filter_map(|app| app.as_str()).collect();
-    ensure!(!apps.is_empty(), "the lines have no label app");
-    let minutes_back = (clock::now() - (start + end) / 2) / MINUTE;
-    let rule = |number: usize| {
-        let (app, number) = (apps[number % apps.len()], number / apps.len());
-        let range = RANGES[number / QUERIES.len() % RANGES.len()];
-        let query = QUERIES[number % QUERIES.len()].replace("APP", app).replace("RANGE", range);
-        query.replace("OFFSET", &format!("{minutes_back}m"))
+    ensure!(!apps.is_empty(), "corpus has no app label");
+    let offset_minutes = (clock::now() - (start + end) / 2) / MINUTE;
+    let rule = |index: usize| {
+        let (app, index) = (apps[index % apps.len()], index / apps.len());
+        let range = RANGES[index / QUERIES.len() % RANGES.len()];
+        let query = QUERIES[index % QUERIES.len()].replace("APP", app).replace("RANGE", range);
+        query.replace("OFFSET", &format!("{offset_minutes}m"))
     };
     let mut groups = 0;
-    for first in (0..rules).step_by(GROUP_RULES) {
+    for first in (0..rules).step_by(RULES_PER_GROUP) {
         let mut group = format!("name: g{first}\ninterval: 1m\nrules:\n");
-        for number in first..rules.min(first + GROUP_RULES) {
-            let _ = writeln!(group, "- {{alert: R{number}, expr: '{}'}}", rule(number));
+        for index in first..rules.min(first + RULES_PER_GROUP) {
+            let _ = writeln!(group, "- {{alert: R{index}, expr: '{}'}}", rule(index));
         }
-        let answer = client.post("/loki/api/v1/rules/bench", "application/yaml", group.as_bytes())?;
-        ensure!(answer.status == 202, "a group was refused: {}", answer.text());
+        let response = client.post("/loki/api/v1/rules/bench", "application/yaml", group.as_bytes())?;
+        ensure!(response.status == 202, "rule group was rejected: {}", response.text());
         groups += 1;
     }
 
     while client.metric("loki_prometheus_rule_group_iterations_total")? < f64::from(groups) {
         sleep(Duration::from_millis(100));
     }
-    let before = Figures::read(&client, server.id())?;
+    let before = Counters::read(&client, server.id())?;
     sleep(Duration::from_secs(60) * MINUTES);
-    let after = Figures::read(&client, server.id())?;
+    let after = Counters::read(&client, server.id())?;
     after.print_since(&before, rules);
     server.stop()?;
     Ok(true)
 }
 
-/// The work of a server until now.
-struct Figures {
+/// A snapshot of the server's cumulative counters.
+struct Counters {
     cpu_seconds: f64,
     evaluations: f64,
     failures: f64,
-    /// For each cache, how often something was looked for, and how often it was there.
+    /// Lookups and hits per cache.
     caches: [(f64, f64); CACHES.len()],
 }
 
-impl Figures {
-    fn read(client: &Client, process: u32) -> Result<Self> {
+impl Counters {
+    fn read(client: &Client, pid: u32) -> Result<Self> {
         let text = client.get("/metrics", &[])?.body;
         let text = String::from_utf8_lossy(&text);
-        let of_cache = |metric: &str, cache: &str| {
+        let cache_metric = |metric: &str, cache: &str| {
             let series = format!("{metric}{{name=\"{cache}\"}} ");
             text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).unwrap_or(0.0)
         };
         Ok(Self {
-            cpu_seconds: cpu_seconds(process).context("the server has ended")?,
+            cpu_seconds: cpu_seconds(pid).context("server has exited")?,
             evaluations: client.metric("loki_prometheus_rule_evaluations_total")?,
             failures: client.metric("loki_prometheus_rule_evaluation_failures_total")?,
             caches: CACHES.map(|cache| {
-                (of_cache("loki_cache_fetched_keys", cache), of_cache("loki_cache_hits", cache))
+                (cache_metric("loki_cache_fetched_keys", cache), cache_metric("loki_cache_hits", cache))
             }),
         })
     }
@@ -112,14 +112,14 @@ impl Figures {
         let cpu = self.cpu_seconds - before.cpu_seconds;
         let evaluations = self.evaluations - before.evaluations;
         println!(
-            "{rules} rules each minute: {:.1} % of a core, {:.2} CPU-ms for each of {evaluations} evaluations, {} failed",
+            "{rules} rules per minute: {:.1} % of a core, {:.2} CPU-ms per evaluation, {evaluations} evaluations, {} failed",
             cpu / f64::from(MINUTES) / 60.0 * 100.0,
             cpu / evaluations * 1e3,
             self.failures - before.failures,
         );
         for (name, (now, then)) in CACHES.iter().zip(self.caches.iter().zip(&before.caches)) {
-            let (asked, found) = (now.0 - then.0, now.1 - then.1);
-            println!("  cache {name}: {found} of {asked} ({:.0} %)", found / asked.max(1.0) * 100.0);
+            let (lookups, hits) = (now.0 - then.0, now.1 - then.1);
+            println!("  cache {name}: {hits} of {lookups} ({:.0} %)", hits / lookups.max(1.0) * 100.0);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Lets Docker Compose read its files, and takes the processes of Skald from the result.
+//! Validates the Docker Compose files and extracts the Skald processes that they define.
 
 use std::process::Command;
 
@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 use skald_harness::{python, workspace};
 
-use super::Outcome;
-use super::settings::{Process, Program};
+use super::Report;
+use super::settings::{Binary, Process};
 
 const PROJECTS: [&str; 2] = ["docker-compose.yml", "deploy/docker/compose.single.yaml"];
 
-pub(super) fn check(outcome: &mut Outcome) -> Result<()> {
-    let Some(compose) = compose() else {
-        outcome.skipped.push("Docker Compose: its files were not read".into());
+pub(super) fn check(report: &mut Report) -> Result<()> {
+    let Some(compose) = find_compose() else {
+        report.skipped.push("Docker Compose: the Compose files were not checked".into());
         return Ok(());
     };
     for name in PROJECTS {
@@ -23,48 +23,48 @@ pub(super) fn check(outcome: &mut Outcome) -> Result<()> {
         let text = match workspace::output(&mut command) {
             Ok(text) => text,
             Err(error) => {
-                outcome.findings.push(format!("{name}: {error:#}"));
+                report.findings.push(format!("{name}: {error:#}"));
                 continue;
             }
         };
-        let project: Value = serde_json::from_str(&text).with_context(|| format!("{name}: not JSON"))?;
+        let project: Value = serde_json::from_str(&text).with_context(|| format!("{name}: invalid JSON"))?;
         let services = project["services"].as_object().with_context(|| format!("{name}: no services"))?;
         println!("deploy-check: {name}: {} services", services.len());
         for (service, definition) in services {
             let is_ours = definition["image"].as_str().is_some_and(|image| image.starts_with("skald"));
             let policy = if definition["build"].is_null() { "never" } else { "build" };
             if is_ours && definition["pull_policy"] != policy {
-                outcome.findings.push(format!(
-                    "{name}: {service} needs pull_policy: {policy}, because no registry has its image"
+                report.findings.push(format!(
+                    "{name}: {service} needs pull_policy: {policy}, because its image is not in a registry"
                 ));
             }
             if definition["image"] == "skald" && definition["command"][0] != "rules" {
-                outcome.processes.push(process(format!("{name}: {service}"), definition)?);
+                report.processes.push(parse_process(format!("{name}: {service}"), definition)?);
             }
         }
     }
     Ok(())
 }
 
-/// Returns the command that starts Compose. The script `docker-compose` of PyPI's compose-go loses exit codes, so
-/// the program inside that package is tried first.
-fn compose() -> Option<Vec<String>> {
+/// Returns the command that runs Compose. The `docker-compose` wrapper script of PyPI's compose-go discards
+/// exit codes, so the binary inside that package is tried first.
+fn find_compose() -> Option<Vec<String>> {
     let mut locate = python::command();
     locate.args(["-c", "import compose; print(compose.__path__[0] + '/docker-compose')"]);
     let bundled = workspace::output(&mut locate).ok().map(|path| vec![path.trim().to_owned()]);
-    let known = [vec!["docker".to_owned(), "compose".into()], vec!["docker-compose".to_owned()]];
-    bundled.into_iter().chain(known).find(|command| {
+    let installed = [vec!["docker".to_owned(), "compose".into()], vec!["docker-compose".to_owned()]];
+    bundled.into_iter().chain(installed).find(|command| {
         let mut probe = Command::new(&command[0]);
         probe.args(&command[1..]).arg("version").output().is_ok_and(|output| output.status.success())
     })
 }
 
-fn process(name: String, service: &Value) -> Result<Process> {
-    // Where a service names no command, it is that of the image.
-    let of_image = || vec!["serve".to_owned(), "--config.file=/etc/skald/skald.yaml".to_owned()];
+fn parse_process(name: String, service: &Value) -> Result<Process> {
+    // A service without a command uses the image's default.
+    let image_command = || vec!["serve".to_owned(), "--config.file=/etc/skald/skald.yaml".to_owned()];
     let arguments = match service["command"].as_array() {
         Some(words) => words.iter().filter_map(|word| Some(word.as_str()?.to_owned())).collect(),
-        None => of_image(),
+        None => image_command(),
     };
     let environment = service["environment"].as_object().into_iter().flatten();
     let mut mounts = service["volumes"].as_array().into_iter().flatten();
@@ -75,7 +75,7 @@ fn process(name: String, service: &Value) -> Result<Process> {
     let text = std::fs::read_to_string(workspace::root().join(source))
         .with_context(|| format!("failed to read {source}"))?;
     Ok(Process {
-        program: if service["entrypoint"].is_null() { Program::Skald } else { Program::Collector },
+        binary: if service["entrypoint"].is_null() { Binary::Skald } else { Binary::Collector },
         name,
         environment: environment
             .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))

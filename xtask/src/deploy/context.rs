@@ -1,7 +1,8 @@
-//! Proves without Docker that the build stage of the Dockerfile gets every file that it needs.
+//! Checks, without Docker, that the Dockerfile's build stage receives every file it needs.
 //!
-//! Cargo writes the source files of a binary beside it, embedded ones included. Each must pass the ignore file and be copied
-//! into the stage, and Cargo must be able to load the workspace from such files alone.
+//! Cargo writes a dep-info (`.d`) file next to each binary that lists its sources, including embedded files.
+//! Each source must pass the ignore file and be copied into the stage. Cargo must also be able to load the
+//! workspace from the copied files alone.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +12,8 @@ use skald_harness::workspace;
 
 const DOCKERFILE: &str = "deploy/docker/Dockerfile";
 
-/// Returns what is missing. `binary` is a build of the server from this checkout, with the collector beside it.
+/// Returns a finding for each missing file. `binary` is the server built from this checkout, with the
+/// collector in the same directory.
 pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     let read = |path: PathBuf| {
         std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
@@ -25,8 +27,8 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     list.current_dir(workspace::root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
     for file in workspace::output(&mut list)?.lines().map(Path::new).filter(|file| is_in_stage(file)) {
         let (from, to) = (workspace::root().join(file), stage.path().join(file));
-        if let Some(folder) = to.parent().filter(|_| from.exists()) {
-            std::fs::create_dir_all(folder)?;
+        if let Some(dir) = to.parent().filter(|_| from.exists()) {
+            std::fs::create_dir_all(dir)?;
             std::fs::copy(from, to)?;
         }
     }
@@ -37,19 +39,21 @@ pub(super) fn check(binary: &Path) -> Result<Vec<String>> {
     if let Err(error) = workspace::output(&mut metadata) {
         findings.push(format!("{DOCKERFILE}: Cargo cannot load the workspace of the build stage: {error:#}"));
     }
-    for program in ["skald", "skald-collector"] {
-        let sources = sources(&read(binary.with_file_name(format!("{program}.d")))?);
-        let ours: Vec<_> =
+    for name in ["skald", "skald-collector"] {
+        let sources = parse_dep_info(&read(binary.with_file_name(format!("{name}.d")))?);
+        let workspace_sources: Vec<_> =
             sources.iter().filter_map(|file| file.strip_prefix(workspace::root()).ok()).collect();
-        ensure!(!ours.is_empty(), "{program} was not built from this checkout");
-        let missing = ours.into_iter().filter(|file| !stage.path().join(file).exists());
-        findings
-            .extend(missing.map(|file| format!("{DOCKERFILE}: the build stage lacks {}", file.display())));
+        ensure!(!workspace_sources.is_empty(), "{name} was not built from this checkout");
+        let missing = workspace_sources.into_iter().filter(|file| !stage.path().join(file).exists());
+        findings.extend(
+            missing.map(|file| format!("{DOCKERFILE}: the build stage is missing {}", file.display())),
+        );
     }
     Ok(findings)
 }
 
-/// The ignore file excludes everything and then names paths without patterns.
+/// Returns a predicate for the files that reach the build stage. Assumes that the ignore file excludes
+/// everything and then re-includes literal paths.
 fn build_stage_filter<'a>(dockerfile: &'a str, ignore_file: &'a str) -> impl Fn(&Path) -> bool + 'a {
     let stage = dockerfile.lines().skip_while(|line| !line.ends_with(" AS build")).skip(1);
     let copies =
@@ -59,8 +63,8 @@ fn build_stage_filter<'a>(dockerfile: &'a str, ignore_file: &'a str) -> impl Fn(
     move |file| [&copied, &included].iter().all(|paths| paths.iter().any(|path| file.starts_with(path)))
 }
 
-/// Returns the prerequisites in a dependency file of Cargo's, which has the syntax of Make.
-fn sources(rule: &str) -> Vec<PathBuf> {
+/// Returns the prerequisites in a Cargo dep-info file, which uses Makefile syntax.
+fn parse_dep_info(rule: &str) -> Vec<PathBuf> {
     let rule = rule.replace("\\ ", "\0");
     rule.split_whitespace().skip(1).map(|path| path.replace('\0', " ").into()).collect()
 }
@@ -70,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_must_be_both_in_the_context_and_copied() {
+    fn stage_contains_only_included_and_copied_files() {
         let filter = build_stage_filter(
             "FROM a AS build\nCOPY crates ui ./\nFROM b\nCOPY docs .\n",
             "*\n!crates\n!docs\n",

@@ -1,4 +1,4 @@
-//! Checks rendered manifests against the schemas of Kubernetes and our own rules.
+//! Validates rendered manifests against the Kubernetes schemas and the project's own rules.
 
 use std::path::PathBuf;
 
@@ -7,59 +7,61 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use skald_harness::python;
 
-use super::Outcome;
+use super::Report;
 use super::references::{Manifests, Workload};
-use super::settings::{Process, Program};
+use super::settings::{Binary, Process};
 
-/// The oldest version of Kubernetes that the manifests support. They are also checked against the newest version
-/// that `kubernetes-validate` knows.
+/// The oldest Kubernetes version that the manifests support. They are also validated against the newest
+/// version bundled with `kubernetes-validate`.
 pub(super) const OLDEST_VERSION: &str = "1.30";
-/// The group of kinds that the Prometheus Operator defines.
-const CUSTOM_KINDS: &str = "apiVersion: monitoring.coreos.com/";
+/// Identifies the Prometheus Operator's custom resources, for which there is no schema.
+const PROMETHEUS_OPERATOR_API: &str = "apiVersion: monitoring.coreos.com/";
 
-/// Checks manifests against our own rules and queues them for `schemas`. Returns the processes that they start.
+/// Checks manifests against the project's rules and queues them for schema validation. Returns the processes
+/// that they define.
 pub(super) fn check_rendered(
-    outcome: &mut Outcome,
-    schemas: &mut Schemas,
+    report: &mut Report,
+    schemas: &mut SchemaValidator,
     name: &str,
     text: &str,
 ) -> Result<Vec<Process>> {
     schemas.add(name, text)?;
     let manifests = Manifests::new(parse(text).with_context(|| name.to_owned())?);
     println!("deploy-check: {name}: {} objects", manifests.len());
-    outcome.findings.extend(manifests.findings().into_iter().map(|finding| format!("{name}: {finding}")));
+    report.findings.extend(manifests.findings().into_iter().map(|finding| format!("{name}: {finding}")));
     Ok(processes(name, &manifests))
 }
 
-/// Manifests to compare with the schemas of Kubernetes, in one run of the slow tool that has them.
-pub(super) struct Schemas {
+/// Collects manifests and validates them in one batch, because `kubernetes-validate` is slow to start.
+pub(super) struct SchemaValidator {
     directory: tempfile::TempDir,
     files: Vec<PathBuf>,
     has_tool: bool,
 }
 
-impl Schemas {
-    pub(super) fn new(outcome: &mut Outcome) -> Result<Self> {
-        let has_tool = python::missing(&["kubernetes_validate"]).is_none();
+impl SchemaValidator {
+    pub(super) fn new(report: &mut Report) -> Result<Self> {
+        let has_tool = python::import_error(&["kubernetes_validate"]).is_none();
         if !has_tool {
-            outcome.skipped.push(
-                "Python package kubernetes-validate: the manifests were not compared with schemas".into(),
+            report.skipped.push(
+                "Python package kubernetes-validate: the manifests were not validated against schemas".into(),
             );
         }
         Ok(Self { directory: tempfile::tempdir()?, files: Vec::new(), has_tool })
     }
 
-    /// Adds the objects of the kinds that Kubernetes itself has.
+    /// Queues the objects in `text`, except for custom resources.
     fn add(&mut self, name: &str, text: &str) -> Result<()> {
         let file = self.directory.path().join(format!("{}.yaml", name.replace('/', "-")));
-        let own: Vec<&str> = text.split("\n---").filter(|object| !object.contains(CUSTOM_KINDS)).collect();
-        std::fs::write(&file, own.join("\n---"))
+        let built_in: Vec<&str> =
+            text.split("\n---").filter(|object| !object.contains(PROMETHEUS_OPERATOR_API)).collect();
+        std::fs::write(&file, built_in.join("\n---"))
             .with_context(|| format!("failed to write {}", file.display()))?;
         self.files.push(file);
         Ok(())
     }
 
-    /// Returns what does not fit the oldest and the newest schemas.
+    /// Returns the violations of the oldest and the newest schemas.
     pub(super) fn check(self) -> Result<Vec<String>> {
         let mut findings = Vec::new();
         for version in [&["-k", OLDEST_VERSION][..], &[]].into_iter().filter(|_| self.has_tool) {
@@ -72,18 +74,18 @@ impl Schemas {
             let text = [output.stdout, output.stderr].concat();
             let text = String::from_utf8_lossy(&text);
             if !output.status.success() || !text.trim().is_empty() {
-                findings.push(format!("manifests do not fit the schemas: {}", text.trim()));
+                findings.push(format!("schema validation failed: {}", text.trim()));
             }
         }
         Ok(findings)
     }
 }
 
-/// Returns the objects of a YAML stream.
+/// Parses the objects of a multi-document YAML stream.
 pub(super) fn parse(text: &str) -> Result<Vec<Value>> {
     let documents = serde_yaml_ng::Deserializer::from_str(text);
     let objects =
-        documents.map(|document| Value::deserialize(document).context("a rendered manifest is not YAML"));
+        documents.map(|document| Value::deserialize(document).context("failed to parse rendered manifest"));
     objects.filter(|object| !matches!(object, Ok(Value::Null))).collect()
 }
 
@@ -92,13 +94,13 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
     let mut found = Vec::new();
     for workload in manifests.workloads() {
         for container in workload.containers() {
-            let program = match container["name"].as_str() {
-                Some("skald") => Program::Skald,
-                Some("promtail") => Program::Collector,
+            let binary = match container["name"].as_str() {
+                Some("skald") => Binary::Skald,
+                Some("promtail") => Binary::Collector,
                 _ => continue,
             };
             let environment = container["env"].as_array().into_iter().flatten().filter_map(|variable| {
-                // What Kubernetes fills in is an address or a name.
+                // Substitute placeholders for values from the Downward API.
                 let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
                     Some("status.podIP") => "192.0.2.1",
                     Some(_) => "pod-0",
@@ -109,19 +111,20 @@ fn processes(source: &str, manifests: &Manifests) -> Vec<Process> {
             });
             let arguments = container["args"].as_array().into_iter().flatten();
             found.push(Process {
-                program,
+                binary,
                 name: format!("{source}: {}", workload.name()),
                 environment: environment.collect(),
                 arguments: arguments.filter_map(|argument| Some(argument.as_str()?.to_owned())).collect(),
-                files: mounted(manifests, workload, container),
+                files: mounted_files(manifests, workload, container),
             });
         }
     }
     found
 }
 
-/// Returns path and content of each file that a container gets from a ConfigMap or a Secret of the manifests.
-fn mounted(manifests: &Manifests, workload: Workload<'_>, container: &Value) -> Vec<(String, String)> {
+/// Returns the path and content of each file that a container mounts from a ConfigMap or Secret in
+/// `manifests`.
+fn mounted_files(manifests: &Manifests, workload: Workload<'_>, container: &Value) -> Vec<(String, String)> {
     let mut files = Vec::new();
     for mount in container["volumeMounts"].as_array().into_iter().flatten() {
         let volume =
@@ -131,7 +134,7 @@ fn mounted(manifests: &Manifests, workload: Workload<'_>, container: &Value) -> 
             ("Secret", &volume["secret"]["secretName"], "stringData"),
         ];
         for (kind, name, field) in sources {
-            let object = manifests.of_kind(kind).find(|object| object["metadata"]["name"] == *name);
+            let object = manifests.by_kind(kind).find(|object| object["metadata"]["name"] == *name);
             let data = object.and_then(|object| object[field].as_object()).into_iter().flatten();
             files.extend(data.filter_map(|(key, text)| {
                 Some((format!("{}/{key}", mount["mountPath"].as_str()?), text.as_str()?.to_owned()))

@@ -1,5 +1,5 @@
-//! Checks that schemas cannot make: names and labels in manifests point to something, and every pod has probes,
-//! limits, and no rights that it does not need.
+//! Manifest checks that schemas cannot express: names and label selectors resolve, and every pod has probes,
+//! resource limits and minimal privileges.
 
 use serde_json::{Map, Value};
 
@@ -15,80 +15,77 @@ pub(super) struct Workload<'a> {
 }
 
 impl Manifests {
-    /// Takes the rendered documents.
     pub(super) fn new(objects: Vec<Value>) -> Self {
         Self { objects }
     }
 
-    /// Returns the number of objects.
     pub(super) fn len(&self) -> usize {
         self.objects.len()
     }
 
-    /// Returns the objects of a kind.
-    pub(super) fn of_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+    pub(super) fn by_kind<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {
         self.objects.iter().filter(move |object| object["kind"] == kind)
     }
 
-    /// Returns the objects that have pods.
+    /// Returns the objects that manage pods.
     pub(super) fn workloads(&self) -> impl Iterator<Item = Workload<'_>> {
-        let all = ["Deployment", "StatefulSet", "DaemonSet"].into_iter().flat_map(|kind| self.of_kind(kind));
+        let all = ["Deployment", "StatefulSet", "DaemonSet"].into_iter().flat_map(|kind| self.by_kind(kind));
         all.map(|object| Workload { object })
     }
 
-    /// Returns everything that is wrong.
+    /// Runs all checks and returns the problems found.
     pub(super) fn findings(&self) -> Vec<String> {
         let mut findings = Vec::new();
         for workload in self.workloads() {
-            findings.extend(self.workload(workload));
+            findings.extend(self.check_workload(workload));
         }
-        for service in self.of_kind("Service") {
-            findings.extend(self.service(service));
+        for service in self.by_kind("Service") {
+            findings.extend(self.check_service(service));
         }
         for (kind, pointer) in
             [("PodDisruptionBudget", "/spec/selector"), ("NetworkPolicy", "/spec/podSelector")]
         {
-            for object in self.of_kind(kind) {
+            for object in self.by_kind(kind) {
                 if !self.workloads().any(|workload| workload.matches(object.pointer(pointer))) {
                     findings.push(format!("{}: selects no pod", title(object)));
                 }
             }
         }
-        for ingress in self.of_kind("Ingress") {
-            for path in every(ingress, "/spec/rules", "/http/paths") {
+        for ingress in self.by_kind("Ingress") {
+            for path in elements_at(ingress, "/spec/rules", "/http/paths") {
                 let service =
                     path.pointer("/backend/service/name").and_then(Value::as_str).unwrap_or_default();
-                if !self.has("Service", service) {
-                    findings.push(format!("{}: there is no Service {service}", title(ingress)));
+                if !self.contains("Service", service) {
+                    findings.push(format!("{}: missing Service {service}", title(ingress)));
                 }
             }
         }
-        findings.extend(self.images());
+        findings.extend(self.check_images());
         findings
     }
 
-    fn has(&self, kind: &str, name: &str) -> bool {
-        self.of_kind(kind).any(|object| object["metadata"]["name"] == name)
+    fn contains(&self, kind: &str, name: &str) -> bool {
+        self.by_kind(kind).any(|object| object["metadata"]["name"] == name)
     }
 
-    fn workload(&self, workload: Workload<'_>) -> Vec<String> {
-        let mut findings = workload.rules();
+    fn check_workload(&self, workload: Workload<'_>) -> Vec<String> {
+        let mut findings = workload.check_pod_rules();
         if !workload.matches(workload.object.pointer("/spec/selector")) {
             findings.push("its selector does not match its pods".into());
         }
         for (kind, name) in workload.references() {
-            if !self.has(kind, name) {
-                findings.push(format!("there is no {kind} {name}"));
+            if !self.contains(kind, name) {
+                findings.push(format!("missing {kind} {name}"));
             }
         }
-        let namesakes = |budget: &&Value| workload.matches(budget.pointer("/spec/selector"));
-        if self.of_kind("PodDisruptionBudget").filter(namesakes).count() > 1 {
+        let selects_workload = |budget: &&Value| workload.matches(budget.pointer("/spec/selector"));
+        if self.by_kind("PodDisruptionBudget").filter(selects_workload).count() > 1 {
             findings.push("more than one PodDisruptionBudget, so no pod can be evicted".into());
         }
         findings.into_iter().map(|finding| format!("{}: {finding}", title(workload.object))).collect()
     }
 
-    fn service(&self, service: &Value) -> Vec<String> {
+    fn check_service(&self, service: &Value) -> Vec<String> {
         let labels = service["spec"]["selector"].as_object();
         let selected: Vec<_> = self
             .workloads()
@@ -107,25 +104,24 @@ impl Manifests {
         findings
     }
 
-    /// Returns a finding if the containers of Skald have different images.
-    fn images(&self) -> Option<String> {
+    /// Returns a finding if the Skald containers use different images.
+    fn check_images(&self) -> Option<String> {
         let containers = self.workloads().flat_map(Workload::containers);
         let mut images: Vec<_> = containers
             .filter(|container| container["name"] == "skald")
             .map(|container| &container["image"])
             .collect();
         images.dedup();
-        (images.len() > 1).then(|| format!("several images of Skald: {images:?}"))
+        (images.len() > 1).then(|| format!("inconsistent Skald images: {images:?}"))
     }
 }
 
 impl<'a> Workload<'a> {
-    /// Returns kind and name.
+    /// Returns the kind and name, for use in findings.
     pub(super) fn name(self) -> String {
         title(self.object)
     }
 
-    /// Returns the containers of its pods.
     pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
         self.pod()["containers"].as_array().into_iter().flatten()
     }
@@ -139,7 +135,8 @@ impl<'a> Workload<'a> {
         wanted.iter().all(|(name, value)| labels[name] == *value)
     }
 
-    /// Returns true if a selector with labels and `In` expressions selects its pods.
+    /// Returns `true` if `selector` matches this workload's pods. Supports `matchLabels` and `In`
+    /// expressions.
     fn matches(self, selector: Option<&Value>) -> bool {
         let Some(selector) = selector else { return false };
         let labels = selector["matchLabels"].as_object();
@@ -158,7 +155,7 @@ impl<'a> Workload<'a> {
         ports.any(|candidate| candidate["name"] == *port || candidate["containerPort"] == *port)
     }
 
-    /// Returns kind and name of each object that it refers to.
+    /// Returns the kind and name of each object that this workload references.
     fn references(self) -> Vec<(&'static str, &'a str)> {
         let pod = self.pod();
         let mut found = vec![("ServiceAccount", &pod["serviceAccountName"])];
@@ -176,49 +173,47 @@ impl<'a> Workload<'a> {
         found.into_iter().filter_map(|(kind, name)| Some((kind, name.as_str()?))).collect()
     }
 
-    /// Returns the volumes of its pods.
     pub(super) fn volumes(self) -> impl Iterator<Item = &'a Value> {
         self.pod()["volumes"].as_array().into_iter().flatten()
     }
 
-    /// Returns true if it reads files of its node. Those of containers' logs belong to root.
-    fn reads_its_node(self) -> bool {
+    /// Returns `true` if the pod mounts a `hostPath` volume. Such a pod may run as root, which owns the
+    /// container log files.
+    fn mounts_host_path(self) -> bool {
         self.volumes().any(|volume| !volume["hostPath"].is_null())
     }
 
-    /// Checks our own rules for pods.
-    fn rules(self) -> Vec<String> {
+    /// Checks the project's rules for pods.
+    fn check_pod_rules(self) -> Vec<String> {
         let mut findings = Vec::new();
-        if self.pod()["securityContext"]["runAsNonRoot"] != true && !self.reads_its_node() {
+        if self.pod()["securityContext"]["runAsNonRoot"] != true && !self.mounts_host_path() {
             findings.push("may run as root".to_owned());
         }
-        let volumes: Vec<&Value> = every(self.object, "/spec/template/spec/volumes", "")
+        let volumes: Vec<&Value> = elements_at(self.object, "/spec/template/spec/volumes", "")
             .into_iter()
             .map(|volume| &volume["name"])
             .chain(
-                every(self.object, "/spec/volumeClaimTemplates", "")
+                elements_at(self.object, "/spec/volumeClaimTemplates", "")
                     .into_iter()
                     .map(|claim| &claim["metadata"]["name"]),
             )
             .collect();
         for container in self.containers() {
-            let mut demand = |pointer: &str, what: &str| {
+            let mut require = |pointer: &str, problem: &str| {
                 if container.pointer(pointer).is_none() {
-                    findings.push(format!("container {}: {what}", container["name"]));
+                    findings.push(format!("container {}: {problem}", container["name"]));
                 }
             };
-            demand("/readinessProbe", "no readiness probe");
-            demand("/livenessProbe", "no liveness probe");
-            demand("/resources/requests/cpu", "no request for CPU");
-            demand("/resources/requests/memory", "no request for memory");
-            demand("/resources/limits/memory", "no limit of memory");
-            demand("/securityContext/capabilities/drop", "keeps capabilities");
-            for mount in every(container, "/volumeMounts", "") {
+            require("/readinessProbe", "no readiness probe");
+            require("/livenessProbe", "no liveness probe");
+            require("/resources/requests/cpu", "no CPU request");
+            require("/resources/requests/memory", "no memory request");
+            require("/resources/limits/memory", "no memory limit");
+            require("/securityContext/capabilities/drop", "does not drop capabilities");
+            for mount in elements_at(container, "/volumeMounts", "") {
                 if !volumes.contains(&&mount["name"]) {
-                    findings.push(format!(
-                        "container {}: there is no volume {}",
-                        container["name"], mount["name"]
-                    ));
+                    findings
+                        .push(format!("container {}: missing volume {}", container["name"], mount["name"]));
                 }
             }
         }
@@ -226,8 +221,9 @@ impl<'a> Workload<'a> {
     }
 }
 
-/// Returns the elements of the list at `outer`, or those of the list at `inner` of each element.
-fn every<'a>(object: &'a Value, outer: &str, inner: &str) -> Vec<&'a Value> {
+/// Returns the elements of the array at JSON pointer `outer`. If `inner` is not empty, returns the elements
+/// of the array at `inner` within each of them instead.
+fn elements_at<'a>(object: &'a Value, outer: &str, inner: &str) -> Vec<&'a Value> {
     let outer = object.pointer(outer).and_then(Value::as_array).into_iter().flatten();
     match inner {
         "" => outer.collect(),
@@ -246,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    fn sound() -> Vec<Value> {
+    fn valid_objects() -> Vec<Value> {
         let container = json!({
             "name": "skald",
             "image": "skald:1",
@@ -282,33 +278,30 @@ mod tests {
     /// Replaces the value at `pointer` in the object `index` and returns the findings.
     #[track_caller]
     fn findings(index: usize, pointer: &str, value: Value) -> Vec<String> {
-        let mut objects = sound();
+        let mut objects = valid_objects();
         *objects[index].pointer_mut(pointer).unwrap() = value;
         Manifests::new(objects).findings()
     }
 
     #[test]
-    fn sound_manifests_have_no_findings() {
-        assert_eq!(Manifests::new(sound()).findings(), Vec::<String>::new());
+    fn accepts_valid_manifests() {
+        assert_eq!(Manifests::new(valid_objects()).findings(), Vec::<String>::new());
     }
 
     #[test]
-    fn names_that_point_nowhere_are_found() {
-        assert_eq!(
-            findings(0, "/metadata/name", json!("t")),
-            ["StatefulSet i: there is no ServiceAccount s"]
-        );
-        assert_eq!(findings(1, "/metadata/name", json!("d")), ["StatefulSet i: there is no ConfigMap c"]);
-        assert_eq!(findings(3, "/spec/serviceName", json!("x")), ["StatefulSet i: there is no Service x"]);
+    fn reports_dangling_references() {
+        assert_eq!(findings(0, "/metadata/name", json!("t")), ["StatefulSet i: missing ServiceAccount s"]);
+        assert_eq!(findings(1, "/metadata/name", json!("d")), ["StatefulSet i: missing ConfigMap c"]);
+        assert_eq!(findings(3, "/spec/serviceName", json!("x")), ["StatefulSet i: missing Service x"]);
         let volumes = "/spec/template/spec/volumes";
         assert_eq!(
             findings(3, volumes, json!([])),
-            [r#"StatefulSet i: container "skald": there is no volume "config""#]
+            [r#"StatefulSet i: container "skald": missing volume "config""#]
         );
     }
 
     #[test]
-    fn labels_that_select_nothing_are_found() {
+    fn reports_selectors_without_matches() {
         assert_eq!(findings(2, "/spec/selector/app", json!("x")), ["Service i: selects no pod"]);
         assert_eq!(
             findings(2, "/spec/ports/0/targetPort", json!("x")),
@@ -327,12 +320,12 @@ mod tests {
     }
 
     #[test]
-    fn pods_must_be_probed_bounded_and_without_rights() {
+    fn requires_resources_and_non_root_user() {
         let container = "/spec/template/spec/containers/0";
         assert_eq!(
             findings(3, &format!("{container}/resources"), json!({})).len(),
             3,
-            "a request for CPU, one for memory, a limit"
+            "CPU request, memory request and memory limit"
         );
         assert_eq!(
             findings(3, "/spec/template/spec/securityContext", json!({})),

@@ -1,58 +1,58 @@
-//! Lets Skald and its collector check their configurations as containers would get them.
+//! Runs the configuration checks of Skald and the collector with the flags, environment and files of each
+//! container.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// A program that can check its configuration without starting.
+/// A binary that can verify its configuration without starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Program {
+pub(super) enum Binary {
     /// The server.
     Skald,
-    /// The collector, whose binary lies beside that of the server.
+    /// The collector, which is in the same directory as the server.
     Collector,
 }
 
-/// A process of Skald, as a container would start it.
+/// A Skald process as a container would start it.
 #[derive(Debug)]
 pub(super) struct Process {
-    /// Which program it runs.
-    pub(super) program: Program,
-    /// The file and the service or object that describe it.
+    pub(super) binary: Binary,
+    /// The file and the service or object that define it.
     pub(super) name: String,
-    /// Its environment variables.
     pub(super) environment: Vec<(String, String)>,
     /// The command and its flags.
     pub(super) arguments: Vec<String>,
-    /// Files in the container: path and content.
+    /// The path and content of each mounted file.
     pub(super) files: Vec<(String, String)>,
 }
 
 impl Process {
-    /// Lets the program check the configuration. Returns its message if the configuration is refused. `binary` is that of the
+    /// Runs the configuration check and returns its error message, if any. `binary` is the path of the
     /// server.
     pub(super) fn verify(&self, binary: &Path) -> Result<Option<String>> {
         let directory = tempfile::tempdir().context("failed to create a directory for configurations")?;
-        let mut moved = Vec::new();
+        let mut path_map = Vec::new();
         for (path, _) in &self.files {
             let name = Path::new(path).file_name().unwrap_or_default();
-            moved.push((path.as_str(), directory.path().join(name).display().to_string()));
+            path_map.push((path.as_str(), directory.path().join(name).display().to_string()));
         }
-        // Files name each other by their paths in the container.
-        let here = |text: &str| moved.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
-        for ((_, text), (_, path)) in self.files.iter().zip(&moved) {
-            std::fs::write(path, here(text)).with_context(|| format!("failed to write {path}"))?;
+        // Files and flags refer to files by their paths in the container.
+        let rewrite_paths =
+            |text: &str| path_map.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
+        for ((_, text), (_, path)) in self.files.iter().zip(&path_map) {
+            std::fs::write(path, rewrite_paths(text)).with_context(|| format!("failed to write {path}"))?;
         }
-        let (binary, check) = match self.program {
-            Program::Skald => (binary.to_owned(), "--verify-config"),
-            Program::Collector => (binary.with_file_name("skald-collector"), "-check-syntax"),
+        let (binary, verify_flag) = match self.binary {
+            Binary::Skald => (binary.to_owned(), "--verify-config"),
+            Binary::Collector => (binary.with_file_name("skald-collector"), "-check-syntax"),
         };
         let mut command = Command::new(&binary);
-        command.args(self.arguments.iter().map(|argument| here(argument))).arg(check);
+        command.args(self.arguments.iter().map(|argument| rewrite_paths(argument))).arg(verify_flag);
         command.env_clear().envs(self.environment.iter().map(|(name, value)| (name, value)));
         let output = command.output().with_context(|| format!("failed to start {}", binary.display()))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        Ok((!output.status.success()).then(|| format!("{}: {}", self.name, said.trim())))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Ok((!output.status.success()).then(|| format!("{}: {}", self.name, stderr.trim())))
     }
 }

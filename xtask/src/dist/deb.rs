@@ -1,4 +1,5 @@
-//! A package for Debian and Ubuntu: an `ar` archive of a version, the control files, and the files themselves.
+//! Builds the Debian package: an `ar` archive of the format version, the control files and the data files
+//! (see `deb(5)`).
 
 use anyhow::Result;
 use skald_harness::workspace;
@@ -6,18 +7,18 @@ use skald_harness::workspace;
 use super::Build;
 use super::files::{File, archive};
 
-/// The configuration, which belongs to the user once it is installed.
-pub(super) const CONFIGURATION: &str = "etc/skald/skald.yaml";
+/// The configuration file. It is a conffile, so upgrades preserve local changes.
+pub(super) const CONFIG_PATH: &str = "etc/skald/skald.yaml";
 
-/// Returns a package of the files.
+/// Returns the bytes of a `.deb` that installs `files`.
 pub(super) fn package(build: &Build, files: &[File]) -> Result<Vec<u8>> {
     let mut control = vec![
-        File::text("control", control(build, files).into_bytes()),
-        File::text("conffiles", format!("/{CONFIGURATION}\n").into_bytes()),
+        File::regular("control", control_file(build, files).into_bytes()),
+        File::regular("conffiles", format!("/{CONFIG_PATH}\n").into_bytes()),
     ];
     for script in ["postinst", "prerm", "postrm"] {
         let path = workspace::root().join("deploy/debian").join(script);
-        control.push(File::program(script, std::fs::read(path)?));
+        control.push(File::executable(script, std::fs::read(path)?));
     }
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),
@@ -30,13 +31,13 @@ pub(super) fn package(build: &Build, files: &[File]) -> Result<Vec<u8>> {
         let header = format!("{name:<16}{time:<12}{owner:<6}{owner:<6}{mode:<8}{:<10}`\n", bytes.len());
         package.extend_from_slice(header.as_bytes());
         package.extend_from_slice(&bytes);
-        // Members begin at even places.
+        // `ar` members start at even offsets.
         package.resize(package.len().next_multiple_of(2), b'\n');
     }
     Ok(package)
 }
 
-fn control(build: &Build, files: &[File]) -> String {
+fn control_file(build: &Build, files: &[File]) -> String {
     let kilobytes: usize = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum();
     format!(
         "Package: skald\n\
@@ -49,9 +50,9 @@ fn control(build: &Build, files: &[File]) -> String {
          Section: admin\n\
          Priority: optional\n\
          Homepage: https://github.com/skald-logs/skald\n\
-         Description: log store that speaks Loki\n \
-         Skald takes the place of Grafana Loki: the same push and query API, LogQL and\n \
-         configuration files. It keeps logs as open Parquet, on disk or in a bucket.\n",
+         Description: Loki-compatible log store\n \
+         Skald replaces Grafana Loki, with the same push and query API, LogQL and\n \
+         configuration files. It stores logs as open Parquet, on disk or in a bucket.\n",
         build.version,
         build.debian_arch()
     )

@@ -1,45 +1,45 @@
-//! Files of an archive, without anything that differs from one build to the next: owners, times, order.
+//! Reproducible tar archives, with fixed owners, modification times and file order.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use anyhow::Result;
 
-/// A file and its place.
+/// A file to add to an archive.
 #[derive(Clone)]
 pub(super) struct File {
-    /// Its path, without a slash at the beginning.
+    /// The path, without a leading slash.
     pub path: String,
     pub bytes: Vec<u8>,
     mode: u32,
 }
 
 impl File {
-    pub(super) fn text(path: &str, bytes: Vec<u8>) -> Self {
+    pub(super) fn regular(path: &str, bytes: Vec<u8>) -> Self {
         Self { path: path.to_owned(), bytes, mode: 0o644 }
     }
 
-    pub(super) fn program(path: &str, bytes: Vec<u8>) -> Self {
+    pub(super) fn executable(path: &str, bytes: Vec<u8>) -> Self {
         Self { path: path.to_owned(), bytes, mode: 0o755 }
     }
 
-    /// Returns the file in a folder.
-    pub(super) fn below(&self, folder: &str) -> Self {
-        Self { path: format!("{folder}/{}", self.path), ..self.clone() }
+    /// Returns a copy of the file under `dir`.
+    pub(super) fn with_prefix(&self, dir: &str) -> Self {
+        Self { path: format!("{dir}/{}", self.path), ..self.clone() }
     }
 }
 
-/// Returns a compressed tar archive of the files and of the folders that they are in.
+/// Returns a gzipped tar archive of `files` and their parent directories.
 pub(super) fn archive(files: &[File]) -> Result<Vec<u8>> {
     let mut sorted: Vec<&File> = files.iter().collect();
     sorted.sort_by(|a, b| a.path.cmp(&b.path));
-    let folders: BTreeSet<&str> =
+    let dirs: BTreeSet<&str> =
         files.iter().flat_map(|file| file.path.match_indices('/').map(|(at, _)| &file.path[..at])).collect();
     let mut archive = tar::Builder::new(Vec::new());
-    for folder in folders {
+    for dir in dirs {
         let mut header = header(0o755, 0);
         header.set_entry_type(tar::EntryType::Directory);
-        archive.append_data(&mut header, format!("./{folder}/"), std::io::empty())?;
+        archive.append_data(&mut header, format!("./{dir}/"), std::io::empty())?;
     }
     for file in sorted {
         let mut header = header(file.mode, file.bytes.len() as u64);
@@ -70,12 +70,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_depends_on_its_files_alone() {
-        let (a, b) = (File::text("x/y/a", b"1".to_vec()), File::program("x/b", b"2".to_vec()));
-        let made = archive(&[a.clone(), b.clone()]).unwrap();
-        assert_eq!(made, archive(&[b, a]).unwrap());
-        let mut read = tar::Archive::new(flate2::read::GzDecoder::new(&made[..]));
-        let entries = read.entries().unwrap().map(|entry| {
+    fn archive_is_deterministic() {
+        let (a, b) = (File::regular("x/y/a", b"1".to_vec()), File::executable("x/b", b"2".to_vec()));
+        let bytes = archive(&[a.clone(), b.clone()]).unwrap();
+        assert_eq!(bytes, archive(&[b, a]).unwrap());
+        let mut reader = tar::Archive::new(flate2::read::GzDecoder::new(&bytes[..]));
+        let entries = reader.entries().unwrap().map(|entry| {
             let entry = entry.unwrap();
             let mode = entry.header().mode().unwrap();
             (entry.path().unwrap().display().to_string(), mode)

@@ -1,4 +1,4 @@
-//! The index of releases: which files a version has, with their checksums.
+//! The release index, which lists the files of each version with their checksums.
 
 use std::path::{Path, PathBuf};
 
@@ -6,12 +6,10 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The name of the index.
 const INDEX: &str = "releases.json";
-/// The name of the list that `sha256sum --check` reads.
+/// The checksum file, in the format of `sha256sum --check`.
 pub(super) const CHECKSUMS: &str = "SHA256SUMS";
 
-/// One release.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Release {
     version: String,
@@ -26,8 +24,8 @@ struct ReleasedFile {
 }
 
 impl Release {
-    /// Describes files.
-    pub(super) fn of(version: &str, paths: &[PathBuf]) -> Result<Self> {
+    /// Reads `paths` and records their sizes and checksums.
+    pub(super) fn from_files(version: &str, paths: &[PathBuf]) -> Result<Self> {
         let file = |path: &PathBuf| {
             let bytes = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -38,21 +36,21 @@ impl Release {
     }
 }
 
-/// Writes the checksums of all releases in a folder, and adds one to the index there. It comes first, and takes the place of one
-/// with the same version.
-pub(super) fn write(folder: &Path, release: Release) -> Result<()> {
-    let path = folder.join(INDEX);
+/// Prepends `release` to the index in `dir`, replacing any release with the same version, and rewrites the
+/// checksum file for all releases.
+pub(super) fn write(dir: &Path, release: Release) -> Result<()> {
+    let path = dir.join(INDEX);
     let mut releases: Vec<Release> = match std::fs::read(&path) {
         Ok(text) => {
-            serde_json::from_slice(&text).with_context(|| format!("{} is no index", path.display()))?
+            serde_json::from_slice(&text).with_context(|| format!("failed to parse {}", path.display()))?
         }
         Err(_) => vec![],
     };
-    releases.retain(|known| known.version != release.version);
+    releases.retain(|existing| existing.version != release.version);
     releases.insert(0, release);
     let files = releases.iter().flat_map(|release| &release.files);
     let sums: String = files.map(|file| format!("{}  {}\n", file.sha256, file.name)).collect();
-    std::fs::write(folder.join(CHECKSUMS), sums)?;
+    std::fs::write(dir.join(CHECKSUMS), sums)?;
     std::fs::write(&path, serde_json::to_string_pretty(&releases)? + "\n")?;
     Ok(())
 }
@@ -62,20 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_index_has_each_version_once_and_the_newest_first() {
-        let folder = tempfile::tempdir().unwrap();
+    fn replaces_same_version_and_lists_newest_first() {
+        let dir = tempfile::tempdir().unwrap();
         let release = |version: &str, text: &str| {
-            let path = folder.path().join(format!("{version}.deb"));
+            let path = dir.path().join(format!("{version}.deb"));
             std::fs::write(&path, text).unwrap();
-            Release::of(version, &[path]).unwrap()
+            Release::from_files(version, &[path]).unwrap()
         };
-        write(folder.path(), release("1", "x")).unwrap();
-        write(folder.path(), release("2", "x")).unwrap();
-        write(folder.path(), release("1", "abc")).unwrap();
-        let text = std::fs::read(folder.path().join(INDEX)).unwrap();
+        write(dir.path(), release("1", "x")).unwrap();
+        write(dir.path(), release("2", "x")).unwrap();
+        write(dir.path(), release("1", "abc")).unwrap();
+        let text = std::fs::read(dir.path().join(INDEX)).unwrap();
         let releases: Vec<Release> = serde_json::from_slice(&text).unwrap();
         assert_eq!(releases.iter().map(|r| &*r.version).collect::<Vec<_>>(), ["1", "2"]);
-        let sums = std::fs::read_to_string(folder.path().join(CHECKSUMS)).unwrap();
+        let sums = std::fs::read_to_string(dir.path().join(CHECKSUMS)).unwrap();
         let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad  1.deb\n";
         assert!(sums.starts_with(abc), "{sums}");
     }

@@ -1,9 +1,9 @@
-//! Checks which of our crates use which.
+//! Enforces the allowed dependencies between workspace crates.
 
 use super::packages::Package;
 
-/// Each crate and the crates that it may use. Pure crates use few; services meet only through the traits of `rpc`.
-const MAY_USE: &[(&str, &[&str])] = &[
+/// Each crate and the crates it may depend on. Services interact only through the traits in `rpc`.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("allocator", &[]),
     ("harness", &[]),
     ("model", &[]),
@@ -27,31 +27,31 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["model", "logql", "push", "runtime"]),
 ];
 
-/// Packages that may use every crate, and that no other package may use.
-const TOPS: [&str; 4] = ["skald", "skald-sim", "skald-system-tests", "xtask"];
+/// Packages that may depend on any crate, and that no other crate may depend on.
+const TOP_LEVEL_PACKAGES: [&str; 4] = ["skald", "skald-sim", "skald-system-tests", "xtask"];
 
-/// Returns a finding for each dependency that the table does not allow, and for each crate that it does not have.
+/// Returns a finding for each disallowed dependency, and for each crate that is missing from the table.
 pub(crate) fn check(packages: &[Package]) -> Vec<String> {
-    packages.iter().flat_map(edges).collect()
+    packages.iter().flat_map(check_package).collect()
 }
 
-fn edges(package: &Package) -> Vec<String> {
-    if TOPS.contains(&package.name.as_str()) {
+fn check_package(package: &Package) -> Vec<String> {
+    if TOP_LEVEL_PACKAGES.contains(&package.name.as_str()) {
         return Vec::new();
     }
-    let name = short(&package.name);
-    let Some((_, allowed)) = MAY_USE.iter().find(|(known, _)| *known == name) else {
-        return vec![format!("{}: not in the table of xtask/src/tidy/dependencies.rs", package.name)];
+    let name = short_name(&package.name);
+    let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(listed, _)| *listed == name) else {
+        return vec![format!("{}: not listed in xtask/src/tidy/dependencies.rs", package.name)];
     };
     package
         .dependencies
         .iter()
-        .filter(|dependency| !allowed.contains(&short(dependency)))
-        .map(|dependency| format!("{} may not use {dependency}", package.name))
+        .filter(|dependency| !allowed.contains(&short_name(dependency)))
+        .map(|dependency| format!("{} may not depend on {dependency}", package.name))
         .collect()
 }
 
-fn short(name: &str) -> &str {
+fn short_name(name: &str) -> &str {
     name.strip_prefix("skald-").unwrap_or(name)
 }
 
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn edges_against_the_table_are_found() {
+    fn reports_disallowed_dependencies() {
         assert_eq!(findings("skald-logql", &["skald-model"]), 0);
         assert_eq!(findings("skald-logql", &["skald-model", "skald-storage"]), 1);
         assert_eq!(findings("skald-model", &["skald"]), 1);

@@ -1,65 +1,66 @@
-//! Checks the content and the length of files.
+//! Checks the content and length of files.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use skald_harness::workspace;
 
-/// Most lines of code in a Rust file. Comments, empty lines, and tests at the end do not count.
-const CODE_LINES_MAX: usize = 800;
+/// Maximum lines of code per Rust file, excluding comments, blank lines and the trailing test module.
+const MAX_CODE_LINES: usize = 800;
 
-/// Files that can be longer, each with the reason.
+/// Files that are exempt from the limit, each with a reason.
 const LONG_FILES: &[(&str, &str)] = &[];
 
-/// Beginnings of paths on somebody's machine. Each is written in two parts, so that this file does not contain it.
-const MACHINE_PATHS: [[&str; 2]; 5] =
+/// Prefixes of machine-specific paths. Each is split in two, so that this file passes its own check.
+const LOCAL_PATH_PREFIXES: [[&str; 2]; 5] =
     [["../sha", "red"], ["/wo", "rk/"], ["/tmp/he", "lpers"], ["/ho", "me/"], ["/ro", "ot/"]];
 
-/// Checks all files that git knows or would add. Returns the findings.
+/// Checks all tracked files and all untracked files that are not ignored.
 pub(crate) fn check() -> Result<Vec<String>> {
     let mut findings = Vec::new();
-    for name in files()?.lines() {
-        // Files that are not text, or deleted and not yet committed as such, have nothing to say here.
+    for name in list_files()?.lines() {
+        // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(workspace::root().join(name)) else { continue };
-        findings.extend(machine_paths(name, &text));
+        findings.extend(check_local_paths(name, &text));
         if Path::new(name).extension().is_some_and(|extension| extension == "md") {
             findings.extend(super::links::check(name, &text));
         }
-        if Path::new(name).extension().is_some_and(|extension| extension == "rs") && !generated(&text) {
-            findings.extend(too_long(name, &text));
-            findings.extend(ignored_tests(name, &text));
+        if Path::new(name).extension().is_some_and(|extension| extension == "rs") && !is_generated(&text) {
+            findings.extend(check_length(name, &text));
+            findings.extend(check_ignored_tests(name, &text));
         }
     }
     Ok(findings)
 }
 
-fn files() -> Result<String> {
+fn list_files() -> Result<String> {
     let mut command = std::process::Command::new("git");
     command.current_dir(workspace::root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
-    workspace::output(&mut command).context("failed to list the files of the checkout")
+    workspace::output(&mut command).context("failed to list repository files")
 }
 
-fn generated(text: &str) -> bool {
+fn is_generated(text: &str) -> bool {
     text.lines().take(5).any(|line| line.contains("@generated"))
 }
 
-fn machine_paths(name: &str, text: &str) -> Vec<String> {
+fn check_local_paths(name: &str, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
     for (index, line) in text.lines().enumerate() {
-        for word in MACHINE_PATHS.map(|parts| parts.concat()) {
-            if line.contains(&word) {
-                findings.push(format!("{name}:{}: names a machine's path: {word}", index + 1));
+        for prefix in LOCAL_PATH_PREFIXES.map(|parts| parts.concat()) {
+            if line.contains(&prefix) {
+                findings.push(format!("{name}:{}: machine-specific path: {prefix}", index + 1));
             }
         }
     }
     findings
 }
 
-fn too_long(name: &str, text: &str) -> Option<String> {
+fn check_length(name: &str, text: &str) -> Option<String> {
     let lines = code_lines(text);
     let allowed = LONG_FILES.iter().any(|(file, _)| *file == name) || name.ends_with("tests.rs");
-    (lines > CODE_LINES_MAX && !allowed)
-        .then(|| format!("{name}: {lines} lines of code, more than {CODE_LINES_MAX}: split it by its ideas"))
+    (lines > MAX_CODE_LINES && !allowed).then(|| {
+        format!("{name}: {lines} lines of code exceed the limit of {MAX_CODE_LINES}; split it into modules")
+    })
 }
 
 fn code_lines(text: &str) -> usize {
@@ -67,12 +68,12 @@ fn code_lines(text: &str) -> usize {
     code.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
 }
 
-fn ignored_tests(name: &str, text: &str) -> Option<String> {
+fn check_ignored_tests(name: &str, text: &str) -> Option<String> {
     let attributes = ["#[ignore", "#[should_panic"];
-    // A test may be ignored for the lack of a program, which CI has.
+    // A test may be ignored if it needs an external tool that CI provides.
     let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with("#[ignore = \"needs "));
     let found = lines.find(|line| attributes.iter().any(|a| line.starts_with(a)))?;
-    Some(format!("{name}: {found}: assert what happens instead, and note why"))
+    Some(format!("{name}: {found}: assert the actual behavior instead, and explain it in a comment"))
 }
 
 #[cfg(test)]
@@ -80,22 +81,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_is_counted_without_tests_comments_and_empty_lines() {
+    fn line_count_excludes_tests_comments_and_blank_lines() {
         let text = "// a comment\n\nfn f() {\n    g();\n}\n\n#[cfg(test)]\nmod tests {\n    fn t() {}\n}\n";
         assert_eq!(code_lines(text), 3);
-        assert!(too_long("a.rs", &"f();\n".repeat(CODE_LINES_MAX)).is_none());
-        assert!(too_long("a.rs", &"f();\n".repeat(CODE_LINES_MAX + 1)).is_some());
+        assert!(check_length("a.rs", &"f();\n".repeat(MAX_CODE_LINES)).is_none());
+        assert!(check_length("a.rs", &"f();\n".repeat(MAX_CODE_LINES + 1)).is_some());
     }
 
     #[test]
-    fn paths_of_machines_and_ignored_tests_are_found() {
-        let path = MACHINE_PATHS[0].concat();
+    fn reports_local_paths_and_ignored_tests() {
+        let path = LOCAL_PATH_PREFIXES[0].concat();
         assert_eq!(
-            machine_paths("a.md", &format!("see\n{path}x")),
-            [format!("a.md:2: names a machine's path: {path}")]
+            check_local_paths("a.md", &format!("see\n{path}x")),
+            [format!("a.md:2: machine-specific path: {path}")]
         );
-        assert!(ignored_tests("a.rs", "    #[ignore]\n    fn f() {}").is_some());
-        assert!(ignored_tests("a.rs", "#[ignore = \"needs SeaweedFS\"]").is_none());
-        assert!(ignored_tests("a.rs", "let ignored = 1;").is_none());
+        assert!(check_ignored_tests("a.rs", "    #[ignore]\n    fn f() {}").is_some());
+        assert!(check_ignored_tests("a.rs", "#[ignore = \"needs SeaweedFS\"]").is_none());
+        assert!(check_ignored_tests("a.rs", "let ignored = 1;").is_none());
     }
 }

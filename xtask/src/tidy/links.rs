@@ -1,11 +1,11 @@
-//! Checks links between documents, and the files that documents name.
+//! Checks the links and file paths in Markdown documents.
 
 use std::path::Path;
 
 use skald_harness::workspace;
 
-/// Returns a finding for each link to a file or a heading that does not exist, and for each path like `crates/…` that
-/// does not exist.
+/// Returns a finding for each link to a missing file or heading, and for each mention of a missing path such
+/// as `crates/…`.
 pub(super) fn check(name: &str, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
     for link in links(text).filter(|link| !link.contains("://")) {
@@ -15,30 +15,31 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
             file => workspace::root().join(name).with_file_name("").join(file),
         };
         if !target.exists() {
-            findings.push(format!("{name}: links to {link}, but there is no such file"));
+            findings.push(format!("{name}: broken link {link}: no such file"));
         } else if !heading.is_empty() && !has_heading(&target, heading) {
-            findings.push(format!("{name}: links to {link}, but there is no such heading"));
+            findings.push(format!("{name}: broken link {link}: no such heading"));
         }
     }
-    let missing = named_paths(text).filter(|path| !workspace::root().join(path).exists());
-    findings.extend(missing.map(|path| format!("{name}: names {path}, but there is no such file")));
+    let missing = mentioned_paths(text).filter(|path| !workspace::root().join(path).exists());
+    findings.extend(missing.map(|path| format!("{name}: broken path {path}: no such file")));
     findings
 }
 
-/// Returns the targets of all links `[text](target)` outside of fenced blocks.
+/// Returns the targets of all `[text](target)` links outside fenced code blocks.
 fn links(text: &str) -> impl Iterator<Item = &str> {
-    let outside = text.split("\n```").step_by(2);
-    outside
+    let unfenced = text.split("\n```").step_by(2);
+    unfenced
         .flat_map(|part| part.split("](").skip(1))
         .filter_map(|rest| rest.split_once(')'))
         .map(|(link, _)| link)
 }
 
-/// Returns the texts in backticks that are paths from the root of the checkout, without patterns.
-fn named_paths(text: &str) -> impl Iterator<Item = &str> {
+/// Returns the code spans that are paths relative to the repository root, excluding glob patterns and
+/// placeholders.
+fn mentioned_paths(text: &str) -> impl Iterator<Item = &str> {
     let code = text.split("\n```").step_by(2).flat_map(|part| part.split('`').skip(1).step_by(2));
-    let folders = ["bench/", "conformance/", "crates/", "deploy/", "docs/", "proto/", "xtask/"];
-    code.filter(move |path| folders.iter().any(|folder| path.starts_with(folder)))
+    let dirs = ["bench/", "conformance/", "crates/", "deploy/", "docs/", "proto/", "xtask/"];
+    code.filter(move |path| dirs.iter().any(|dir| path.starts_with(dir)))
         .filter(|path| !path.contains([' ', '*', '{', '…', '<']))
 }
 
@@ -49,7 +50,8 @@ fn has_heading(document: &Path, wanted: &str) -> bool {
         .any(|line| anchor(line.trim_start_matches(['#', ' '])) == wanted)
 }
 
-/// Returns the name by which links reach a heading: small letters, hyphens for spaces, and no other punctuation.
+/// Returns a heading's link anchor: lowercase, with hyphens for spaces, and without punctuation other than
+/// `-` and `_`.
 fn anchor(title: &str) -> String {
     let kept = title.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_links_are_found() {
+    fn reports_broken_links() {
         let text =
             "[a](README.md) [b](https://example.com/x) [c](nowhere.md) [d](#here) [e](#there)\n\n## Here\n";
         assert_eq!(check("README.md", "[a](ARCHITECTURE.md)\n```\n[b](nowhere.md)\n```\n"), [""; 0]);

@@ -1,4 +1,4 @@
-//! Checks the manifests and the charters of our packages.
+//! Checks the manifests and crate-level documentation of workspace packages.
 
 use std::path::PathBuf;
 
@@ -8,13 +8,12 @@ use skald_harness::workspace;
 
 /// A package of the workspace.
 pub(crate) struct Package {
-    /// Its name.
     pub(crate) name: String,
-    /// The path of its Cargo.toml.
+    /// The path of its `Cargo.toml`.
     pub(crate) manifest: PathBuf,
-    /// Its licence expression.
+    /// Its SPDX license expression.
     pub(crate) license: Option<String>,
-    /// The packages of the workspace that it uses, also in tests.
+    /// The workspace packages it depends on, including dev-dependencies.
     pub(crate) dependencies: Vec<String>,
 }
 
@@ -25,45 +24,47 @@ pub(crate) fn read() -> Result<Vec<Package>> {
         workspace::output(command.args(["metadata", "--no-deps", "--format-version", "1", "--offline"]))?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata did not print JSON")?;
     let packages = metadata["packages"].as_array().context("cargo metadata lists no packages")?;
-    packages.iter().map(package).collect()
+    packages.iter().map(parse_package).collect()
 }
 
-fn package(value: &Value) -> Result<Package> {
+fn parse_package(value: &Value) -> Result<Package> {
     let name = value["name"].as_str().context("a package has no name")?;
     let dependencies = value["dependencies"].as_array().context("a package has no dependencies")?;
-    let mut ours: Vec<String> = dependencies
+    let mut workspace_dependencies: Vec<String> = dependencies
         .iter()
         .filter(|dependency| dependency["path"].is_string())
         .filter_map(|dependency| dependency["name"].as_str())
         .map(str::to_owned)
         .collect();
-    ours.sort();
-    ours.dedup();
+    workspace_dependencies.sort();
+    workspace_dependencies.dedup();
     Ok(Package {
         name: name.to_owned(),
         manifest: value["manifest_path"].as_str().context("a package has no manifest")?.into(),
         license: value["license"].as_str().map(str::to_owned),
-        dependencies: ours,
+        dependencies: workspace_dependencies,
     })
 }
 
-/// Returns a finding for each package without our licence, without the workspace's lints, or without a charter.
+/// Returns a finding for each package that is missing the project license, the workspace lints or crate
+/// documentation.
 pub(crate) fn check(packages: &[Package]) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for package in packages {
         if package.license.as_deref() != Some("Apache-2.0") {
-            findings.push(format!("{}: the licence must be `license.workspace = true`", package.name));
+            findings.push(format!("{}: Cargo.toml must set `license.workspace = true`", package.name));
         }
         let manifest = std::fs::read_to_string(&package.manifest)
             .with_context(|| format!("failed to read {}", package.manifest.display()))?;
         if !manifest.contains("[lints]\nworkspace = true\n") {
-            findings.push(format!("{}: Cargo.toml lacks `[lints] workspace = true`", package.name));
+            findings.push(format!("{}: Cargo.toml must set `[lints] workspace = true`", package.name));
         }
         for root in ["src/lib.rs", "src/main.rs"] {
             let path = package.manifest.with_file_name(root);
             let Ok(source) = std::fs::read_to_string(&path) else { continue };
             if !source.starts_with("//! ") {
-                findings.push(format!("{}: {root} does not begin with its charter (`//! …`)", package.name));
+                findings
+                    .push(format!("{}: {root} must start with crate documentation (`//! …`)", package.name));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Reads the credentials of a request and verifies them.
+//! Parsing of the `Authorization` header, and password verification.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use super::secrets::PasswordHash;
 use super::users::{Account, Users};
 use crate::error::ApiError;
 
-/// A right password is not verified again as long as it is used at least this often.
-const RIGHT_FOR: Duration = Duration::from_secs(600);
-/// A wrong password is not verified again for this long. Agents that have an old one send it all the time.
-const WRONG_FOR: Duration = Duration::from_secs(60);
-/// The most passwords of each kind that are remembered, by their hashes.
-const REMEMBERED_MAX: u64 = 10_000;
-/// The most passwords for one user from one address that may wait to be verified; further requests get 429.
-const WAITING_MAX: usize = 1_000;
-/// The hash of nobody's password: a user who does not exist takes as long as one who does.
-pub(super) const NOBODY: &str =
+/// A valid password is evicted from the cache after this long without use.
+const VALID_CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an invalid password is cached. Agents with an outdated password send it on every request.
+const INVALID_CACHE_TTL: Duration = Duration::from_secs(60);
+/// Capacity of each of the two password caches, in entries.
+const MAX_CACHED_PASSWORDS: u64 = 10_000;
+/// Maximum number of queued verifications per user and client address. Further requests get 429.
+const MAX_QUEUED_VERIFICATIONS: usize = 1_000;
+/// Verified in place of an unknown user's hash, so that response times do not reveal which users exist.
+pub(super) const DUMMY_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$c2thbGQtbm9ib2R5$GD9pfBKRzXYDfgjBHtGNXCWSTnpWhlzmEV1G1sbQ7gs";
 
-/// The credentials that a request brings.
+/// The credentials of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Credentials {
     /// `Authorization: Bearer …`
@@ -38,10 +38,10 @@ pub(super) enum Credentials {
 }
 
 impl Credentials {
-    /// Returns the credentials of a request, or `None` if there are none or they are malformed.
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
-        let text = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, value) = text.split_once(' ')?;
+    /// Parses the `Authorization` header. Returns `None` if it is missing or malformed.
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+        let (scheme, value) = authorization.split_once(' ')?;
         let value = value.trim();
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Self::Token(value.to_owned()));
@@ -55,42 +55,44 @@ impl Credentials {
     }
 }
 
-/// Verifies passwords. That is slow on purpose, so only a few are verified at a time, and none that was verified a moment
-/// ago. Users and addresses take turns, so that a flood of wrong passwords delays nobody but its own user at its own address.
-pub(super) struct Verifier {
-    right: Fingerprints,
-    wrong: Fingerprints,
-    /// Goes into the fingerprints, so that nobody can guess passwords from a copy of the memory.
+/// Verifies passwords with bounded concurrency and caches the results, because Argon2 is deliberately slow.
+///
+/// Verifications wait in a fair queue keyed by user and client address, so a flood of invalid passwords
+/// delays only that user at that address.
+pub(super) struct PasswordVerifier {
+    valid: FingerprintCache,
+    invalid: FingerprintCache,
+    /// Random key mixed into the fingerprints, so that leaked fingerprints cannot be brute-forced.
     secret: [u8; 32],
-    queue: FairQueue<Claim>,
-    /// The most passwords that are verified at a time.
-    places: usize,
+    queue: FairQueue<QueueKey>,
+    /// Maximum number of concurrent verifications.
+    max_concurrency: usize,
 }
 
-/// Hashes of name, password and the hash in the file, so a change of the file makes them worthless.
-type Fingerprints = moka::sync::Cache<[u8; 32], ()>;
+/// Keyed by a hash of user name, password and stored hash, so changing a password invalidates its entries.
+type FingerprintCache = moka::sync::Cache<[u8; 32], ()>;
 
-/// The user that somebody says to be, and from where. Names that no user has are one, as there is no end of them.
-type Claim = (Option<PeerAddress>, Option<String>);
+/// Client address and claimed user name. All unknown names map to `None`, because their number is unbounded.
+type QueueKey = (Option<PeerAddress>, Option<String>);
 
-impl Verifier {
+impl PasswordVerifier {
     pub(super) fn new() -> Self {
-        let remembered = || moka::sync::Cache::builder().max_capacity(REMEMBERED_MAX);
+        let cache_builder = || moka::sync::Cache::builder().max_capacity(MAX_CACHED_PASSWORDS);
         let mut secret = [0; 32];
         OsRng.fill_bytes(&mut secret);
-        // Verifying takes at most half of the cores from everything else.
-        let places = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        // Password verification may use at most half of the cores.
+        let max_concurrency = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
         Self {
-            right: remembered().time_to_idle(RIGHT_FOR).build(),
-            wrong: remembered().time_to_live(WRONG_FOR).build(),
+            valid: cache_builder().time_to_idle(VALID_CACHE_IDLE_TIMEOUT).build(),
+            invalid: cache_builder().time_to_live(INVALID_CACHE_TTL).build(),
             secret,
-            queue: FairQueue::new(WAITING_MAX, None),
-            places,
+            queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS, None),
+            max_concurrency,
         }
     }
 
-    /// Returns the account of `user` if the password is right. `peer` is the address that the request came from.
-    pub(super) async fn password(
+    /// Returns the account of `user` if the password is valid. `peer` is the client's address.
+    pub(super) async fn verify(
         &self,
         users: &Users,
         user: &str,
@@ -99,50 +101,51 @@ impl Verifier {
     ) -> Result<Option<Arc<Account>>, ApiError> {
         let (hash, account) = match users.by_name(user) {
             Some((hash, account)) => (hash, Some(account)),
-            None => (nobody(), None),
+            None => (dummy_hash(), None),
         };
         let key = self.fingerprint(user, &password, &hash);
-        if self.right.contains_key(&key) {
+        if self.valid.contains_key(&key) {
             return Ok(account);
         }
-        let claim = (peer, account.as_ref().map(|_| user.to_owned()));
-        if self.wrong.contains_key(&key) {
+        let queue_key = (peer, account.as_ref().map(|_| user.to_owned()));
+        if self.invalid.contains_key(&key) {
             return Ok(None);
         }
-        let turn = self.queue.enter(&claim, self.places).await.map_err(|_| {
-            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many passwords wait to be verified")
+        let permit = self.queue.acquire(&queue_key, self.max_concurrency).await.map_err(|_| {
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many pending password verifications")
         })?;
-        // The turn ends with the work, also if the client has gone meanwhile.
+        // The blocking task owns the permit, so it is held until hashing ends even if the request is
+        // cancelled.
         let verified = skald_runtime::blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             hash.matches(&password)
         });
         let verified = verified.await;
-        let is_right =
-            verified.map_err(|_| Error::internal("verifying a password failed; the log says why"))?;
-        match account.filter(|_| is_right) {
+        let is_valid =
+            verified.map_err(|_| Error::internal("failed to verify password; see the server log"))?;
+        match account.filter(|_| is_valid) {
             Some(account) => {
-                self.right.insert(key, ());
+                self.valid.insert(key, ());
                 Ok(Some(account))
             }
             None => {
-                self.wrong.insert(key, ());
+                self.invalid.insert(key, ());
                 Ok(None)
             }
         }
     }
 
     fn fingerprint(&self, user: &str, password: &str, hash: &PasswordHash) -> [u8; 32] {
-        let mut all = Sha256::new();
-        all.update(self.secret);
+        let mut hasher = Sha256::new();
+        hasher.update(self.secret);
         for part in [user, password, hash.as_str()] {
-            all.update((part.len() as u64).to_le_bytes());
-            all.update(part.as_bytes());
+            hasher.update((part.len() as u64).to_le_bytes());
+            hasher.update(part.as_bytes());
         }
-        all.finalize().into()
+        hasher.finalize().into()
     }
 }
 
-fn nobody() -> PasswordHash {
-    PasswordHash::parse(NOBODY).expect("it is a hash")
+fn dummy_hash() -> PasswordHash {
+    PasswordHash::parse(DUMMY_HASH).expect("dummy hash should be valid")
 }

@@ -1,65 +1,65 @@
-//! Hashes of passwords and tokens.
+//! Password and token hashing.
 
 use argon2::Argon2;
 use argon2::password_hash::rand_core::OsRng;
 use argon2::password_hash::{PasswordHashString, PasswordHasher as _, PasswordVerifier as _, SaltString};
 use sha2::{Digest as _, Sha256};
 
-/// Shortest token that is hashed: tokens are compared by a fast hash, so they must not be guessable.
-pub const TOKEN_BYTES_MIN: usize = 32;
+/// Minimum length of a token, in bytes. Tokens are stored under a fast hash, so they need high entropy.
+pub const MIN_TOKEN_BYTES: usize = 32;
 
-/// The hash of a password: argon2id with a salt of its own, slow on purpose.
+/// A salted Argon2id password hash (RFC 9106).
 #[derive(Clone, Debug)]
 pub(super) struct PasswordHash(PasswordHashString);
 
-/// The SHA-256 of a token. Tokens are random and long, so a fast hash is as good as a slow one.
+/// The SHA-256 hash of a token. Tokens are long and random, so they do not need a slow hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct TokenHash([u8; 32]);
 
 impl PasswordHash {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let hash = PasswordHashString::new(text).map_err(|e| e.to_string())?;
-        match hash.algorithm() == argon2::ARGON2ID_IDENT {
-            true => Ok(Self(hash)),
-            false => Err(format!("it is {}, not argon2id", hash.algorithm())),
+    pub(super) fn parse(encoded: &str) -> Result<Self, String> {
+        let hash = PasswordHashString::new(encoded).map_err(|e| e.to_string())?;
+        if hash.algorithm() != argon2::ARGON2ID_IDENT {
+            return Err(format!("unsupported algorithm: expected argon2id, got {}", hash.algorithm()));
         }
+        Ok(Self(hash))
     }
 
-    /// Returns the hash as it stands in the file.
+    /// Returns the hash in the PHC string format used by the users file.
     pub(super) fn as_str(&self) -> &str {
         self.0.as_str()
     }
 
-    /// Returns true if `password` has this hash. That takes some ten milliseconds.
+    /// Returns `true` if `password` matches this hash. Blocks for tens of milliseconds.
     pub(super) fn matches(&self, password: &str) -> bool {
         Argon2::default().verify_password(password.as_bytes(), &self.0.password_hash()).is_ok()
     }
 }
 
 impl TokenHash {
-    pub(super) fn of(token: &str) -> Self {
+    pub(super) fn from_token(token: &str) -> Self {
         Self(Sha256::digest(token.as_bytes()).into())
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(encoded: &str) -> Option<Self> {
         let mut hash = [0; 32];
-        if text.len() != 64 || !text.is_ascii() {
+        if encoded.len() != 64 || !encoded.is_ascii() {
             return None;
         }
         for (i, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * i..2 * i + 2], 16).ok()?;
+            *byte = u8::from_str_radix(&encoded[2 * i..2 * i + 2], 16).ok()?;
         }
         Some(Self(hash))
     }
 }
 
-/// Returns the hash of a password for the file of users.
+/// Hashes a password for the users file. Returns an Argon2id hash with a random salt, in PHC string format.
 ///
 /// # Errors
-/// Fails if the password is empty or no random salt can be had.
+/// Fails if the password is empty or cannot be hashed.
 pub fn hash_password(password: &str) -> Result<String, String> {
     if password.is_empty() {
-        return Err("the password is empty".into());
+        return Err("password is empty".into());
     }
     let salt = SaltString::generate(&mut OsRng);
     Argon2::default()
@@ -68,16 +68,16 @@ pub fn hash_password(password: &str) -> Result<String, String> {
         .map_err(|e| e.to_string())
 }
 
-/// Returns the hash of a token for the file of users.
+/// Hashes a token for the users file. Returns its SHA-256 hash in hexadecimal.
 ///
 /// # Errors
-/// Fails if the token is so short that it might be guessed.
+/// Fails if the token is shorter than [`MIN_TOKEN_BYTES`].
 pub fn hash_token(token: &str) -> Result<String, String> {
-    if token.len() < TOKEN_BYTES_MIN {
+    if token.len() < MIN_TOKEN_BYTES {
         return Err(format!(
-            "the token has {} bytes; it needs at least {TOKEN_BYTES_MIN} random ones, for example of `openssl rand -hex 32`",
+            "token too short: expected at least {MIN_TOKEN_BYTES} random bytes, got {}; generate one with `openssl rand -hex 32`",
             token.len()
         ));
     }
-    Ok(TokenHash::of(token).0.iter().map(|b| format!("{b:02x}")).collect())
+    Ok(TokenHash::from_token(token).0.iter().map(|b| format!("{b:02x}")).collect())
 }

@@ -1,4 +1,4 @@
-//! The file of users and tokens.
+//! The users file: YAML that lists users and tokens with their tenants and permissions.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -8,59 +8,59 @@ use serde::Deserialize;
 use skald_model::TenantId;
 use skald_runtime::reload::FileSource;
 
-use super::Right;
+use super::Permission;
 use super::secrets::{PasswordHash, TokenHash};
 
-/// The name that stands for every tenant.
-const ALL: &str = "*";
+/// Grants access to all tenants.
+const WILDCARD: &str = "*";
 
-/// A file of users cannot be used. The message names the file and the entry.
+/// The users file is unreadable or invalid. The message names the file and the offending entry.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", file.display())]
-pub struct FileError {
+pub struct UsersFileError {
     file: PathBuf,
     reason: String,
 }
 
-/// A user or a token with its tenants and rights.
+/// A user or token with its tenants and permissions.
 #[derive(Debug)]
 pub(super) struct Account {
     name: String,
-    /// The tenants of the account; `None` stands for all.
+    /// The tenants that the account may access; `None` means all.
     tenants: Option<Vec<String>>,
-    rights: Vec<Right>,
+    permissions: Vec<Permission>,
 }
 
-/// The accounts of a file.
+/// All accounts, indexed by user name and by token hash.
 pub(super) struct Users {
     users: HashMap<String, (PasswordHash, Arc<Account>)>,
     tokens: HashMap<TokenHash, Arc<Account>>,
 }
 
-/// The file of users.
+/// The reloadable source of [`Users`].
 pub(super) struct UsersFile(pub(super) PathBuf);
 
 impl UsersFile {
-    fn error(&self, reason: String) -> FileError {
-        FileError { file: self.0.clone(), reason }
+    fn error(&self, reason: String) -> UsersFileError {
+        UsersFileError { file: self.0.clone(), reason }
     }
 }
 
 impl FileSource for UsersFile {
     type Files = String;
     type Value = Users;
-    type Error = FileError;
+    type Error = UsersFileError;
 
     fn setting(&self) -> &str {
         "auth.file"
     }
 
-    fn read(&self) -> Result<String, FileError> {
-        std::fs::read_to_string(&self.0).map_err(|e| self.error(format!("failed to read it: {e}")))
+    fn read(&self) -> Result<String, UsersFileError> {
+        std::fs::read_to_string(&self.0).map_err(|e| self.error(format!("failed to read file: {e}")))
     }
 
-    fn make(&self, text: &String) -> Result<Users, FileError> {
-        Users::parse(text).map_err(|reason| self.error(reason))
+    fn build(&self, yaml: &String) -> Result<Users, UsersFileError> {
+        Users::parse(yaml).map_err(|reason| self.error(reason))
     }
 
     fn summary(&self, users: &Users) -> String {
@@ -83,7 +83,7 @@ struct UserEntry {
     name: String,
     password: String,
     tenants: Vec<String>,
-    rights: Vec<Right>,
+    rights: Vec<Permission>,
 }
 
 #[derive(Deserialize)]
@@ -92,60 +92,62 @@ struct TokenEntry {
     name: String,
     sha256: String,
     tenants: Vec<String>,
-    rights: Vec<Right>,
+    rights: Vec<Permission>,
 }
 
 impl Account {
-    fn new(name: String, tenants: Vec<String>, rights: Vec<Right>) -> Result<Arc<Self>, String> {
-        if tenants.is_empty() || rights.is_empty() {
-            return Err(format!("{name} has no tenants or no rights; \"*\" stands for all tenants"));
+    fn new(name: String, tenants: Vec<String>, permissions: Vec<Permission>) -> Result<Arc<Self>, String> {
+        if tenants.is_empty() || permissions.is_empty() {
+            return Err(format!("account {name} has no tenants or no rights; use \"*\" for all tenants"));
         }
-        let all = tenants.iter().any(|t| t == ALL);
-        for tenant in tenants.iter().filter(|t| *t != ALL) {
+        let has_wildcard = tenants.iter().any(|t| t == WILDCARD);
+        for tenant in tenants.iter().filter(|t| *t != WILDCARD) {
             TenantId::new(tenant).map_err(|e| format!("{name}: {e}"))?;
         }
-        Ok(Arc::new(Self { name, tenants: (!all).then_some(tenants), rights }))
+        Ok(Arc::new(Self { name, tenants: (!has_wildcard).then_some(tenants), permissions }))
     }
 
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    pub(super) fn has(&self, right: Right) -> bool {
-        self.rights.contains(&right)
+    pub(super) fn has_permission(&self, permission: Permission) -> bool {
+        self.permissions.contains(&permission)
     }
 
-    pub(super) fn may_act_for(&self, tenant: &str) -> bool {
-        self.tenants.as_ref().is_none_or(|all| all.iter().any(|t| t == tenant))
+    pub(super) fn can_access_tenant(&self, tenant: &str) -> bool {
+        self.tenants.as_ref().is_none_or(|allowed| allowed.iter().any(|t| t == tenant))
     }
 
-    pub(super) fn only_tenant(&self) -> Option<&str> {
+    pub(super) fn sole_tenant(&self) -> Option<&str> {
         match self.tenants.as_deref() {
-            Some([one]) => Some(one),
+            Some([tenant]) => Some(tenant),
             _ => None,
         }
     }
 }
 
 impl Users {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let file: File = serde_yaml_ng::from_str(text).map_err(|e| e.to_string())?;
-        let (mut names, mut users, mut tokens) = (HashSet::new(), HashMap::new(), HashMap::new());
-        let mut once = |name: &str| match names.insert(name.to_owned()) {
-            true => Ok(()),
-            false => Err(format!("{name} is there twice")),
+    pub(super) fn parse(yaml: &str) -> Result<Self, String> {
+        let file: File = serde_yaml_ng::from_str(yaml).map_err(|e| e.to_string())?;
+        let mut names = HashSet::new();
+        let mut users = HashMap::new();
+        let mut tokens = HashMap::new();
+        let mut check_unique = |name: &str| {
+            if names.insert(name.to_owned()) { Ok(()) } else { Err(format!("duplicate account name {name}")) }
         };
         for UserEntry { name, password, tenants, rights } in file.users {
-            once(&name)?;
+            check_unique(&name)?;
             let hash = PasswordHash::parse(&password).map_err(|e| {
-                format!("the password of {name} is not a hash made by `skald auth hash`: {e}")
+                format!("invalid password of {name}: expected a hash from `skald auth hash`: {e}")
             })?;
             users.insert(name.clone(), (hash, Account::new(name, tenants, rights)?));
         }
         for TokenEntry { name, sha256, tenants, rights } in file.tokens {
-            once(&name)?;
-            let hash = TokenHash::parse(&sha256)
-                .ok_or_else(|| format!("sha256 of {name} is not a hash made by `skald auth hash --token`"))?;
+            check_unique(&name)?;
+            let hash = TokenHash::parse(&sha256).ok_or_else(|| {
+                format!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
+            })?;
             tokens.insert(hash, Account::new(name, tenants, rights)?);
         }
         Ok(Self { users, tokens })
@@ -155,13 +157,12 @@ impl Users {
         self.users.len() + self.tokens.len()
     }
 
-    /// Returns the account of a token. The token is looked up by its hash, so the time that this takes tells nothing
-    /// about tokens.
+    /// Returns the account of a token. The lookup is by hash, so its timing leaks nothing about valid tokens.
     pub(super) fn by_token(&self, token: &str) -> Option<Arc<Account>> {
-        self.tokens.get(&TokenHash::of(token)).cloned()
+        self.tokens.get(&TokenHash::from_token(token)).cloned()
     }
 
-    /// Returns a user's account with the hash of the password.
+    /// Returns a user's password hash and account.
     pub(super) fn by_name(&self, name: &str) -> Option<(PasswordHash, Arc<Account>)> {
         self.users.get(name).cloned()
     }

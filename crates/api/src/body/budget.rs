@@ -1,238 +1,252 @@
-//! Budgets for the memory that bodies take, from their first byte until the request is answered.
+//! Memory budgets for in-flight request bodies, from the first byte until the response.
 //!
-//! Memory is taken before it is used: as a body comes, as it is decompressed, and while it is decoded. If none is left, a
-//! request waits a moment, which slows the sender down, and is then refused with 429. While it waits, the senders who are
-//! late with their own bodies have to go. Small bodies have a part of the budget that large ones cannot take.
+//! Memory is reserved before it is allocated: while a body is received, decompressed and decoded. When the
+//! budget is exhausted, a request waits briefly, which applies backpressure to the client, and is then
+//! rejected with 429. While it waits, clients that send their bodies too slowly are evicted. A quarter of the
+//! budget is reserved for small requests, so large ones cannot starve them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntGauge, Registry};
 use skald_model::{Error, Kind, Result};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 use skald_runtime::memory::{MemoryBudget, Reservation};
-use skald_runtime::patience::Patience;
-use skald_runtime::pool::{INLINE_BYTES_MAX, WorkPool};
+use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
+use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::units::format_bytes;
 
-/// A kind of bodies with a budget of its own: pushes or forms.
+/// A class of request bodies with its own budget: pushes or forms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BodyKind {
-    /// The name of several in messages.
+    /// Plural noun used in messages.
     pub(crate) plural: &'static str,
-    /// The setting of the budget.
+    /// Name of the setting that configures the budget.
     pub(crate) setting: &'static str,
-    /// The names of the metrics: the memory in use, and the refusals.
-    pub(crate) metrics: [&'static str; 2],
+    /// Name of the gauge of reserved bytes.
+    pub(crate) inflight_metric: &'static str,
+    /// Name of the counter of rejected requests.
+    pub(crate) rejections_metric: &'static str,
 }
 
-/// The bodies of pushes.
+/// Push request bodies.
 pub(crate) const PUSHES: BodyKind = BodyKind {
     plural: "pushes",
-    setting: "distributor.inflight_bytes_max",
-    metrics: ["skald_push_bytes_in_flight", "skald_push_in_flight_refusals_total"],
+    setting: "distributor.max_inflight_bytes",
+    inflight_metric: "skald_push_inflight_bytes",
+    rejections_metric: "skald_push_inflight_rejections_total",
 };
 
-/// The forms of all other requests.
+/// Form bodies of all other requests.
 pub(crate) const FORMS: BodyKind = BodyKind {
     plural: "forms",
-    setting: "server.form_bytes_max",
-    metrics: ["skald_form_bytes_in_flight", "skald_form_in_flight_refusals_total"],
+    setting: "server.max_inflight_form_bytes",
+    inflight_metric: "skald_form_inflight_bytes",
+    rejections_metric: "skald_form_inflight_rejections_total",
 };
 
-/// The bounds of a budget.
+/// Capacity and timeouts of a [`BodyBudget`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BodyBounds {
-    /// Most memory of all bodies, in bytes.
-    pub(crate) bytes: usize,
-    /// The longest time that a request waits for memory.
-    pub(crate) wait: Duration,
-    /// The longest time for which a sender may be late with a body.
-    pub(crate) late_max: Duration,
+pub(crate) struct BodyBudgetConfig {
+    /// Total memory for all bodies, in bytes.
+    pub(crate) capacity: usize,
+    /// How long a request waits for memory before it is rejected.
+    pub(crate) max_wait: Duration,
+    /// How far a client may lag behind the minimum transfer rate before it times out.
+    pub(crate) max_lag: Duration,
 }
 
-/// The memory for all bodies of a kind.
+/// The memory budget shared by all bodies of one [`BodyKind`].
 #[derive(Debug)]
 pub(crate) struct BodyBudget {
     pub(super) kind: BodyKind,
-    pub(super) bounds: BodyBounds,
+    pub(super) config: BodyBudgetConfig,
     large: MemoryBudget,
     small: MemoryBudget,
-    /// Knows the senders of bodies that are not complete.
-    pub(super) patience: Patience,
+    /// Tracks clients that are still sending a body.
+    pub(super) slow_clients: SlowClients,
     pool: WorkPool,
-    pub(super) in_use: IntGauge,
-    refused: IntCounter,
+    pub(super) inflight_bytes: IntGauge,
+    rejections: IntCounter,
 }
 
-/// A request with more memory than this part of the budget is a large one.
-const SMALL_PART: usize = 64;
-/// In any case, a request with so many bytes is a small one.
-const SMALL_BYTES: usize = 64 << 10;
+/// A request counts as large once it reserves more than `capacity / SMALL_REQUEST_DIVISOR` bytes.
+const SMALL_REQUEST_DIVISOR: usize = 64;
+/// Lower bound on that threshold, in bytes.
+const MIN_SMALL_REQUEST_LIMIT: usize = 64 << 10;
 
 impl BodyBudget {
     pub(crate) fn new(
         kind: BodyKind,
-        bounds: BodyBounds,
+        config: BodyBudgetConfig,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
-        let r = Instruments(registry);
-        let [in_use, refused] = kind.metrics;
+        let metrics = MetricFactory(registry);
         let (plural, setting) = (kind.plural, kind.setting);
-        let in_use = r.gauge(
-            in_use,
-            &format!("Memory of {plural} on their way, in bytes, as counted against {setting}."),
+        let inflight_bytes = metrics.gauge(
+            kind.inflight_metric,
+            &format!("Memory reserved by in-flight {plural}, in bytes, counted against {setting}."),
         )?;
-        let refused = r.counter(
-            refused,
-            &format!("Requests refused because too many bytes of {plural} were on their way."),
+        let rejections = metrics.counter(
+            kind.rejections_metric,
+            &format!("Requests rejected because the memory budget for in-flight {plural} was exhausted."),
         )?;
-        let small = bounds.bytes / 4;
+        let small_capacity = config.capacity / 4;
         Ok(Arc::new(Self {
             kind,
-            bounds,
-            large: MemoryBudget::new(bounds.bytes - small),
-            small: MemoryBudget::new(small),
-            patience: Patience::default(),
+            config,
+            large: MemoryBudget::new(config.capacity - small_capacity),
+            small: MemoryBudget::new(small_capacity),
+            slow_clients: SlowClients::default(),
             pool: WorkPool::new(0),
-            in_use,
-            refused,
+            inflight_bytes,
+            rejections,
         }))
     }
 
-    /// Returns the account of one request, which has taken nothing yet.
-    pub(crate) fn reserve_none(self: &Arc<Self>) -> BodyMemory {
-        BodyMemory { held: self.hold_none(&self.small), is_large: false, budget: self.clone() }
+    /// Returns a zero-byte reservation for a new request.
+    pub(crate) fn empty_reservation(self: &Arc<Self>) -> BodyReservation {
+        BodyReservation { metered: self.empty_metered(&self.small), is_large: false, budget: self.clone() }
     }
 
-    /// Returns the most that one request can have, in bytes.
-    pub(super) fn most(&self) -> usize {
+    /// Returns the maximum that a single request can reserve, in bytes.
+    pub(super) fn max_request_bytes(&self) -> usize {
         self.large.total()
     }
 
-    fn hold_none(&self, of: &MemoryBudget) -> Held {
-        Held { reservation: of.reserve_none(), in_use: self.in_use.clone() }
+    fn empty_metered(&self, partition: &MemoryBudget) -> MeteredReservation {
+        MeteredReservation {
+            reservation: partition.empty_reservation(),
+            inflight_bytes: self.inflight_bytes.clone(),
+        }
     }
 
-    /// Returns the refusal of a request that needs more than any can have.
-    pub(super) fn too_much(&self) -> Error {
-        let (BodyKind { plural, setting, .. }, most) = (self.kind, format_bytes(self.most() as u64));
-        let text =
-            format!("the request needs more memory than there is for {plural} ({most}, setting {setting})");
-        Error::new(Kind::TooLarge, text)
+    /// Returns the error for a request that needs more than [`Self::max_request_bytes`].
+    pub(super) fn too_large_error(&self) -> Error {
+        let BodyKind { plural, setting, .. } = self.kind;
+        let max_bytes = format_bytes(self.max_request_bytes() as u64);
+        let message =
+            format!("request exceeds the memory budget for {plural} ({max_bytes}, setting {setting})");
+        Error::new(Kind::TooLarge, message)
     }
 
-    fn none_left(&self) -> Error {
-        self.refused.inc();
-        let (BodyKind { plural, setting, .. }, all) = (self.kind, format_bytes(self.bounds.bytes as u64));
+    fn reject_exhausted(&self) -> Error {
+        self.rejections.inc();
+        let BodyKind { plural, setting, .. } = self.kind;
+        let capacity = format_bytes(self.config.capacity as u64);
         Error::limit(
             format!(
-                "too many bytes of {plural} are on their way ({all}); nothing was stored, try again (setting {setting})"
+                "memory budget for in-flight {plural} exhausted ({capacity}); nothing was stored, retry later (setting {setting})"
             ),
-            self.bounds.wait.max(Duration::from_secs(1)),
+            self.config.max_wait.max(Duration::from_secs(1)),
         )
     }
 }
 
-/// The memory that one request has taken. It is given back when this is dropped.
+/// The memory reserved by one request. Released on drop.
 #[derive(Debug)]
-pub(crate) struct BodyMemory {
+pub(crate) struct BodyReservation {
     pub(super) budget: Arc<BodyBudget>,
-    held: Held,
+    metered: MeteredReservation,
     is_large: bool,
 }
 
+/// A reservation that subtracts its size from the in-flight gauge on drop.
 #[derive(Debug)]
-struct Held {
+struct MeteredReservation {
     reservation: Reservation,
-    in_use: IntGauge,
+    inflight_bytes: IntGauge,
 }
 
-impl Drop for Held {
+impl Drop for MeteredReservation {
     fn drop(&mut self) {
-        self.in_use.sub(self.reservation.bytes() as i64);
+        self.inflight_bytes.sub(self.reservation.bytes() as i64);
     }
 }
 
-impl BodyMemory {
-    /// Returns the memory that the request has, in bytes.
+impl BodyReservation {
+    /// Returns the size of the reservation, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.held.reservation.bytes()
+        self.metered.reservation.bytes()
     }
 
-    /// Takes memory until the request has `bytes` in all. If it has more already, nothing changes.
+    /// Grows the reservation to a total of `bytes`. Does nothing if it is already that large.
     ///
     /// # Errors
-    /// `LimitExceeded` when too little memory becomes free in time, `TooLarge` when there is not so much.
+    /// `LimitExceeded` if the memory does not become available in time, `TooLarge` if `bytes` exceeds the
+    /// per-request maximum.
     pub(crate) async fn grow_to(&mut self, bytes: usize) -> Result<()> {
-        let before = self.bytes();
-        if bytes <= before {
+        let current = self.bytes();
+        if bytes <= current {
             return Ok(());
         }
-        let BodyBudget { bounds, large, small, patience, .. } = &*self.budget;
+        let BodyBudget { config, large, small, slow_clients, .. } = &*self.budget;
         if bytes > large.total() {
-            return Err(self.budget.too_much());
+            return Err(self.budget.too_large_error());
         }
-        let is_small =
-            !self.is_large && bytes <= (bounds.bytes / SMALL_PART).max(SMALL_BYTES).min(small.total());
+        let is_small = !self.is_large
+            && bytes
+                <= (config.capacity / SMALL_REQUEST_DIVISOR).max(MIN_SMALL_REQUEST_LIMIT).min(small.total());
         if !is_small && !self.is_large {
-            let mut held = self.budget.hold_none(large);
-            if !patience.make_room(&mut held.reservation, bytes, bounds.wait).await {
-                return Err(self.budget.none_left());
+            let mut metered = self.budget.empty_metered(large);
+            if !slow_clients.grow_with_eviction(&mut metered.reservation, bytes, config.max_wait).await {
+                return Err(self.budget.reject_exhausted());
             }
-            held.in_use.add(bytes as i64);
-            (self.held, self.is_large) = (held, true);
+            metered.inflight_bytes.add(bytes as i64);
+            (self.metered, self.is_large) = (metered, true);
             return Ok(());
         }
-        if !patience.make_room(&mut self.held.reservation, bytes, bounds.wait).await {
-            return Err(self.budget.none_left());
+        if !slow_clients.grow_with_eviction(&mut self.metered.reservation, bytes, config.max_wait).await {
+            return Err(self.budget.reject_exhausted());
         }
-        self.held.in_use.add((bytes - before) as i64);
+        self.metered.inflight_bytes.add((bytes - current) as i64);
         Ok(())
     }
 
-    /// Takes or gives back memory, so that the request has `bytes`.
+    /// Grows or shrinks the reservation to exactly `bytes`.
     ///
     /// # Errors
-    /// The errors of [`grow_to`](Self::grow_to).
-    pub(crate) async fn set_to(&mut self, bytes: usize) -> Result<()> {
+    /// See [`grow_to`](Self::grow_to).
+    pub(crate) async fn resize(&mut self, bytes: usize) -> Result<()> {
         self.grow_to(bytes).await?;
         self.shrink_to(bytes);
         Ok(())
     }
 
-    /// Returns how many bytes to take beside the first `kept` ones where `bytes` were too few.
+    /// Returns how much to reserve on top of `base` for a retry after `bytes` proved insufficient: four times
+    /// as much, capped by the per-request maximum.
     ///
     /// # Errors
-    /// `TooLarge` if there are no more.
-    pub(crate) fn more_than(&self, kept: usize, bytes: usize) -> Result<usize> {
-        let most = self.budget.most().saturating_sub(kept);
-        if bytes >= most { Err(self.budget.too_much()) } else { Ok((bytes * 4).min(most)) }
+    /// `TooLarge` if `bytes` has already reached the cap.
+    pub(crate) fn next_retry_size(&self, base: usize, bytes: usize) -> Result<usize> {
+        let max_bytes = self.budget.max_request_bytes().saturating_sub(base);
+        if bytes >= max_bytes { Err(self.budget.too_large_error()) } else { Ok((bytes * 4).min(max_bytes)) }
     }
 
-    /// Gives back all but `bytes`.
+    /// Shrinks the reservation to at most `bytes`.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        let before = self.bytes();
-        self.held.reservation.shrink_to(bytes);
-        self.held.in_use.sub((before - self.bytes()) as i64);
+        let current = self.bytes();
+        self.metered.reservation.shrink_to(bytes);
+        self.metered.inflight_bytes.sub((current - self.bytes()) as i64);
     }
 
-    /// Runs `work` on the memory of the request: here if that is little, else on a thread for heavy work. If nobody waits for
-    /// the result any more, the memory is given back when the work has ended.
+    /// Runs CPU-bound `work` inline if the reservation is small, and on the work pool otherwise.
+    ///
+    /// If the future is cancelled, the memory stays reserved until `work` finishes.
     ///
     /// # Errors
-    /// Fails if the work panics, or if the process ends.
-    pub(crate) async fn work<T: Send + 'static>(
+    /// Fails if `work` panics or the process is shutting down.
+    pub(crate) async fn run_cpu_bound<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        if self.bytes() <= INLINE_BYTES_MAX {
+        if self.bytes() <= MAX_INLINE_BYTES {
             return Ok(work());
         }
-        let held = std::mem::replace(&mut self.held, self.budget.hold_none(&self.budget.small));
-        let ((done, held), _) = self.budget.pool.run(move |_| Ok((work(), held))).await?;
-        self.held = held;
-        Ok(done)
+        let metered = std::mem::replace(&mut self.metered, self.budget.empty_metered(&self.budget.small));
+        let ((output, metered), _) = self.budget.pool.run(move |_| Ok((work(), metered))).await?;
+        self.metered = metered;
+        Ok(output)
     }
 }
 
@@ -243,47 +257,51 @@ pub(crate) mod tests {
     const KIB: usize = 1024;
 
     pub(crate) fn budget(bytes: usize) -> Arc<BodyBudget> {
-        let bounds = BodyBounds { bytes, wait: Duration::from_secs(2), late_max: Duration::from_secs(30) };
-        BodyBudget::new(PUSHES, bounds, &Registry::new()).unwrap()
+        let config = BodyBudgetConfig {
+            capacity: bytes,
+            max_wait: Duration::from_secs(2),
+            max_lag: Duration::from_secs(30),
+        };
+        BodyBudget::new(PUSHES, config, &Registry::new()).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_free_is_refused_and_what_is_dropped_is_free() {
+    async fn rejects_when_exhausted_and_releases_on_drop() {
         let budget = budget(4000 * KIB);
-        let (mut a, mut b) = (budget.reserve_none(), budget.reserve_none());
+        let (mut a, mut b) = (budget.empty_reservation(), budget.empty_reservation());
         a.grow_to(2000 * KIB).await.unwrap();
         a.grow_to(5 * KIB).await.unwrap();
         b.grow_to(1000 * KIB).await.unwrap();
-        let refusal = b.grow_to(1001 * KIB).await.unwrap_err();
-        assert_eq!(refusal.kind, Kind::LimitExceeded);
-        assert!(refusal.message.contains("inflight_bytes_max") && refusal.retry_after.is_some(), "{refusal}");
-        assert_eq!((budget.in_use.get(), budget.refused.get()), (3000 * KIB as i64, 1));
+        let error = b.grow_to(1001 * KIB).await.unwrap_err();
+        assert_eq!(error.kind, Kind::LimitExceeded);
+        assert!(error.message.contains("max_inflight_bytes") && error.retry_after.is_some(), "{error}");
+        assert_eq!((budget.inflight_bytes.get(), budget.rejections.get()), (3000 * KIB as i64, 1));
         a.shrink_to(1999 * KIB);
         b.grow_to(1001 * KIB).await.unwrap();
         drop((a, b));
-        assert_eq!(budget.in_use.get(), 0);
+        assert_eq!(budget.inflight_bytes.get(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn small_requests_have_room_when_large_ones_have_taken_theirs() {
+    async fn large_requests_cannot_starve_small_ones() {
         let budget = budget(4000 * KIB);
-        let mut whole = budget.reserve_none();
-        assert_eq!(whole.grow_to(3001 * KIB).await.unwrap_err().kind, Kind::TooLarge);
-        whole.grow_to(3000 * KIB).await.unwrap();
-        assert!(budget.reserve_none().grow_to(100 * KIB).await.is_err());
-        budget.reserve_none().grow_to(50 * KIB).await.unwrap();
+        let mut large = budget.empty_reservation();
+        assert_eq!(large.grow_to(3001 * KIB).await.unwrap_err().kind, Kind::TooLarge);
+        large.grow_to(3000 * KIB).await.unwrap();
+        assert!(budget.empty_reservation().grow_to(100 * KIB).await.is_err());
+        budget.empty_reservation().grow_to(50 * KIB).await.unwrap();
     }
 
     #[tokio::test]
-    async fn work_keeps_its_memory_until_it_has_ended() {
+    async fn holds_reservation_while_work_runs() {
         let budget = budget(40 << 20);
         for bytes in [1, 5 << 20] {
-            let mut memory = budget.reserve_none();
-            memory.grow_to(bytes).await.unwrap();
-            let gauge = budget.in_use.clone();
-            assert_eq!(memory.work(move || gauge.get()).await.unwrap(), bytes as i64);
-            assert_eq!(memory.bytes(), bytes);
+            let mut reservation = budget.empty_reservation();
+            reservation.grow_to(bytes).await.unwrap();
+            let gauge = budget.inflight_bytes.clone();
+            assert_eq!(reservation.run_cpu_bound(move || gauge.get()).await.unwrap(), bytes as i64);
+            assert_eq!(reservation.bytes(), bytes);
         }
-        assert_eq!(budget.in_use.get(), 0);
+        assert_eq!(budget.inflight_bytes.get(), 0);
     }
 }

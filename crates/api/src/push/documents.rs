@@ -1,7 +1,8 @@
-//! Pushes in formats of other systems: Elasticsearch's `_bulk`, JSON documents line by line, plain lines.
+//! Push endpoints for non-Loki formats: Elasticsearch `_bulk`, newline-delimited JSON, and plain text lines.
 //!
-//! A document becomes the line of an entry as it is, so `| json` sees all of its fields. Its timestamp is taken from a
-//! field, its labels from fields that the request names. Lines stay where they are in the body; none is copied.
+//! Each document is stored verbatim as the line of an entry, so `| json` can extract all of its fields.
+//! Request parameters select the fields that supply the timestamp and labels. Decoding is zero-copy: entries
+//! point into the request body.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -18,44 +19,46 @@ use skald_model::{
     EntryRef, Error, Labels, LabelsBuilder, Limits, Push, PushLabels, PushStream, TenantId, Timestamp,
 };
 
-use super::allowance::{Allowance, NoRoom, Stop};
+use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use super::encoding::Compression;
-use super::json::reader::{Fault, Reader};
-use super::{PushState, memory_bytes, no_content, no_streams};
-use crate::body::budget::BodyMemory;
-use crate::error::{ApiError, HandlerResult, status_of};
+use super::json::reader::{Reader, SyntaxError};
+use super::{PushState, memory_bytes, no_content, no_streams_error};
+use crate::body::budget::BodyReservation;
+use crate::error::{ApiError, HandlerResult, http_status};
 use crate::query::params::Params;
 use crate::rfc3339;
-use crate::tenant::tenant;
+use crate::tenant::request_tenant;
 
-/// Says how documents become entries, as the parameters of the request have it.
+/// Maps documents to entries. Built from the URL parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Mapping {
-    /// The field with the timestamp. A dot stands between the names of an object and of a field in it.
+struct FieldMapping {
+    /// The field that holds the timestamp. Dots separate the names of nested fields.
     time_field: String,
     /// Fields that become labels.
     label_fields: Vec<String>,
-    /// Labels of all entries.
+    /// Static labels added to every entry.
     labels: Labels,
 }
 
-impl Mapping {
-    /// Reads `time_field`, `label_fields` (with commas) and `labels` (`{a="b"}`), or VictoriaLogs' names for the former.
-    fn of(params: &Params, limits: &Limits) -> Result<Self, Error> {
-        let first = |names: [&str; 2]| {
+impl FieldMapping {
+    /// Parses `time_field`, `label_fields` (comma-separated) and `labels` (`{a="b"}`). The first two also
+    /// accept their VictoriaLogs names.
+    fn from_params(params: &Params, limits: &Limits) -> Result<Self, Error> {
+        let first_non_empty = |names: [&str; 2]| {
             names.iter().map(|n| params.first(n)).find(|v| !v.is_empty()).unwrap_or_default().to_owned()
         };
-        let fields = first(["label_fields", "_stream_fields"]);
-        let time_field = first(["time_field", "_time_field"]);
+        let fields = first_non_empty(["label_fields", "_stream_fields"]);
+        let time_field = first_non_empty(["time_field", "_time_field"]);
         let labels = parse_label_set(params.first("labels"))
             .map_err(|e| Error::invalid(format!("couldn't parse labels: {e}")))?;
         let label_fields: Vec<_> =
             fields.split(',').map(str::trim).filter(|f| !f.is_empty()).map(str::to_owned).collect();
-        // Every entry would have them.
-        let (names, most) = (labels.len() + label_fields.len(), limits.max_label_names_per_series);
-        if names > most {
+        // These labels apply to every entry, so reject the request before decoding it.
+        let label_count = labels.len() + label_fields.len();
+        let limit = limits.max_label_names_per_series;
+        if label_count > limit {
             return Err(Error::invalid(format!(
-                "the request gives each entry {names} labels; limit {most} (see \
+                "request assigns {label_count} labels to each entry; limit {limit} (see \
                  limits_config.max_label_names_per_series)"
             )));
         }
@@ -64,34 +67,34 @@ impl Mapping {
     }
 }
 
-/// `POST /elasticsearch/_bulk` and `/_bulk`: entries get the label `index`.
+/// `POST /elasticsearch/_bulk` and `/_bulk`. Each entry gets an `index` label.
 pub(crate) async fn bulk(state: State<PushState>, request: Request) -> HandlerResult {
-    let (tenant, (push, documents), memory) = read(&state, request, decode_bulk).await?;
-    let outcome = if documents.is_empty() { Ok(()) } else { state.distributor.push(&tenant, push).await };
-    let (status, error) = match &outcome {
+    let (tenant, (push, items), reservation) = read_and_decode(&state, request, decode_bulk).await?;
+    let result = if items.is_empty() { Ok(()) } else { state.distributor.push(&tenant, push).await };
+    let (status, error) = match &result {
         Ok(()) => (StatusCode::CREATED, None),
-        // Overload is an error of the whole request: shippers then slow down and send it again.
-        Err(e) if status_of(e.kind).is_server_error() || e.retry_after.is_some() => {
+        // Overload fails the whole request, so that shippers back off and retry.
+        Err(e) if http_status(e.kind).is_server_error() || e.retry_after.is_some() => {
             return Err(e.clone().into());
         }
-        Err(e) => (status_of(e.kind), Some(&e.message)),
+        Err(e) => (http_status(e.kind), Some(&e.message)),
     };
-    let answer = bulk_answer(&documents, status, error);
-    drop(memory);
-    let mut response = Response::new(Body::from(answer));
+    let body = bulk_response(&items, status, error);
+    drop(reservation);
+    let mut response = Response::new(Body::from(body));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    // Clients of Elasticsearch refuse to talk to anything else.
+    // Elasticsearch clients reject responses without this header.
     headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
     Ok(response)
 }
 
-/// Returns the answer to a bulk request, with an item for each document. All documents have the same fate. The reason stands
-/// with the first ones only, because many documents would make it long.
-fn bulk_answer(documents: &Documents, status: StatusCode, error: Option<&String>) -> String {
-    const REASONS_MAX: usize = 10;
+/// Builds the bulk response, with one item per document. All items have the same status. Only the first
+/// `MAX_REASONS` carry the error message, to bound the response size.
+fn bulk_response(items: &BulkItems, status: StatusCode, error: Option<&String>) -> String {
+    const MAX_REASONS: usize = 10;
     let mut out = format!(r#"{{"took":0,"errors":{},"items":["#, error.is_some());
-    for (i, (action, index)) in documents.iter().enumerate() {
+    for (i, (action, index)) in items.iter().enumerate() {
         out.push_str(if i > 0 { "," } else { "" });
         // Writing to a string cannot fail.
         let _ = write!(
@@ -102,7 +105,7 @@ fn bulk_answer(documents: &Documents, status: StatusCode, error: Option<&String>
             status.as_u16()
         );
         if let Some(reason) = error {
-            let reason = if i < REASONS_MAX { reason } else { "see the first items" };
+            let reason = if i < MAX_REASONS { reason } else { "see the first items" };
             let _ = write!(out, r#","error":{{"type":"rejected","reason":{}}}"#, Value::from(reason));
         }
         out.push_str("}}");
@@ -111,67 +114,68 @@ fn bulk_answer(documents: &Documents, status: StatusCode, error: Option<&String>
     out
 }
 
-/// `GET /elasticsearch`: shippers ask for this before they send.
-pub(crate) async fn about() -> Response {
-    let answer = json!({
+/// `GET /elasticsearch`. Shippers probe this endpoint before they send.
+pub(crate) async fn cluster_info() -> Response {
+    let body = json!({
         "cluster_name": "skald",
         "version": { "number": "8.9.0", "build_flavor": "default" },
         "tagline": "You Know, for Search",
     });
-    let mut response = Response::new(Body::from(answer.to_string()));
+    let mut response = Response::new(Body::from(body.to_string()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert("x-elastic-product", HeaderValue::from_static("Elasticsearch"));
     response
 }
 
-/// `POST /insert/jsonline`: one JSON object a line.
+/// `POST /insert/jsonline`: one JSON object per line.
 pub(crate) async fn json_lines(state: State<PushState>, request: Request) -> HandlerResult {
-    store(state, request, |body, mapping, now, allowance| decode_lines(body, mapping, now, true, allowance))
-        .await
+    ingest(state, request, |body, mapping, now, budget| decode_lines(body, mapping, now, true, budget)).await
 }
 
-/// `POST /insert/lines`: plain lines, which get the current time. The parameter `labels` names their stream.
+/// `POST /insert/lines`: plain text lines, timestamped on arrival. The `labels` parameter sets their stream.
 pub(crate) async fn plain_lines(state: State<PushState>, request: Request) -> HandlerResult {
-    store(state, request, |body, mapping, now, allowance| decode_lines(body, mapping, now, false, allowance))
-        .await
+    ingest(state, request, |body, mapping, now, budget| decode_lines(body, mapping, now, false, budget)).await
 }
 
-async fn store(state: State<PushState>, request: Request, decode: Decode<Push>) -> HandlerResult {
-    let (tenant, push, _memory) = read(&state, request, decode).await?;
+async fn ingest(state: State<PushState>, request: Request, decode: DecodeFn<Push>) -> HandlerResult {
+    let (tenant, push, _reservation) = read_and_decode(&state, request, decode).await?;
     if push.streams.is_empty() {
-        return Err(no_streams().into());
+        return Err(no_streams_error().into());
     }
     state.distributor.push(&tenant, push).await?;
     Ok(no_content())
 }
 
-/// Decodes a body at a time.
-type Decode<T> = fn(Bytes, &Mapping, Timestamp, Allowance) -> Result<T, Stop>;
+/// Decodes a body. The timestamp is the default for entries that have none.
+type DecodeFn<T> = fn(Bytes, &FieldMapping, Timestamp, DecodeBudget) -> Result<T, DecodeError>;
 
-/// Reads and decodes the body of a request, and returns it with its tenant and with the memory that it takes.
-async fn read<T: Decoded>(
+/// Reads and decodes a request body. Returns the tenant, the decoded body and its memory reservation.
+async fn read_and_decode<T: Decoded>(
     state: &PushState,
     request: Request,
-    decode: Decode<T>,
-) -> Result<(TenantId, T, BodyMemory), ApiError> {
+    decode: DecodeFn<T>,
+) -> Result<(TenantId, T, BodyReservation), ApiError> {
     let (parts, body) = request.into_parts();
-    let tenant = tenant(&parts.headers, &state.config)?;
-    let limits = state.limits.of(&tenant);
-    // Only the URL has parameters: the body is not a form, whatever its type says.
-    let mapping = Mapping::of(&Params::of_url(&parts.uri)?, &limits)?;
-    let (body, mut memory) = state.read(&parts.headers, body).await?;
-    let body = state.inflate(&mut memory, body, compression(&parts.headers)?).await?;
-    let (now, usual) = (state.clock.now(), body.len() + 4096);
-    let work = move |allowance| decode(body.clone(), &mapping, now, allowance);
-    let decoded = super::decode(&mut memory, usual, Allowance::of(&limits), work).await?;
-    memory.set_to(decoded.memory_bytes()).await?;
-    Ok((tenant, decoded, memory))
+    let tenant = request_tenant(&parts.headers, &state.config)?;
+    let limits = state.limits.for_tenant(&tenant);
+    // Parameters come from the URL only. The body is never a form, regardless of `Content-Type`.
+    let mapping = FieldMapping::from_params(&Params::from_uri(&parts.uri)?, &limits)?;
+    let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
+    let body = state.decompress(&mut reservation, body, parse_content_encoding(&parts.headers)?).await?;
+    let now = state.clock.now();
+    let estimate = body.len() + 4096;
+    let work = move |budget| decode(body.clone(), &mapping, now, budget);
+    let decoded =
+        super::decode_with_budget(&mut reservation, estimate, DecodeBudget::from_limits(&limits), work)
+            .await?;
+    reservation.resize(decoded.memory_bytes()).await?;
+    Ok((tenant, decoded, reservation))
 }
 
 /// A decoded body.
 trait Decoded: Send + 'static {
-    /// Returns the memory that it takes, in bytes.
+    /// Returns the memory usage, in bytes.
     fn memory_bytes(&self) -> usize;
 }
 
@@ -181,13 +185,13 @@ impl Decoded for Push {
     }
 }
 
-impl Decoded for (Push, Documents) {
+impl Decoded for (Push, BulkItems) {
     fn memory_bytes(&self) -> usize {
-        memory_bytes(&self.0) + self.1.iter().map(|(_, index)| answer_bytes(index)).sum::<usize>()
+        memory_bytes(&self.0) + self.1.iter().map(|(_, index)| bulk_item_bytes(index)).sum::<usize>()
     }
 }
 
-fn compression(headers: &HeaderMap) -> Result<Compression, Error> {
+fn parse_content_encoding(headers: &HeaderMap) -> Result<Compression, Error> {
     match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
         b"" | b"identity" => Ok(Compression::None),
         b"gzip" => Ok(Compression::Gzip),
@@ -200,10 +204,10 @@ fn compression(headers: &HeaderMap) -> Result<Compression, Error> {
     }
 }
 
-/// The action and the index of each document of a bulk request.
-type Documents = Vec<(Action, Box<str>)>;
+/// The action and index name of each document in a bulk request.
+type BulkItems = Vec<(Action, Box<str>)>;
 
-/// The action that a bulk request names for a document.
+/// A supported bulk action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Create,
@@ -219,169 +223,170 @@ impl Action {
     }
 }
 
-/// Returns the memory of a document of this index beside its entry: the name, and its item in the answer.
-fn answer_bytes(index: &str) -> usize {
+/// Estimates the memory that a bulk item needs for its index name and its part of the response, in bytes.
+fn bulk_item_bytes(index: &str) -> usize {
     3 * index.len() + 200
 }
 
-/// The longest action of a bulk request, in bytes.
-const ACTION_BYTES_MAX: usize = 16 << 10;
+/// Maximum length of a bulk action line, in bytes.
+const MAX_ACTION_BYTES: usize = 16 << 10;
 
 fn decode_bulk(
     body: Bytes,
-    mapping: &Mapping,
+    mapping: &FieldMapping,
     now: Timestamp,
-    allowance: Allowance,
-) -> Result<(Push, Documents), Stop> {
-    let mut builder = Builder::new(mapping, now, allowance);
-    let mut documents = Vec::new();
-    let mut lines = lines_of(&body);
-    while let Some((number, range)) = lines.next() {
-        let fail = |text: String| Error::invalid(format!("line {number} of the bulk request: {text}"));
-        if range.len() > ACTION_BYTES_MAX {
-            return Err(fail(format!("an action has at most {ACTION_BYTES_MAX} bytes")).into());
+    budget: DecodeBudget,
+) -> Result<(Push, BulkItems), DecodeError> {
+    let mut builder = PushBuilder::new(mapping, now, budget);
+    let mut items = Vec::new();
+    let mut lines = non_empty_lines(&body);
+    while let Some((line_number, range)) = lines.next() {
+        let invalid =
+            |message: String| Error::invalid(format!("line {line_number} of the bulk request: {message}"));
+        if range.len() > MAX_ACTION_BYTES {
+            return Err(invalid(format!("action exceeds {MAX_ACTION_BYTES} bytes")).into());
         }
         let action: Map<String, Value> =
-            serde_json::from_slice(&body[range]).map_err(|e| fail(format!("not an action: {e}")))?;
-        let Some((name, about)) = action.into_iter().next() else {
-            return Err(fail("an empty action".into()).into());
+            serde_json::from_slice(&body[range]).map_err(|e| invalid(format!("invalid action: {e}")))?;
+        let Some((name, metadata)) = action.into_iter().next() else {
+            return Err(invalid("empty action".into()).into());
         };
         let action = match name.as_str() {
             "create" => Action::Create,
             "index" => Action::Index,
             _ => {
-                let text =
-                    format!("action {name} is not supported; logs are only ever added (index, create)");
-                return Err(fail(text).into());
+                let message =
+                    format!("action {name} is not supported: logs are append-only, use index or create");
+                return Err(invalid(message).into());
             }
         };
-        let (number, range) = lines.next().ok_or_else(|| fail("the document is missing".into()))?;
-        let index = about.get("_index").and_then(Value::as_str).unwrap_or("default");
-        builder.document(&body, range, number, Some(("index", index)))?;
-        builder.allowance.take(answer_bytes(index))?;
-        documents.push((action, index.into()));
+        let (line_number, range) = lines.next().ok_or_else(|| invalid("document is missing".into()))?;
+        let index = metadata.get("_index").and_then(Value::as_str).unwrap_or("default");
+        builder.add_document(&body, range, line_number, Some(("index", index)))?;
+        builder.budget.try_reserve(bulk_item_bytes(index))?;
+        items.push((action, index.into()));
         builder.check_overhead(body.len())?;
     }
     drop(lines);
-    Ok((builder.finish(body), documents))
+    Ok((builder.finish(body), items))
 }
 
 fn decode_lines(
     body: Bytes,
-    mapping: &Mapping,
+    mapping: &FieldMapping,
     now: Timestamp,
-    documents: bool,
-    allowance: Allowance,
-) -> Result<Push, Stop> {
-    let mut builder = Builder::new(mapping, now, allowance);
-    for (number, range) in lines_of(&body) {
-        if documents {
-            builder.document(&body, range, number, None)?;
+    is_json: bool,
+    budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
+    let mut builder = PushBuilder::new(mapping, now, budget);
+    for (line_number, range) in non_empty_lines(&body) {
+        if is_json {
+            builder.add_document(&body, range, line_number, None)?;
         } else {
             if std::str::from_utf8(&body[range.clone()]).is_err() {
-                return Err(Error::invalid(format!("line {number} is not UTF-8")).into());
+                return Err(Error::invalid(format!("line {line_number}: invalid UTF-8")).into());
             }
-            builder.entry(&mapping.labels, now, range)?;
+            builder.add_entry(&mapping.labels, now, range)?;
         }
         builder.check_overhead(body.len())?;
     }
     Ok(builder.finish(body))
 }
 
-/// Returns the lines of a body that are not empty, each with its number, which starts at 1, and its range of bytes.
-fn lines_of(body: &[u8]) -> impl Iterator<Item = (usize, std::ops::Range<usize>)> {
+/// Yields the 1-based line number and byte range of each non-blank line.
+fn non_empty_lines(body: &[u8]) -> impl Iterator<Item = (usize, std::ops::Range<usize>)> {
     let ends = memchr::memchr_iter(b'\n', body).chain(std::iter::once(body.len()));
     let mut start = 0;
-    ends.enumerate().filter_map(move |(number, newline)| {
+    ends.enumerate().filter_map(move |(index, newline)| {
         let end = if newline > start && body[newline - 1] == b'\r' { newline - 1 } else { newline };
         let range = start..end.max(start);
         start = newline + 1;
-        (!body[range.clone()].trim_ascii().is_empty()).then_some((number + 1, range))
+        (!body[range.clone()].trim_ascii().is_empty()).then_some((index + 1, range))
     })
 }
 
-struct Builder<'a> {
-    allowance: Allowance,
-    mapping: &'a Mapping,
+struct PushBuilder<'a> {
+    budget: DecodeBudget,
+    mapping: &'a FieldMapping,
     now: Timestamp,
     streams: Vec<(Labels, Vec<EntryRef>)>,
     by_labels: HashMap<Labels, usize>,
-    entries: usize,
+    entry_count: usize,
 }
 
-impl<'a> Builder<'a> {
-    fn new(mapping: &'a Mapping, now: Timestamp, allowance: Allowance) -> Self {
-        Self { allowance, mapping, now, streams: Vec::new(), by_labels: HashMap::new(), entries: 0 }
+impl<'a> PushBuilder<'a> {
+    fn new(mapping: &'a FieldMapping, now: Timestamp, budget: DecodeBudget) -> Self {
+        Self { budget, mapping, now, streams: Vec::new(), by_labels: HashMap::new(), entry_count: 0 }
     }
 
-    fn document(
+    fn add_document(
         &mut self,
         body: &[u8],
         range: std::ops::Range<usize>,
-        number: usize,
+        line_number: usize,
         label: Option<(&str, &str)>,
-    ) -> Result<(), Stop> {
-        let fail = |text: String| Error::invalid(format!("line {number}: {text}"));
-        let not_json = |e: Fault| fail(format!("not a JSON object: {e}"));
+    ) -> Result<(), DecodeError> {
+        let invalid = |message: String| Error::invalid(format!("line {line_number}: {message}"));
+        let not_json = |e: SyntaxError| invalid(format!("not a JSON object: {e}"));
         let document = &body[range.clone()];
         if simdutf8::basic::from_utf8(document).is_err() {
-            return Err(fail("not UTF-8".to_owned()).into());
+            return Err(invalid("invalid UTF-8".to_owned()).into());
         }
-        let time = match field(document, &self.mapping.time_field).map_err(not_json)? {
+        let timestamp = match find_field(document, &self.mapping.time_field).map_err(not_json)? {
             None => self.now,
-            Some(text) => match value_of(text) {
+            Some(raw) => match parse_value(raw) {
                 Value::Null => self.now,
-                value => time_of(&value).ok_or_else(|| {
-                    fail(format!(
-                        "{} is {value}; expected RFC 3339 or a number of s, ms, us or ns",
+                value => parse_timestamp(&value).ok_or_else(|| {
+                    invalid(format!(
+                        "invalid {}: expected RFC 3339 or a number of s, ms, us or ns, got {value}",
                         self.mapping.time_field
                     ))
                 })?,
             },
         };
         if label.is_none() && self.mapping.label_fields.is_empty() {
-            return Ok(self.entry(&self.mapping.labels, time, range)?);
+            return Ok(self.add_entry(&self.mapping.labels, timestamp, range)?);
         }
         let mut labels = LabelsBuilder::from_labels(&self.mapping.labels);
         if let Some((name, value)) = label {
             labels.set(name, value);
         }
         for name in &self.mapping.label_fields {
-            let value = match field(document, name).map_err(not_json)?.map(value_of) {
+            let value = match find_field(document, name).map_err(not_json)?.map(parse_value) {
                 Some(Value::String(text)) => text,
                 Some(Value::Null) | None => continue,
                 Some(other) => other.to_string(),
             };
             let label = name.replace(['.', '-', '@'], "_");
             if !is_label_name(&label) {
-                return Err(fail(format!("field {name} cannot become a label")).into());
+                return Err(invalid(format!("field {name} is not a valid label name")).into());
             }
             labels.set(&label, &value);
         }
-        Ok(self.entry(&labels.build(), time, range)?)
+        Ok(self.add_entry(&labels.build(), timestamp, range)?)
     }
 
-    fn entry(
+    fn add_entry(
         &mut self,
         labels: &Labels,
         timestamp: Timestamp,
         range: std::ops::Range<usize>,
-    ) -> Result<(), NoRoom> {
-        self.entries += 1;
-        let at = match self.by_labels.get(labels) {
-            Some(at) => *at,
+    ) -> Result<(), BudgetExceeded> {
+        self.entry_count += 1;
+        let index = match self.by_labels.get(labels) {
+            Some(index) => *index,
             None => {
-                // The labels, the stream, and its place in a map that doubles.
-                self.allowance.take(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
+                // Covers the labels, the stream, and its slot in a map that grows by doubling.
+                self.budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>() + 200)?;
                 self.by_labels.insert(labels.clone(), self.streams.len());
                 self.streams.push((labels.clone(), Vec::new()));
                 self.streams.len() - 1
             }
         };
-        let entries = &mut self.streams[at].1;
+        let entries = &mut self.streams[index].1;
         if entries.len() == entries.capacity() {
-            // Here, and once more in the push.
-            self.allowance.take(3 * entries.len().max(4) * size_of::<EntryRef>())?;
+            // Covers doubling this vector, and the copy that `finish` makes.
+            self.budget.try_reserve(3 * entries.len().max(4) * size_of::<EntryRef>())?;
         }
         entries.push(EntryRef {
             timestamp,
@@ -393,9 +398,10 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Refuses a body of many tiny entries, which would take many times its size in memory.
+    /// Rejects a body of many tiny entries, which would expand to many times its size in memory.
     fn check_overhead(&self, body_bytes: usize) -> Result<(), Error> {
-        if super::overhead_bytes(self.entries, self.streams.len()) > super::overhead_bytes_max(body_bytes) {
+        if super::overhead_bytes(self.entry_count, self.streams.len()) > super::max_overhead_bytes(body_bytes)
+        {
             return Err(Error::invalid("too many entries or streams for the size of the push"));
         }
         Ok(())
@@ -413,39 +419,42 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Returns the value of a field, as it is written. The name may be a path: names of objects with dots between.
-fn field<'a>(document: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, Fault> {
+/// Returns the raw JSON value of a field. `name` may be a dot-separated path into nested objects.
+fn find_field<'a>(document: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, SyntaxError> {
     let path = name.split_once('.');
     let (mut found, mut inner) = (None, None);
-    let (mut read, mut key, mut first) = (Reader::new(document), Vec::new(), true);
-    read.open(b'{', "an object")?;
-    while read.more(b'}', &mut first)? {
+    let mut reader = Reader::new(document);
+    let mut key = Vec::new();
+    let mut first = true;
+    reader.expect_byte(b'{', "an object")?;
+    while reader.next_element(b'}', &mut first)? {
         key.clear();
-        read.string(&mut key, "a key")?;
-        read.colon()?;
-        let value = read.raw()?;
+        reader.read_string(&mut key, "a key")?;
+        reader.expect_colon()?;
+        let value = reader.read_raw()?;
         if key == name.as_bytes() {
             found = Some(value);
         } else if path.is_some_and(|(object, _)| key == object.as_bytes()) {
             inner = Some(value);
         }
     }
-    read.end()?;
+    reader.expect_end()?;
     match (found, inner, path) {
-        (None, Some(object), Some((_, rest))) if object.first() == Some(&b'{') => field(object, rest),
+        (None, Some(object), Some((_, rest))) if object.first() == Some(&b'{') => find_field(object, rest),
         _ => Ok(found),
     }
 }
 
-/// Returns a value that was read before. One that is too long for a time or a label is returned as text.
-fn value_of(text: &[u8]) -> Value {
-    const VALUE_BYTES_MAX: usize = 16 << 10;
-    let short = (text.len() <= VALUE_BYTES_MAX).then(|| serde_json::from_slice(text).ok()).flatten();
-    short.unwrap_or_else(|| Value::String(String::from_utf8_lossy(text).into_owned()))
+/// Parses an already validated JSON value. A value too long for a timestamp or label is returned as an
+/// unparsed string.
+fn parse_value(raw: &[u8]) -> Value {
+    const MAX_VALUE_BYTES: usize = 16 << 10;
+    let parsed = (raw.len() <= MAX_VALUE_BYTES).then(|| serde_json::from_slice(raw).ok()).flatten();
+    parsed.unwrap_or_else(|| Value::String(String::from_utf8_lossy(raw).into_owned()))
 }
 
-/// Reads a time as RFC 3339, or as a number whose size tells its unit.
-fn time_of(value: &Value) -> Option<Timestamp> {
+/// Parses an RFC 3339 timestamp or a Unix time. The unit (s, ms, µs or ns) is inferred from the magnitude.
+fn parse_timestamp(value: &Value) -> Option<Timestamp> {
     let number = match value {
         Value::String(text) => match text.parse::<i64>() {
             Ok(number) => number,
@@ -453,7 +462,7 @@ fn time_of(value: &Value) -> Option<Timestamp> {
         },
         Value::Number(number) => match number.as_i64() {
             Some(number) => number,
-            // Seconds with a fraction.
+            // Fractional seconds.
             None => return number.as_f64().map(|s| (s * 1e9) as i64),
         },
         _ => return None,
@@ -472,10 +481,10 @@ mod tests {
 
     const NOW: i64 = 77;
 
-    fn plain(push: &Push) -> Vec<String> {
+    fn format_entries(push: &Push) -> Vec<String> {
         let mut out = Vec::new();
         for s in &push.streams {
-            let PushLabels::Set(labels) = &s.labels else { panic!("labels are a set") };
+            let PushLabels::Set(labels) = &s.labels else { panic!("expected parsed labels") };
             for r in &push.entries.refs[s.entries.start as usize..s.entries.end as usize] {
                 let line = String::from_utf8_lossy(push.entries.line(r)).into_owned();
                 out.push(format!("{labels} {} {line}", r.timestamp));
@@ -484,8 +493,8 @@ mod tests {
         out
     }
 
-    fn mapping(fields: &[&str]) -> Mapping {
-        Mapping {
+    fn mapping(fields: &[&str]) -> FieldMapping {
+        FieldMapping {
             time_field: "@timestamp".into(),
             label_fields: fields.iter().map(|f| (*f).to_owned()).collect(),
             labels: Labels::empty(),
@@ -493,52 +502,55 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_a_bulk_request_are_entries() {
+    fn decodes_bulk_request() {
         let body = "{\"create\":{\"_index\":\"web\"}}\n{\"@timestamp\":\"1970-01-01T00:00:01Z\",\"host\":{\"name\":\"h\"}}\r\n\n\
                     {\"index\":{}}\n{\"message\":\"x\",\"host.name\":\"i\"}";
-        let all = Allowance::default();
-        let (push, documents) = decode_bulk(Bytes::from(body), &mapping(&["host.name"]), NOW, all).unwrap();
-        assert_eq!(documents, [(Action::Create, "web".into()), (Action::Index, "default".into())]);
+        let budget = DecodeBudget::default();
+        let (push, items) = decode_bulk(Bytes::from(body), &mapping(&["host.name"]), NOW, budget).unwrap();
+        assert_eq!(items, [(Action::Create, "web".into()), (Action::Index, "default".into())]);
         assert_eq!(
-            bulk_answer(&documents, StatusCode::BAD_REQUEST, Some(&"no \"x\"".to_owned())),
+            bulk_response(&items, StatusCode::BAD_REQUEST, Some(&"no \"x\"".to_owned())),
             r#"{"took":0,"errors":true,"items":[{"create":{"_index":"web","status":400,"error":{"type":"rejected","reason":"no \"x\""}}},{"index":{"_index":"default","status":400,"error":{"type":"rejected","reason":"no \"x\""}}}]}"#
         );
         assert_eq!(
-            plain(&push),
+            format_entries(&push),
             [
                 r#"{host_name="h", index="web"} 1000000000 {"@timestamp":"1970-01-01T00:00:01Z","host":{"name":"h"}}"#,
                 r#"{host_name="i", index="default"} 77 {"message":"x","host.name":"i"}"#,
             ]
         );
-        for (wrong, part) in [
+        for (body, fragment) in [
             ("{\"delete\":{}}\n", "delete is not supported"),
             ("{\"index\":{}}\n", "document is missing"),
             ("x\n", "line 1"),
             ("{\"index\":{}}\n[1]", "line 2: not a JSON object"),
-            ("{\"index\":{}}\n{\"@timestamp\":true}", "@timestamp is true"),
+            (
+                "{\"index\":{}}\n{\"@timestamp\":true}",
+                "invalid @timestamp: expected RFC 3339 or a number of s, ms, us or ns, got true",
+            ),
         ] {
-            let error = Error::from(decode_bulk(Bytes::from(wrong), &mapping(&[]), NOW, all).unwrap_err());
-            assert!(error.message.contains(part), "{error}");
+            let error = Error::from(decode_bulk(Bytes::from(body), &mapping(&[]), NOW, budget).unwrap_err());
+            assert!(error.message.contains(fragment), "{error}");
         }
     }
 
     #[test]
-    fn lines_are_entries() {
-        let mut all = mapping(&[]);
-        all.labels = Labels::from_pairs([("app", "x")]);
-        let decode_lines = |body: Bytes, mapping: &Mapping, documents| {
-            decode_lines(body, mapping, NOW, documents, Allowance::default())
+    fn decodes_plain_and_json_lines() {
+        let mut labeled = mapping(&[]);
+        labeled.labels = Labels::from_pairs([("app", "x")]);
+        let decode_lines = |body: Bytes, mapping: &FieldMapping, is_json| {
+            decode_lines(body, mapping, NOW, is_json, DecodeBudget::default())
         };
-        let push = decode_lines(Bytes::from("a\n\nb b\r\n"), &all, false).unwrap();
-        assert_eq!(plain(&push), [r#"{app="x"} 77 a"#, r#"{app="x"} 77 b b"#]);
+        let push = decode_lines(Bytes::from("a\n\nb b\r\n"), &labeled, false).unwrap();
+        assert_eq!(format_entries(&push), [r#"{app="x"} 77 a"#, r#"{app="x"} 77 b b"#]);
         let push = decode_lines(Bytes::from("{\"a\":1}\n{\"a\":2}"), &mapping(&["a"]), true).unwrap();
-        assert_eq!(plain(&push), [r#"{a="1"} 77 {"a":1}"#, r#"{a="2"} 77 {"a":2}"#]);
-        assert!(decode_lines(Bytes::from_static(b"\xff"), &all, false).is_err());
-        assert!(decode_lines(Bytes::new(), &all, false).unwrap().streams.is_empty());
+        assert_eq!(format_entries(&push), [r#"{a="1"} 77 {"a":1}"#, r#"{a="2"} 77 {"a":2}"#]);
+        assert!(decode_lines(Bytes::from_static(b"\xff"), &labeled, false).is_err());
+        assert!(decode_lines(Bytes::new(), &labeled, false).unwrap().streams.is_empty());
     }
 
     #[test]
-    fn the_size_of_a_number_tells_its_unit() {
+    fn infers_timestamp_unit_from_magnitude() {
         for (value, expected) in [
             (json!(1_768_608_000), 1_768_608_000_000_000_000),
             (json!(1_768_608_000_123i64), 1_768_608_000_123_000_000),
@@ -546,8 +558,8 @@ mod tests {
             (json!(1_768_608_000_123_456_789i64), 1_768_608_000_123_456_789),
             (json!(1.5), 1_500_000_000),
         ] {
-            assert_eq!(time_of(&value), Some(expected), "{value}");
+            assert_eq!(parse_timestamp(&value), Some(expected), "{value}");
         }
-        assert_eq!(time_of(&json!("soon")), None);
+        assert_eq!(parse_timestamp(&json!("soon")), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Encodings of the body of a push, as its headers name them, and blocks of snappy.
+//! `Content-Type` and `Content-Encoding` parsing for pushes, and Snappy block decompression.
 
 use std::collections::BTreeSet;
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use skald_model::Error;
 
-use super::inflate::DECOMPRESSED;
+use super::decompress::DECOMPRESSED_SIZE_SETTING;
 use crate::body::too_large;
 
 /// The format of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// JSON, as text.
+    /// JSON.
     Json,
-    /// Protobuf in one raw snappy block.
+    /// Protobuf, compressed as one raw Snappy block.
     SnappyProtobuf,
 }
 
@@ -23,9 +23,9 @@ pub enum Format {
 pub enum Compression {
     /// The body is not compressed.
     None,
-    /// gzip, one member or several.
+    /// gzip (RFC 1952), with one or more members.
     Gzip,
-    /// Raw deflate, without zlib's header: that is what Loki takes it for.
+    /// Raw DEFLATE (RFC 1951) without a zlib header, which is how Loki interprets `deflate`.
     Deflate,
     /// Zstandard frames.
     Zstd,
@@ -33,11 +33,12 @@ pub enum Compression {
     Lz4,
 }
 
-/// Reads the headers, in Loki's order: first the encoding, then the type.
+/// Parses `Content-Encoding` and then `Content-Type`, in the same order as Loki.
 ///
 /// # Errors
-/// In the words of Loki and of Go's `mime` package.
-pub fn of_headers(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
+/// `InvalidArgument` for an unsupported encoding or invalid media type, with the same messages as Loki and
+/// Go's `mime` package.
+pub fn parse_headers(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
     let compression = match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
         b"" | b"snappy" => Compression::None,
         b"gzip" => Compression::Gzip,
@@ -49,7 +50,7 @@ pub fn of_headers(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
     };
     let format = match media_type(headers)?.as_str() {
         "application/json" => Format::Json,
-        // Loki expects protobuf under any other name.
+        // Loki treats every other media type as protobuf.
         _ => Format::SnappyProtobuf,
     };
     Ok((format, compression))
@@ -58,7 +59,7 @@ pub fn of_headers(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
 /// Returns the media type of a request in lower case, without its parameters.
 ///
 /// # Errors
-/// Fails if it is missing or malformed, in the words of Go's `mime` package.
+/// Fails if `Content-Type` is missing or malformed, with the same messages as Go's `mime` package.
 pub fn media_type(headers: &HeaderMap) -> Result<String, Error> {
     let value = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |v| v.as_bytes());
     parse_media_type(&String::from_utf8_lossy(value)).map_err(|e| Error::invalid(format!("mime: {e}")))
@@ -67,15 +68,15 @@ pub fn media_type(headers: &HeaderMap) -> Result<String, Error> {
 fn parse_media_type(value: &str) -> Result<String, &'static str> {
     let (base, parameters) = value.split_once(';').map_or((value, ""), |(b, p)| (b, p));
     let base = base.trim();
-    let kind = token(base);
-    if kind.is_empty() {
+    let main_type = leading_token(base);
+    if main_type.is_empty() {
         return Err("no media type");
     }
-    if kind.len() < base.len() {
-        let Some(rest) = base[kind.len()..].strip_prefix('/') else {
+    if main_type.len() < base.len() {
+        let Some(rest) = base[main_type.len()..].strip_prefix('/') else {
             return Err("expected slash after first token");
         };
-        let subtype = token(rest);
+        let subtype = leading_token(rest);
         if subtype.is_empty() {
             return Err("expected token after slash");
         }
@@ -95,11 +96,11 @@ fn check_parameters(mut rest: &str) -> Result<(), &'static str> {
         if rest.is_empty() {
             return Ok(());
         }
-        let name = token(rest);
+        let name = leading_token(rest);
         rest = rest[name.len()..].trim_start().strip_prefix('=').ok_or(INVALID)?.trim_start();
         let value_len = match rest.strip_prefix('"') {
             Some(quoted) => quoted_len(quoted).ok_or(INVALID)? + 1,
-            None => token(rest).len(),
+            None => leading_token(rest).len(),
         };
         if name.is_empty() || value_len == 0 {
             return Err(INVALID);
@@ -109,17 +110,17 @@ fn check_parameters(mut rest: &str) -> Result<(), &'static str> {
         }
         rest = rest[value_len..].trim_start();
         match rest.strip_prefix(';') {
-            Some(more) => rest = more,
+            Some(tail) => rest = tail,
             None if rest.is_empty() => {}
             None => return Err(INVALID),
         }
     }
 }
 
-/// Returns the length of a quoted string after its first quote, the last quote included.
-fn quoted_len(text: &str) -> Option<usize> {
+/// Returns the length of a quoted string, excluding the opening quote and including the closing one.
+fn quoted_len(input: &str) -> Option<usize> {
     let mut escaped = false;
-    for (i, b) in text.bytes().enumerate() {
+    for (i, b) in input.bytes().enumerate() {
         match b {
             _ if escaped => escaped = false,
             b'\\' => escaped = true,
@@ -130,34 +131,35 @@ fn quoted_len(text: &str) -> Option<usize> {
     None
 }
 
-/// Returns the longest token (RFC 1521) that `text` begins with.
-fn token(text: &str) -> &str {
-    let len = text.bytes().take_while(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?=".contains(b)).count();
-    &text[..len]
+/// Returns the longest prefix of `input` that is a token (RFC 1521).
+fn leading_token(input: &str) -> &str {
+    let len = input.bytes().take_while(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?=".contains(b)).count();
+    &input[..len]
 }
 
-/// Returns the length that a snappy block declares, or 0 if it declares none or one that cannot be true.
-pub(crate) fn unsnapped_len(block: &[u8]) -> usize {
+/// Returns the decompressed length that a Snappy block declares, or 0 if it is missing or impossibly large.
+pub(crate) fn snappy_decompressed_len(block: &[u8]) -> usize {
     snap::raw::decompress_len(block).ok().filter(|len| len / 64 <= block.len()).unwrap_or(0)
 }
 
-/// Decompresses one raw snappy block, after a check of the length that it declares.
+/// Decompresses one raw Snappy block, after checking its declared length against `limit` bytes.
 ///
 /// # Errors
-/// `TooLarge`, or `InvalidArgument` in Go's words.
-pub fn unsnap(block: &[u8], limit: usize) -> Result<Bytes, Error> {
+/// `TooLarge` if the length exceeds `limit`, `InvalidArgument` with Go's message if the block is corrupt.
+pub fn decompress_snappy(block: &[u8], limit: usize) -> Result<Bytes, Error> {
     let corrupt = || Error::invalid("snappy: corrupt input");
-    // An empty block has no length, but the codec accepts it.
+    // An empty block lacks the length header, but the `snap` crate accepts it.
     if block.is_empty() {
         return Err(corrupt());
     }
     let len = snap::raw::decompress_len(block).map_err(|_| corrupt())?;
-    // No element makes more than 64 bytes of two: a short block that declares a long body is a lie.
+    // A Snappy element expands to at most 64 bytes, so a higher ratio means that the declared length is
+    // corrupt.
     if len / 64 > block.len() {
         return Err(corrupt());
     }
     if len > limit {
-        return Err(too_large(len as u64, limit, DECOMPRESSED));
+        return Err(too_large(len as u64, limit, DECOMPRESSED_SIZE_SETTING));
     }
     snap::raw::Decoder::new().decompress_vec(block).map(Bytes::from).map_err(|_| corrupt())
 }
@@ -168,19 +170,27 @@ mod tests {
     use skald_model::Kind;
 
     #[track_caller]
-    fn check(kind: Option<&str>, encoding: Option<&str>, expected: Result<(Format, Compression), &str>) {
+    fn check(
+        content_type: Option<&str>,
+        encoding: Option<&str>,
+        expected: Result<(Format, Compression), &str>,
+    ) {
         let mut headers = HeaderMap::new();
-        if let Some(v) = kind {
+        if let Some(v) = content_type {
             headers.insert(header::CONTENT_TYPE, v.parse().unwrap());
         }
         if let Some(v) = encoding {
             headers.insert(header::CONTENT_ENCODING, v.parse().unwrap());
         }
-        assert_eq!(of_headers(&headers).map_err(|e| e.message), expected.map_err(str::to_owned), "{kind:?}");
+        assert_eq!(
+            parse_headers(&headers).map_err(|e| e.message),
+            expected.map_err(str::to_owned),
+            "{content_type:?}"
+        );
     }
 
     #[test]
-    fn headers_decide() {
+    fn parses_content_headers() {
         use Compression::{Deflate, Gzip, None as Plain};
         use Format::*;
         check(Some("application/json"), None, Ok((Json, Plain)));
@@ -200,17 +210,17 @@ mod tests {
     }
 
     #[test]
-    fn snappy_blocks_are_measured_first() {
+    fn validates_snappy_length_before_decompressing() {
         let data = vec![b'a'; 100_000];
         let block = snap::raw::Encoder::new().compress_vec(&data).unwrap();
-        assert_eq!(unsnap(&block, 100_000).unwrap(), data);
-        assert_eq!(unsnap(&block, 99_999).unwrap_err().kind, Kind::TooLarge);
+        assert_eq!(decompress_snappy(&block, 100_000).unwrap(), data);
+        assert_eq!(decompress_snappy(&block, 99_999).unwrap_err().kind, Kind::TooLarge);
         for bad in
             [&b""[..], b"\xff\xff\xff\xff\x0f", b"\xff\xff\xff\x7f\0", &block[..block.len() - 1], b"\x8a8"]
         {
-            let e = unsnap(bad, 1 << 30).unwrap_err();
+            let e = decompress_snappy(bad, 1 << 30).unwrap_err();
             assert_eq!((e.kind, e.message.as_str()), (Kind::InvalidArgument, "snappy: corrupt input"));
         }
-        assert_eq!(unsnap(&[0], 9).unwrap(), Bytes::new());
+        assert_eq!(decompress_snappy(&[0], 9).unwrap(), Bytes::new());
     }
 }

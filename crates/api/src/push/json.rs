@@ -1,9 +1,12 @@
-//! Pushes in JSON, read in one pass: lines are unescaped into one buffer, which becomes the body of the push.
+//! Single-pass decoder for JSON pushes. Lines are unescaped into one buffer, which becomes the body of the
+//! push.
 //!
-//! There are two forms: that of `/loki/api/v1/push`,
-//! `{"streams":[{"stream":{"a":"b"},"values":[["<ns>","line",{"k":"v"}]]}]}`, and that of `/api/prom/push`,
-//! `{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"<RFC 3339>","line":"…"}]}]}`. As in Loki, unknown keys and text
-//! after the message are ignored, and one malformed entry refuses the whole request.
+//! Two formats are supported:
+//!
+//! - `/loki/api/v1/push`: `{"streams":[{"stream":{"a":"b"},"values":[["<ns>","line",{"k":"v"}]]}]}`
+//! - `/api/prom/push`: `{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"<RFC 3339>","line":"…"}]}]}`
+//!
+//! As in Loki, unknown keys and trailing data are ignored, and one malformed entry fails the whole request.
 
 pub(crate) mod reader;
 
@@ -16,83 +19,87 @@ use skald_model::label_text::is_label_name;
 use skald_model::labels::write_go_quoted;
 use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp};
 
-use self::reader::{Fault, Reader};
-use super::allowance::{Allowance, Stop};
-use super::inflate::DECOMPRESSED;
-use super::metadata::Packer;
+use self::reader::{Reader, SyntaxError};
+use super::decode_budget::{DecodeBudget, DecodeError};
+use super::decompress::DECOMPRESSED_SIZE_SETTING;
+use super::metadata::MetadataPacker;
 use super::{NO_TIMESTAMP, utf8};
 use crate::rfc3339;
 
-/// The two forms of a JSON push.
+/// The version of the push API, which determines the JSON format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// `stream` and `values`.
+pub enum ApiVersion {
+    /// `/loki/api/v1/push`, with the keys `stream` and `values`.
     V1,
-    /// `labels` and `entries`.
+    /// `/api/prom/push`, with the keys `labels` and `entries`.
     Legacy,
 }
 
-/// Returns the memory that decoding a body of so many bytes usually takes.
-pub(crate) fn usual_bytes(body: usize) -> usize {
+/// Estimates the memory needed to decode a typical body of `body_len` bytes.
+pub(crate) fn estimate_decode_bytes(body_len: usize) -> usize {
     // The lines, their offsets, and some metadata.
-    body + body / 4 + body / 2 + 4096
+    body_len + body_len / 4 + body_len / 2 + 4096
 }
 
 /// Decodes a push from JSON.
 ///
 /// # Errors
-/// `InvalidArgument` with the position and what is expected there.
-pub fn decode(body: &[u8], form: Form, mut allowance: Allowance) -> Result<Push, Stop> {
+/// `InvalidArgument` with the byte offset and the expected token if the JSON is malformed,
+/// [`DecodeError::BudgetExceeded`] if `budget` is too small.
+pub fn decode(body: &[u8], version: ApiVersion, mut budget: DecodeBudget) -> Result<Push, DecodeError> {
     if body.is_empty() {
         return Err(Error::invalid("EOF").into());
     }
     let body = match simdutf8::basic::from_utf8(body) {
         Ok(_) => Cow::Borrowed(body),
         Err(_) => {
-            // Each byte may become three, in a buffer that doubles.
-            allowance.take(body.len() * 4)?;
+            // Each invalid byte expands to three, and the buffer grows by doubling.
+            budget.try_reserve(body.len() * 4)?;
             let mut repaired = Vec::with_capacity(body.len() + 64);
             utf8::replace_invalid(body, &mut repaired);
             Cow::Owned(repaired)
         }
     };
     if body.len() > u32::MAX as usize {
-        return Err(crate::body::too_large(body.len() as u64, u32::MAX as usize, DECOMPRESSED).into());
+        return Err(
+            crate::body::too_large(body.len() as u64, u32::MAX as usize, DECOMPRESSED_SIZE_SETTING).into()
+        );
     }
-    // Even short entries have about 100 bytes with their framing.
+    // Even short entries take about 100 bytes, including JSON syntax.
     let entries = body.len() / 100 + 1;
-    allowance.take(body.len() + entries * size_of::<EntryRef>())?;
+    budget.try_reserve(body.len() + entries * size_of::<EntryRef>())?;
     let mut decoder = Decoder {
-        allowance,
-        form,
-        read: Reader::new(&body),
+        budget,
+        version,
+        reader: Reader::new(&body),
         lines: Vec::with_capacity(body.len()),
         refs: Vec::with_capacity(entries),
         streams: Vec::new(),
-        metadata: Packer::default(),
+        metadata: MetadataPacker::default(),
         key: Vec::new(),
         value: Vec::new(),
     };
-    decoder.push()?;
+    decoder.decode_request()?;
     Ok(decoder.finish())
 }
 
 struct Decoder<'a> {
-    allowance: Allowance,
-    form: Form,
-    read: Reader<'a>,
+    budget: DecodeBudget,
+    version: ApiVersion,
+    reader: Reader<'a>,
     lines: Vec<u8>,
     refs: Vec<EntryRef>,
     streams: Vec<PushStream>,
-    metadata: Packer,
-    /// Buffers for keys and for short values.
+    metadata: MetadataPacker,
+    /// Scratch buffers for keys and short values.
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Decoder<'_> {
     fn finish(mut self) -> Push {
-        // The buffer lives until its entries are flushed, so it should not keep room for framing and escapes.
+        // The buffer lives until its entries are flushed, so release the capacity that JSON syntax and
+        // escapes left unused.
         if self.lines.capacity() - self.lines.len() > self.lines.len() / 8 {
             self.lines.shrink_to_fit();
         }
@@ -105,189 +112,190 @@ impl Decoder<'_> {
         Push { streams: self.streams, entries, imported: false }
     }
 
-    /// Reads the message and ignores any text after it.
-    fn push(&mut self) -> Result<(), Stop> {
-        if self.read.null()? {
+    /// Decodes the top-level object and ignores trailing data.
+    fn decode_request(&mut self) -> Result<(), DecodeError> {
+        if self.reader.consume_null()? {
             return Ok(());
         }
         let mut first = true;
-        self.read.open(b'{', "an object")?;
+        self.reader.expect_byte(b'{', "an object")?;
         while self.next_key(&mut first)? {
             if !self.key.eq_ignore_ascii_case(b"streams") {
-                self.read.skip()?;
+                self.reader.skip_value()?;
                 continue;
             }
             self.streams.clear();
-            if self.read.null()? {
+            if self.reader.consume_null()? {
                 continue;
             }
             let mut first = true;
-            self.read.open(b'[', "an array of streams")?;
-            while self.read.more(b']', &mut first)? {
-                self.stream()?;
+            self.reader.expect_byte(b'[', "an array of streams")?;
+            while self.reader.next_element(b']', &mut first)? {
+                self.decode_stream()?;
             }
         }
         Ok(())
     }
 
-    /// Reads the next key of an object into `self.key`. Returns false at the end of the object.
-    fn next_key(&mut self, first: &mut bool) -> Result<bool, Fault> {
-        if !self.read.more(b'}', first)? {
+    /// Reads the next key of an object into `self.key`. Returns `false` at the end of the object.
+    fn next_key(&mut self, first: &mut bool) -> Result<bool, SyntaxError> {
+        if !self.reader.next_element(b'}', first)? {
             return Ok(false);
         }
         self.key.clear();
-        self.read.string(&mut self.key, "a key")?;
-        self.read.colon()?;
+        self.reader.read_string(&mut self.key, "a key")?;
+        self.reader.expect_colon()?;
         Ok(true)
     }
 
-    fn stream(&mut self) -> Result<(), Stop> {
+    fn decode_stream(&mut self) -> Result<(), DecodeError> {
         if self.streams.len() == self.streams.capacity()
             && super::overhead_bytes(self.refs.len(), self.streams.len())
-                > super::overhead_bytes_max(self.read.len())
+                > super::max_overhead_bytes(self.reader.len())
         {
-            return Err(Fault::expected(self.read.at(), "fewer streams in a push of this size").into());
+            return Err(SyntaxError::new(self.reader.offset(), "fewer streams in a push of this size").into());
         }
         let start = self.refs.len() as u32;
-        let mut labels = match self.form {
-            Form::V1 => PushLabels::Set(Labels::empty()),
-            Form::Legacy => PushLabels::Text(Bytes::new()),
+        let mut labels = match self.version {
+            ApiVersion::V1 => PushLabels::Set(Labels::empty()),
+            ApiVersion::Legacy => PushLabels::Text(Bytes::new()),
         };
         let mut first = true;
-        self.read.open(b'{', "a stream object")?;
+        self.reader.expect_byte(b'{', "a stream object")?;
         while self.next_key(&mut first)? {
-            match (self.form, &self.key[..]) {
-                (Form::V1, b"stream") => labels = self.label_object()?,
-                (Form::V1, b"values") if !self.read.null()? => {
+            match (self.version, &self.key[..]) {
+                (ApiVersion::V1, b"stream") => labels = self.decode_labels()?,
+                (ApiVersion::V1, b"values") if !self.reader.consume_null()? => {
                     let mut first = true;
-                    self.read.open(b'[', "an array of values")?;
-                    while self.read.more(b']', &mut first)? {
-                        self.entry()?;
+                    self.reader.expect_byte(b'[', "an array of values")?;
+                    while self.reader.next_element(b']', &mut first)? {
+                        self.decode_entry()?;
                     }
                 }
-                (Form::V1, b"values") => {}
-                (Form::Legacy, key) if key.eq_ignore_ascii_case(b"labels") => {
+                (ApiVersion::V1, b"values") => {}
+                (ApiVersion::Legacy, key) if key.eq_ignore_ascii_case(b"labels") => {
                     self.value.clear();
-                    self.read.string(&mut self.value, "the labels as text")?;
+                    self.reader.read_string(&mut self.value, "a label set string")?;
                     labels = PushLabels::Text(Bytes::copy_from_slice(&self.value));
                 }
-                (Form::Legacy, key) if key.eq_ignore_ascii_case(b"entries") => {
-                    if self.read.null()? {
+                (ApiVersion::Legacy, key) if key.eq_ignore_ascii_case(b"entries") => {
+                    if self.reader.consume_null()? {
                         continue;
                     }
                     let mut first = true;
-                    self.read.open(b'[', "an array of entries")?;
-                    while self.read.more(b']', &mut first)? {
-                        self.legacy_entry()?;
+                    self.reader.expect_byte(b'[', "an array of entries")?;
+                    while self.reader.next_element(b']', &mut first)? {
+                        self.decode_legacy_entry()?;
                     }
                 }
-                _ => self.read.skip()?,
+                _ => self.reader.skip_value()?,
             }
         }
         let label_bytes = match &labels {
             PushLabels::Text(text) => text.len(),
             PushLabels::Set(labels) => labels.packed().len(),
         };
-        self.allowance.take(label_bytes + 3 * size_of::<PushStream>())?;
+        self.budget.try_reserve(label_bytes + 3 * size_of::<PushStream>())?;
         self.streams.push(PushStream { labels, entries: start..self.refs.len() as u32 });
         Ok(())
     }
 
-    /// Reads labels from an object. A value that is not a string becomes its JSON text.
-    fn label_object(&mut self) -> Result<PushLabels, Stop> {
+    /// Decodes a label object. Non-string values are kept as raw JSON.
+    fn decode_labels(&mut self) -> Result<PushLabels, DecodeError> {
         let mut pairs = BTreeMap::new();
         let mut first = true;
-        self.read.open(b'{', "an object of labels")?;
+        self.reader.expect_byte(b'{', "an object of labels")?;
         while self.next_key(&mut first)? {
             self.value.clear();
-            if self.read.at_string()? {
-                self.read.string(&mut self.value, "a label value")?;
+            if self.reader.is_at_string()? {
+                self.reader.read_string(&mut self.value, "a label value")?;
             } else {
-                let raw = self.read.raw()?;
+                let raw = self.reader.read_raw()?;
                 self.value.extend_from_slice(raw);
             }
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            pairs.insert(text(&self.key), text(&self.value));
-            self.allowance.check_label_names(pairs.len())?;
+            let to_string = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            pairs.insert(to_string(&self.key), to_string(&self.value));
+            self.budget.check_label_names(pairs.len())?;
         }
         if pairs.keys().all(|name| is_label_name(name)) {
             return Ok(PushLabels::Set(Labels::from_pairs(
                 pairs.iter().map(|(n, v)| (n.as_str(), v.as_str())),
             )));
         }
-        // `Labels` cannot hold an invalid name. As text it reaches the parser of labels, which refuses it in Loki's
-        // words.
-        Ok(PushLabels::Text(label_text(&pairs).into()))
+        // `Labels` cannot hold an invalid name. Pass the labels on unparsed, so that the label parser rejects
+        // them with Loki's message.
+        Ok(PushLabels::Text(format_labels(&pairs).into()))
     }
 
-    /// Reads `["<ns>", "line", {…}]` and ignores further elements.
-    fn entry(&mut self) -> Result<(), Stop> {
+    /// Decodes `["<ns>", "line", {…}]` and ignores further elements.
+    fn decode_entry(&mut self) -> Result<(), DecodeError> {
         let start = self.lines.len();
-        let (mut timestamp, mut has_line) = (NO_TIMESTAMP, false);
+        let mut timestamp = NO_TIMESTAMP;
+        let mut has_line = false;
         let mut first = true;
         let mut index = 0;
-        self.read.open(b'[', "an entry as an array")?;
-        while self.read.more(b']', &mut first)? {
+        self.reader.expect_byte(b'[', "an entry as an array")?;
+        while self.reader.next_element(b']', &mut first)? {
             match index {
-                0 => timestamp = self.read.integer_text("a timestamp as text, in nanoseconds")?,
+                0 => timestamp = self.reader.read_quoted_integer("a timestamp string in nanoseconds")?,
                 1 => {
-                    self.read.string(&mut self.lines, "a line as text")?;
+                    self.reader.read_string(&mut self.lines, "a log line string")?;
                     has_line = true;
                 }
-                2 => self.metadata_object()?,
-                _ => self.read.skip()?,
+                2 => self.decode_metadata()?,
+                _ => self.reader.skip_value()?,
             }
             index += 1;
         }
-        if has_line { self.keep(timestamp, start) } else { Ok(()) }
+        if has_line { self.add_entry(timestamp, start) } else { Ok(()) }
     }
 
-    fn metadata_object(&mut self) -> Result<(), Stop> {
+    fn decode_metadata(&mut self) -> Result<(), DecodeError> {
         let mut first = true;
-        self.read.open(b'{', "structured metadata as an object")?;
+        self.reader.expect_byte(b'{', "structured metadata as an object")?;
         while self.next_key(&mut first)? {
             self.value.clear();
-            self.read.string(&mut self.value, "a value of structured metadata as text")?;
+            self.reader.read_string(&mut self.value, "a structured metadata value string")?;
             self.metadata.add(&self.key, &self.value);
-            self.metadata.settle(&mut self.allowance)?;
+            self.metadata.reserve_growth(&mut self.budget)?;
         }
         Ok(())
     }
 
-    /// Reads `{"ts": "<RFC 3339>", "line": "…"}`.
-    fn legacy_entry(&mut self) -> Result<(), Stop> {
+    /// Decodes `{"ts": "<RFC 3339>", "line": "…"}`.
+    fn decode_legacy_entry(&mut self) -> Result<(), DecodeError> {
         let start = self.lines.len();
         let mut timestamp = NO_TIMESTAMP;
         let mut first = true;
-        self.read.open(b'{', "an entry as an object")?;
+        self.reader.expect_byte(b'{', "an entry as an object")?;
         while self.next_key(&mut first)? {
             if self.key.eq_ignore_ascii_case(b"ts") {
-                if self.read.null()? {
+                if self.reader.consume_null()? {
                     continue;
                 }
-                let at = self.read.at();
+                let offset = self.reader.offset();
                 self.value.clear();
-                self.read.string(&mut self.value, "a timestamp as text")?;
+                self.reader.read_string(&mut self.value, "a timestamp string")?;
                 timestamp = std::str::from_utf8(&self.value)
                     .ok()
                     .and_then(rfc3339::parse)
-                    .ok_or_else(|| Fault::expected(at, "a timestamp in RFC 3339"))?;
+                    .ok_or_else(|| SyntaxError::new(offset, "a timestamp in RFC 3339"))?;
             } else if self.key.eq_ignore_ascii_case(b"line") {
                 self.lines.truncate(start);
-                self.read.string(&mut self.lines, "a line as text")?;
+                self.reader.read_string(&mut self.lines, "a log line string")?;
             } else {
-                self.read.skip()?;
+                self.reader.skip_value()?;
             }
         }
-        self.keep(timestamp, start)
+        self.add_entry(timestamp, start)
     }
 
-    /// Adds an entry whose line was read into the buffer from `start` on.
-    fn keep(&mut self, timestamp: Timestamp, start: usize) -> Result<(), Stop> {
-        let (metadata_start, metadata_len) = self.metadata.finish();
-        self.metadata.settle(&mut self.allowance)?;
+    /// Adds an entry whose line is `self.lines[start..]`.
+    fn add_entry(&mut self, timestamp: Timestamp, start: usize) -> Result<(), DecodeError> {
+        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        self.metadata.reserve_growth(&mut self.budget)?;
         if self.refs.len() == self.refs.capacity() {
-            self.allowance.take(2 * size_of_val(&self.refs[..]))?;
+            self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }
         self.refs.push(EntryRef {
             timestamp,
@@ -300,14 +308,14 @@ impl Decoder<'_> {
     }
 }
 
-impl From<Fault> for Stop {
-    fn from(fault: Fault) -> Self {
-        Error::invalid(fault.to_string()).into()
+impl From<SyntaxError> for DecodeError {
+    fn from(error: SyntaxError) -> Self {
+        Error::invalid(error.to_string()).into()
     }
 }
 
-/// Returns the text that Loki makes of an object of labels before it parses it.
-fn label_text(pairs: &BTreeMap<String, String>) -> String {
+/// Formats labels as `{a="b"}`, as Loki does with a label object before parsing it.
+fn format_labels(pairs: &BTreeMap<String, String>) -> String {
     let mut out = String::from("{");
     for (i, (name, value)) in pairs.iter().enumerate() {
         out.push_str(if i > 0 { ", " } else { "" });

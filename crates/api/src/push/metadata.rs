@@ -1,21 +1,21 @@
-//! Packs structured metadata: names are made valid and pairs sorted.
+//! Encodes structured metadata as packed labels: sanitizes names, then sorts and deduplicates pairs.
 
 use std::ops::Range;
 
 use skald_model::labels::pack_pair;
 
-use super::allowance::{Allowance, NoRoom};
+use super::decode_budget::{BudgetExceeded, DecodeBudget};
 use super::utf8;
 
-/// Packs the structured metadata of entries, one after the other, into one buffer.
+/// Packs the structured metadata of consecutive entries into one buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Packer {
+pub(crate) struct MetadataPacker {
     /// Names and values of the current entry.
     scratch: Vec<u8>,
     pairs: Vec<Pair>,
     packed: Vec<u8>,
-    /// The memory of the buffers that an allowance knows of, in bytes.
-    settled: usize,
+    /// Buffer capacity already deducted from the decode budget, in bytes.
+    reserved_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -24,38 +24,39 @@ struct Pair {
     value: Range<usize>,
 }
 
-impl Packer {
-    /// Adds a pair to the current entry. Bytes of the value that are not UTF-8 are left out, as in Loki.
+impl MetadataPacker {
+    /// Adds a pair to the current entry. As in Loki, invalid UTF-8 is stripped from the value. Pairs with an
+    /// empty name or value are dropped.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
         let start = self.scratch.len();
-        sanitise_name(name, &mut self.scratch);
-        let middle = self.scratch.len();
+        sanitize_name(name, &mut self.scratch);
+        let name_end = self.scratch.len();
         match simdutf8::basic::from_utf8(value) {
             Ok(_) => self.scratch.extend_from_slice(value),
-            Err(_) => utf8::without_invalid(value, &mut self.scratch),
+            Err(_) => utf8::strip_invalid(value, &mut self.scratch),
         }
         let end = self.scratch.len();
-        if middle > start && end > middle {
-            self.pairs.push(Pair { name: start..middle, value: middle..end });
+        if name_end > start && end > name_end {
+            self.pairs.push(Pair { name: start..name_end, value: name_end..end });
         }
     }
 
-    /// Takes the memory by which the buffers have grown.
+    /// Deducts from `budget` the growth of the buffers since the last call.
     #[inline]
-    pub(crate) fn settle(&mut self, allowance: &mut Allowance) -> Result<(), NoRoom> {
+    pub(crate) fn reserve_growth(&mut self, budget: &mut DecodeBudget) -> Result<(), BudgetExceeded> {
         let bytes =
             self.scratch.capacity() + self.pairs.capacity() * size_of::<Pair>() + self.packed.capacity();
-        if bytes > self.settled {
-            // While a buffer grows, the old one is still there.
-            allowance.take(bytes - self.settled + bytes / 2)?;
-            self.settled = bytes;
+        if bytes > self.reserved_bytes {
+            // During reallocation, the old and the new buffer coexist.
+            budget.try_reserve(bytes - self.reserved_bytes + bytes / 2)?;
+            self.reserved_bytes = bytes;
         }
         Ok(())
     }
 
-    /// Ends the current entry. Returns the position and the length of its packed pairs. If a name is repeated, the last
-    /// value counts.
-    pub(crate) fn finish(&mut self) -> (u32, u32) {
+    /// Finishes the current entry and returns the offset and length of its packed pairs. For duplicate names,
+    /// the last value wins.
+    pub(crate) fn finish_entry(&mut self) -> (u32, u32) {
         let start = self.packed.len();
         if !self.pairs.is_empty() {
             let scratch = &self.scratch;
@@ -67,8 +68,8 @@ impl Packer {
                 if self.pairs.get(i + 1).is_some_and(|next| name(next) == name(pair)) {
                     continue;
                 }
-                let text = |r: &Range<usize>| std::str::from_utf8(&scratch[r.clone()]).unwrap_or_default();
-                pack_pair(&mut self.packed, text(&pair.name), text(&pair.value));
+                let as_str = |r: &Range<usize>| std::str::from_utf8(&scratch[r.clone()]).unwrap_or_default();
+                pack_pair(&mut self.packed, as_str(&pair.name), as_str(&pair.value));
             }
             self.pairs.clear();
             self.scratch.clear();
@@ -87,20 +88,20 @@ impl Packer {
     }
 }
 
-/// Appends `name` as Loki stores names of metadata: every character outside of `[a-zA-Z0-9_]` becomes `_`, and a
-/// name that begins with a digit gets `key_` in front.
-fn sanitise_name(name: &[u8], out: &mut Vec<u8>) {
+/// Appends `name`, sanitized as in Loki: every character outside `[a-zA-Z0-9_]` becomes `_`, and a name that
+/// starts with a digit gets the prefix `key_`.
+fn sanitize_name(name: &[u8], out: &mut Vec<u8>) {
     if name.first().is_some_and(u8::is_ascii_digit) {
         out.extend_from_slice(b"key_");
     }
-    let valid = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
-    if name.iter().all(valid) {
+    let is_valid = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
+    if name.iter().all(is_valid) {
         out.extend_from_slice(name);
         return;
     }
     for chunk in name.utf8_chunks() {
         out.extend(
-            chunk.valid().chars().map(|c| if c.is_ascii() && valid(&(c as u8)) { c as u8 } else { b'_' }),
+            chunk.valid().chars().map(|c| if c.is_ascii() && is_valid(&(c as u8)) { c as u8 } else { b'_' }),
         );
         out.extend(chunk.invalid().iter().map(|_| b'_'));
     }
@@ -112,19 +113,19 @@ mod tests {
     use skald_model::LabelsRef;
 
     fn pack(pairs: &[(&[u8], &[u8])]) -> String {
-        let mut p = Packer::default();
-        p.add(b"before", b"1");
-        p.finish();
+        let mut packer = MetadataPacker::default();
+        packer.add(b"before", b"1");
+        packer.finish_entry();
         for (n, v) in pairs {
-            p.add(n, v);
+            packer.add(n, v);
         }
-        let (start, len) = p.finish();
-        let packed = p.into_packed();
-        LabelsRef::check(&packed[start as usize..][..len as usize]).unwrap().to_string()
+        let (start, len) = packer.finish_entry();
+        let packed = packer.into_packed();
+        LabelsRef::try_from_packed(&packed[start as usize..][..len as usize]).unwrap().to_string()
     }
 
     #[test]
-    fn names_are_made_valid_and_sorted() {
+    fn sanitizes_and_sorts_names() {
         assert_eq!(pack(&[]), "{}");
         assert_eq!(
             pack(&[(b"c-d", b"dashed"), (b"a.b", b"dotted"), (b"1x", b"digit")]),
@@ -135,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_a_name_counts_and_empty_pairs_do_not() {
+    fn keeps_last_duplicate_and_drops_empty_pairs() {
         assert_eq!(pack(&[(b"a", b"1"), (b"b", b"x"), (b"a", b"2")]), r#"{a="2", b="x"}"#);
         assert_eq!(pack(&[(b"a.b", b"1"), (b"a_b", b"2")]), r#"{a_b="2"}"#);
         assert_eq!(pack(&[(b"a", b""), (b"", b"x")]), "{}");
     }
 
     #[test]
-    fn invalid_bytes_of_values_are_left_out() {
+    fn strips_invalid_utf8_from_values() {
         assert_eq!(pack(&[(b"a", b"x\xffy\xe2\x82")]), r#"{a="xy"}"#);
     }
 }

@@ -1,13 +1,14 @@
-//! Logs of OpenTelemetry, `POST /otlp/v1/logs`, turned into a push as Loki turns them.
+//! OpenTelemetry (OTLP/HTTP) log ingestion, `POST /otlp/v1/logs`, with Loki's mapping of records to entries.
 //!
-//! Some attributes of the resource become labels, all others of resource, scope and record become structured metadata,
-//! unless the tenant's `otlp_config` says otherwise. The body of a record becomes the line. Refusals are
-//! `google.rpc.Status` messages; if another try may help, they have a status code that makes exporters try again.
+//! By default, selected resource attributes become labels, and all other resource, scope and record
+//! attributes become structured metadata. The tenant's `otlp_config` can override this. The body of a record
+//! becomes the line. Errors are returned as `google.rpc.Status` messages; transient ones use a status code
+//! that exporters retry.
 
+mod decoded_size;
 pub mod message;
 mod rules;
 mod value;
-mod weight;
 
 use std::collections::HashMap;
 
@@ -25,33 +26,35 @@ use skald_model::{EntryRef, Error, Kind, Labels, Push, PushLabels, PushStream, T
 use self::message::{InstrumentationScope, KeyValue, LogRecord, LogsRequest, ResourceLogs};
 pub use self::rules::OtlpRules;
 pub(crate) use self::rules::RuleCache;
-use super::allowance::{Allowance, NoRoom, Stop};
+use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use super::encoding::{self, Compression};
-use super::metadata::Packer;
-use super::{PushState, no_streams};
+use super::metadata::MetadataPacker;
+use super::{PushState, no_streams_error};
 use crate::error::ApiError;
-use crate::tenant::tenant;
+use crate::tenant::request_tenant;
 
 /// `POST /otlp/v1/logs`
 pub(crate) async fn push_otlp(State(state): State<PushState>, request: Request) -> Response {
     match push(&state, request).await {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
-        Err(e) => refusal(e),
+        Err(e) => error_response(e),
     }
 }
 
 async fn push(state: &PushState, request: Request) -> Result<(), Error> {
     let (parts, body) = request.into_parts();
-    let tenant = tenant(&parts.headers, &state.config)?;
-    let (body, mut memory) = state.read(&parts.headers, body).await?;
-    let (format, compression) = format_of(&parts.headers)?;
-    let message = state.inflate(&mut memory, body, compression).await?;
-    let limits = state.limits.of(&tenant);
-    let (rules, allowance, now) = (state.otlp_rules.of(&limits), Allowance::of(&limits), state.clock.now());
-    let usual = usual_bytes(message.len());
-    let work = move |allowance| decode(format, &message, now, &rules, allowance);
-    let push = super::decode(&mut memory, usual, allowance, work).await?;
-    memory.set_to(super::memory_bytes(&push)).await?;
+    let tenant = request_tenant(&parts.headers, &state.config)?;
+    let (body, mut reservation) = state.read_body(&parts.headers, body).await?;
+    let (format, compression) = parse_headers(&parts.headers)?;
+    let message = state.decompress(&mut reservation, body, compression).await?;
+    let limits = state.limits.for_tenant(&tenant);
+    let rules = state.otlp_rules.get_or_compile(&limits);
+    let budget = DecodeBudget::from_limits(&limits);
+    let now = state.clock.now();
+    let estimate = estimate_decode_bytes(message.len());
+    let work = move |budget| decode(format, &message, now, &rules, budget);
+    let push = super::decode_with_budget(&mut reservation, estimate, budget, work).await?;
+    reservation.resize(super::memory_bytes(&push)).await?;
     if push.entries.refs.is_empty() {
         // All records are empty.
         return Ok(());
@@ -59,8 +62,9 @@ async fn push(state: &PushState, request: Request) -> Result<(), Error> {
     state.distributor.push(&tenant, push).await
 }
 
-/// Returns a refusal in the form of the protocol. Exporters try again after 429 and 503, and take 500 for final.
-fn refusal(e: Error) -> Response {
+/// Converts an error to an OTLP response. Maps 500 to 503, because exporters retry 429 and 503 but treat 500
+/// as permanent.
+fn error_response(e: Error) -> Response {
     let mut error = ApiError::from(e);
     if error.status == StatusCode::INTERNAL_SERVER_ERROR {
         error.status = StatusCode::SERVICE_UNAVAILABLE;
@@ -69,21 +73,21 @@ fn refusal(e: Error) -> Response {
     let status = message::Status { code: i32::from(error.status.as_u16()), message };
     let mut response = error.into_response();
     *response.body_mut() = Body::from(status.encode_to_vec());
-    let kind = HeaderValue::from_static("application/octet-stream");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static("application/octet-stream");
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 
-/// The encodings of a request.
+/// The encoding of an OTLP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// JSON, as text.
+    /// JSON.
     Json,
     /// Protobuf.
     Protobuf,
 }
 
-fn format_of(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
+fn parse_headers(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
     let media_type = encoding::media_type(headers)?;
     let compression = match headers.get(header::CONTENT_ENCODING).map_or(&b""[..], |v| v.as_bytes()) {
         b"" => Compression::None,
@@ -99,80 +103,82 @@ fn format_of(headers: &HeaderMap) -> Result<(Format, Compression), Error> {
         "application/json" => Format::Json,
         "application/x-protobuf" => Format::Protobuf,
         other => {
-            let text = format!(
+            let message = format!(
                 "content type: {other} is not supported, expected application/json or application/x-protobuf"
             );
-            return Err(Error::invalid(text));
+            return Err(Error::invalid(message));
         }
     };
     Ok((format, compression))
 }
 
-/// Returns the memory that decoding a request of so many bytes usually takes.
-fn usual_bytes(message: usize) -> usize {
-    8 * message + 4096
+/// Estimates the memory needed to decode a typical request of `message_len` bytes.
+fn estimate_decode_bytes(message_len: usize) -> usize {
+    8 * message_len + 4096
 }
 
-/// Decodes a request. Records without a time get the timestamp `now`.
+/// Decodes an OTLP request into a push. Records without a timestamp get `now`.
 ///
 /// # Errors
-/// `InvalidArgument` if the request is malformed, `Unprocessable` if it has no record.
+/// `InvalidArgument` if the request is malformed, `TooLarge` if it would expand excessively in memory, and
+/// the errors of [`convert`].
 pub fn decode(
     format: Format,
     message: &Bytes,
     now: Timestamp,
     rules: &OtlpRules,
-    mut allowance: Allowance,
-) -> Result<Push, Stop> {
+    mut budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
     let request = match format {
-        Format::Json => from_json(message, &mut allowance)?,
+        Format::Json => from_json(message, &mut budget)?,
         Format::Protobuf => {
-            allowance.take(weight::of_protobuf(message)?)?;
+            budget.try_reserve(decoded_size::estimate_protobuf(message)?)?;
             LogsRequest::decode(message.clone())
-                .map_err(|e| Error::invalid(format!("failed to decode the OTLP request: {e}")))?
+                .map_err(|e| Error::invalid(format!("failed to decode OTLP request: {e}")))?
         }
     };
-    convert(request, now, rules, allowance)
+    convert(request, now, rules, budget)
 }
 
-fn from_json(message: &[u8], allowance: &mut Allowance) -> Result<LogsRequest, Stop> {
-    let fail = |e: String| Error::invalid(format!("failed to decode the OTLP request from JSON: {e}"));
-    // The derived decoder also accepts an array with the fields in order.
+fn from_json(message: &[u8], budget: &mut DecodeBudget) -> Result<LogsRequest, DecodeError> {
+    let invalid = |e: String| Error::invalid(format!("failed to decode OTLP JSON request: {e}"));
+    // The derived `Deserialize` would also accept an array of positional fields.
     if message.trim_ascii_start().first() != Some(&b'{') {
-        return Err(fail("expected an object".to_owned()).into());
+        return Err(invalid("expected an object".to_owned()).into());
     }
-    allowance.take(weight::of_json(message)?)?;
-    serde_json::from_slice(message).map_err(|e| fail(e.to_string()).into())
+    budget.try_reserve(decoded_size::estimate_json(message)?)?;
+    serde_json::from_slice(message).map_err(|e| invalid(e.to_string()).into())
 }
 
-/// Turns a request into a push. Records without a time get the timestamp `now`.
+/// Converts a parsed OTLP request into a push. Records without a timestamp get `now`.
 ///
 /// # Errors
-/// `Unprocessable` when there is no record.
+/// `Unprocessable` if there are no records, `TooLarge` if lines or metadata exceed 4 GiB, and
+/// [`DecodeError::BudgetExceeded`] if `budget` is too small.
 pub fn convert(
     request: LogsRequest,
     now: Timestamp,
     rules: &OtlpRules,
-    allowance: Allowance,
-) -> Result<Push, Stop> {
-    let mut builder = Builder {
-        allowance,
+    budget: DecodeBudget,
+) -> Result<Push, DecodeError> {
+    let mut builder = PushBuilder {
+        budget,
         now,
         rules,
         lines: Vec::new(),
         refs: Vec::new(),
         streams: Vec::new(),
-        metadata: Packer::default(),
+        metadata: MetadataPacker::default(),
     };
     let mut records = 0;
     for resource in request.resource_logs {
-        records += builder.resource(resource)?;
+        records += builder.add_resource(resource)?;
     }
     if records == 0 {
-        return Err(no_streams().into());
+        return Err(no_streams_error().into());
     }
     if builder.lines.len().max(builder.metadata.len()) > u32::MAX as usize {
-        return Err(Error::new(Kind::TooLarge, "the records of the request take more than 4 GiB").into());
+        return Err(Error::new(Kind::TooLarge, "decoded log records exceed 4 GiB").into());
     }
     Ok(Push {
         streams: builder.streams,
@@ -186,82 +192,95 @@ pub fn convert(
     })
 }
 
-struct Builder<'a> {
-    allowance: Allowance,
+struct PushBuilder<'a> {
+    budget: DecodeBudget,
     now: Timestamp,
     rules: &'a OtlpRules,
     lines: Vec<u8>,
     refs: Vec<EntryRef>,
     streams: Vec<PushStream>,
-    metadata: Packer,
+    metadata: MetadataPacker,
 }
 
-/// Names and values of attributes, as labels or as metadata.
+/// Flattened attributes as name-value pairs, for use as labels or metadata.
 type Pairs = Vec<(String, String)>;
 
-impl Builder<'_> {
-    /// Adds the records of a resource and returns their number.
-    fn resource(&mut self, logs: ResourceLogs) -> Result<usize, Stop> {
-        let (mut labels, mut common) = (Pairs::new(), Pairs::new());
+impl PushBuilder<'_> {
+    /// Adds the records of a resource and returns their count.
+    fn add_resource(&mut self, logs: ResourceLogs) -> Result<usize, DecodeError> {
+        let (mut labels, mut shared_metadata) = (Pairs::new(), Pairs::new());
         let resource = logs.resource.unwrap_or_default();
-        self.split(&resource.attributes, |rules, key| rules.of_resource(key), &mut labels, &mut common)?;
-        add_count(&mut common, "resource_dropped_attributes_count", resource.dropped_attributes_count);
-        self.allowance.check_label_names(labels.len())?;
-        let of_resource = common.len();
-        let mut streams = Streams::default();
+        self.split_attributes(
+            &resource.attributes,
+            |rules, key| rules.resource_action(key),
+            &mut labels,
+            &mut shared_metadata,
+        )?;
+        add_dropped_count(
+            &mut shared_metadata,
+            "resource_dropped_attributes_count",
+            resource.dropped_attributes_count,
+        );
+        self.budget.check_label_names(labels.len())?;
+        let resource_metadata_len = shared_metadata.len();
+        let mut streams = StreamGroups::default();
         let mut records = 0;
         for scope in logs.scope_logs {
             let mut scope_labels = Pairs::new();
-            self.split_scope(scope.scope.unwrap_or_default(), &mut scope_labels, &mut common)?;
+            self.split_scope(scope.scope.unwrap_or_default(), &mut scope_labels, &mut shared_metadata)?;
             records += scope.log_records.len();
             for record in &scope.log_records {
-                for (name, value) in &common {
+                for (name, value) in &shared_metadata {
                     self.metadata.add(name.as_bytes(), value.as_bytes());
                 }
-                self.metadata.settle(&mut self.allowance)?;
-                let mut extra = scope_labels.clone();
-                if let Some(entry) = self.record(record, &mut extra)? {
-                    self.allowance.take(3 * size_of::<EntryRef>())?;
-                    streams.add(extra, entry);
+                self.metadata.reserve_growth(&mut self.budget)?;
+                let mut extra_labels = scope_labels.clone();
+                if let Some(entry) = self.add_record(record, &mut extra_labels)? {
+                    self.budget.try_reserve(3 * size_of::<EntryRef>())?;
+                    streams.add(extra_labels, entry);
                 }
             }
-            common.truncate(of_resource);
+            shared_metadata.truncate(resource_metadata_len);
         }
-        for (extra, entries) in streams.streams {
+        for (extra_labels, entries) in streams.streams {
             let first = self.refs.len() as u32;
             self.refs.extend(entries);
-            self.allowance.check_label_names(labels.len() + extra.len())?;
-            let pairs = labels.iter().chain(&extra);
+            self.budget.check_label_names(labels.len() + extra_labels.len())?;
+            let pairs = labels.iter().chain(&extra_labels);
             let labels = Labels::from_pairs(pairs.map(|(name, value)| (name.as_str(), value.as_str())));
-            self.allowance.take(labels.packed().len() + 3 * size_of::<PushStream>())?;
+            self.budget.try_reserve(labels.packed().len() + 3 * size_of::<PushStream>())?;
             let labels = PushLabels::Set(labels);
             self.streams.push(PushStream { labels, entries: first..self.refs.len() as u32 });
         }
         Ok(records)
     }
 
-    /// Adds the line and the metadata of a record, and its attributes that become labels to `labels`. Returns `None` if
-    /// the record is empty.
-    fn record(&mut self, record: &LogRecord, labels: &mut Pairs) -> Result<Option<EntryRef>, NoRoom> {
-        let time = match (record.time_unix_nano, record.observed_time_unix_nano) {
+    /// Appends a record's line and metadata, and adds its label attributes to `labels`. Returns `None` if the
+    /// record has neither a line nor metadata.
+    fn add_record(
+        &mut self,
+        record: &LogRecord,
+        labels: &mut Pairs,
+    ) -> Result<Option<EntryRef>, BudgetExceeded> {
+        let timestamp = match (record.time_unix_nano, record.observed_time_unix_nano) {
             (0, 0) => self.now,
             (0, observed) => observed as Timestamp,
-            (time, _) => time as Timestamp,
+            (timestamp, _) => timestamp as Timestamp,
         };
-        let (start, buffer) = (self.lines.len(), self.lines.capacity());
-        value::write_text(
+        let (start, old_capacity) = (self.lines.len(), self.lines.capacity());
+        value::write_value(
             &mut self.lines,
             record.body.as_ref(),
-            start.saturating_add(self.allowance.bytes / 2),
+            start.saturating_add(self.budget.remaining_bytes / 2),
         )?;
-        // While the buffer grows, the old one is still there.
-        self.allowance.take((self.lines.capacity() - buffer) * 2)?;
-        self.record_metadata(record, labels)?;
-        let (metadata_start, metadata_len) = self.metadata.finish();
-        self.metadata.settle(&mut self.allowance)?;
-        let shows = self.lines.len() > start || metadata_len > 0;
-        Ok(shows.then(|| EntryRef {
-            timestamp: time,
+        // During reallocation, the old and the new buffer coexist.
+        self.budget.try_reserve((self.lines.capacity() - old_capacity) * 2)?;
+        self.add_record_metadata(record, labels)?;
+        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        self.metadata.reserve_growth(&mut self.budget)?;
+        let has_content = self.lines.len() > start || metadata_len > 0;
+        Ok(has_content.then(|| EntryRef {
+            timestamp,
             line_start: start as u32,
             line_len: (self.lines.len() - start) as u32,
             metadata_start,
@@ -269,63 +288,67 @@ impl Builder<'_> {
         }))
     }
 
-    fn record_metadata(&mut self, record: &LogRecord, labels: &mut Pairs) -> Result<(), NoRoom> {
-        let Self { rules, metadata, allowance, .. } = self;
+    fn add_record_metadata(&mut self, record: &LogRecord, labels: &mut Pairs) -> Result<(), BudgetExceeded> {
+        let Self { rules, metadata, budget, .. } = self;
         for attribute in &record.attributes {
-            let (one, most) = (std::slice::from_ref(attribute), allowance.bytes);
-            match rules.of_record(&attribute.key) {
+            let (single, max_bytes) = (std::slice::from_ref(attribute), budget.remaining_bytes);
+            match rules.record_action(&attribute.key) {
                 OtlpAction::Drop => {}
                 OtlpAction::IndexLabel => {
-                    value::flatten(one, most, &mut |name, text| add_label(labels, name, text, allowance))?;
+                    value::flatten(single, max_bytes, &mut |name, text| {
+                        add_label(labels, name, text, budget)
+                    })?;
                 }
                 OtlpAction::StructuredMetadata => {
-                    value::flatten(one, most, &mut |name, text| {
+                    value::flatten(single, max_bytes, &mut |name, text| {
                         metadata.add(name.as_bytes(), text.as_bytes());
-                        metadata.settle(allowance)
+                        metadata.reserve_growth(budget)
                     })?;
                 }
             }
         }
         let mut add = |name: &str, value: &str| metadata.add(name.as_bytes(), value.as_bytes());
-        let number = |n: u64| if n == 0 { String::new() } else { n.to_string() };
-        // Where it is the entry's time, it says nothing more.
+        let format_nonzero = |n: u64| if n == 0 { String::new() } else { n.to_string() };
+        // Without an event timestamp, the observed timestamp is already the entry's timestamp.
         if record.time_unix_nano != 0 {
-            add("observed_timestamp", &number(record.observed_time_unix_nano));
+            add("observed_timestamp", &format_nonzero(record.observed_time_unix_nano));
         }
-        add("severity_number", &number(u64::from(record.severity_number.unsigned_abs())));
+        add("severity_number", &format_nonzero(u64::from(record.severity_number.unsigned_abs())));
         if !rules.severity_text_as_label {
             add("severity_text", &record.severity_text);
         }
-        add("dropped_attributes_count", &number(u64::from(record.dropped_attributes_count)));
-        add("flags", &number(u64::from(record.flags)));
-        add("trace_id", &value::hex(&record.trace_id));
-        add("span_id", &value::hex(&record.span_id));
+        add("dropped_attributes_count", &format_nonzero(u64::from(record.dropped_attributes_count)));
+        add("flags", &format_nonzero(u64::from(record.flags)));
+        add("trace_id", &value::format_id(&record.trace_id));
+        add("span_id", &value::format_id(&record.span_id));
         add("event_name", &record.event_name);
         if rules.severity_text_as_label {
-            add_label(labels, "severity_text", &record.severity_text, allowance)?;
+            add_label(labels, "severity_text", &record.severity_text, budget)?;
         }
         Ok(())
     }
 
-    /// Divides attributes among labels and metadata.
-    fn split(
+    /// Partitions attributes into labels and metadata according to `action`.
+    fn split_attributes(
         &mut self,
         attributes: &[KeyValue],
         action: impl Fn(&OtlpRules, &str) -> OtlpAction,
         labels: &mut Pairs,
         metadata: &mut Pairs,
-    ) -> Result<(), NoRoom> {
-        let allowance = &mut self.allowance;
+    ) -> Result<(), BudgetExceeded> {
+        let budget = &mut self.budget;
         for attribute in attributes {
-            let (one, most) = (std::slice::from_ref(attribute), allowance.bytes);
+            let (single, max_bytes) = (std::slice::from_ref(attribute), budget.remaining_bytes);
             match action(self.rules, &attribute.key) {
                 OtlpAction::Drop => {}
                 OtlpAction::IndexLabel => {
-                    value::flatten(one, most, &mut |name, text| add_label(labels, name, text, allowance))?;
+                    value::flatten(single, max_bytes, &mut |name, text| {
+                        add_label(labels, name, text, budget)
+                    })?;
                 }
                 OtlpAction::StructuredMetadata => {
-                    value::flatten(one, most, &mut |name, text| {
-                        allowance.take(pair_bytes(name, text))?;
+                    value::flatten(single, max_bytes, &mut |name, text| {
+                        budget.try_reserve(pair_bytes(name, text))?;
                         metadata.push((name.to_owned(), text.to_owned()));
                         Ok(())
                     })?;
@@ -335,66 +358,75 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Divides the attributes of a scope among labels and metadata.
+    /// Partitions the attributes of a scope into labels and metadata.
     fn split_scope(
         &mut self,
         scope: InstrumentationScope,
         labels: &mut Pairs,
-        common: &mut Pairs,
-    ) -> Result<(), NoRoom> {
-        self.split(&scope.attributes, |rules, key| rules.of_scope(key), labels, common)?;
-        common.push(("scope_name".to_owned(), scope.name));
-        common.push(("scope_version".to_owned(), scope.version));
-        add_count(common, "scope_dropped_attributes_count", scope.dropped_attributes_count);
+        shared_metadata: &mut Pairs,
+    ) -> Result<(), BudgetExceeded> {
+        self.split_attributes(
+            &scope.attributes,
+            |rules, key| rules.scope_action(key),
+            labels,
+            shared_metadata,
+        )?;
+        shared_metadata.push(("scope_name".to_owned(), scope.name));
+        shared_metadata.push(("scope_version".to_owned(), scope.version));
+        add_dropped_count(shared_metadata, "scope_dropped_attributes_count", scope.dropped_attributes_count);
         Ok(())
     }
 }
 
-/// Adds the number of attributes that the sender has left out, if there are any.
-fn add_count(metadata: &mut Pairs, name: &str, count: u32) {
+/// Records how many attributes the sender dropped, if any.
+fn add_dropped_count(metadata: &mut Pairs, name: &str, count: u32) {
     if count > 0 {
         metadata.push((name.to_owned(), count.to_string()));
     }
 }
 
-/// The entries of a resource, grouped by the labels that they have besides those of the resource; mostly there are
-/// none.
+/// The entries of a resource, grouped by their scope and record labels. Usually there are no such labels.
 #[derive(Default)]
-struct Streams {
+struct StreamGroups {
     streams: Vec<(Pairs, Vec<EntryRef>)>,
     by_labels: HashMap<Pairs, usize>,
 }
 
-impl Streams {
+impl StreamGroups {
     fn add(&mut self, mut labels: Pairs, entry: EntryRef) {
         if !labels.is_empty() {
             labels.sort();
         }
-        let at = match self.streams.last() {
-            // Entries with the same labels tend to follow each other.
+        let index = match self.streams.last() {
+            // Fast path: consecutive entries usually have the same labels.
             Some((last, _)) if *last == labels => self.streams.len() - 1,
             _ => *self.by_labels.entry(labels).or_insert_with_key(|labels| {
                 self.streams.push((labels.clone(), Vec::new()));
                 self.streams.len() - 1
             }),
         };
-        self.streams[at].1.push(entry);
+        self.streams[index].1.push(entry);
     }
 }
 
-/// Adds a label if `name` can be turned into a label name.
-fn add_label(labels: &mut Pairs, name: &str, text: &str, allowance: &mut Allowance) -> Result<(), NoRoom> {
+/// Adds a label, unless the value is empty or the sanitized name is invalid.
+fn add_label(
+    labels: &mut Pairs,
+    name: &str,
+    value: &str,
+    budget: &mut DecodeBudget,
+) -> Result<(), BudgetExceeded> {
     let name = name.replace(['.', '-'], "_");
-    if is_label_name(&name) && !text.is_empty() {
-        allowance.take(pair_bytes(&name, text))?;
-        labels.push((name, text.to_owned()));
+    if is_label_name(&name) && !value.is_empty() {
+        budget.try_reserve(pair_bytes(&name, value))?;
+        labels.push((name, value.to_owned()));
     }
     Ok(())
 }
 
-/// Returns the memory of a pair in a list that doubles, in bytes.
-fn pair_bytes(name: &str, text: &str) -> usize {
-    name.len() + text.len() + 2 * size_of::<(String, String)>()
+/// Returns the memory usage of a pair in a vector that grows by doubling, in bytes.
+fn pair_bytes(name: &str, value: &str) -> usize {
+    name.len() + value.len() + 2 * size_of::<(String, String)>()
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! Decodes pushes in protobuf in place.
+//! Zero-copy decoder for Loki's protobuf push format.
 //!
-//! The message is `PushRequest { streams = 1: { labels = 1, entries = 2: { timestamp = 1: { seconds = 1, nanos = 2 },
-//! line = 2, structuredMetadata = 3: { name = 1, value = 2 } } } }`. The visitor walks over its wire format once and
-//! notes the positions of the lines; only structured metadata is copied. It accepts what `prost` accepts, which a
-//! property test checks; the texts of errors are those of Go's decoder.
+//! The message is `PushRequest { streams = 1: { labels = 1, entries = 2: { timestamp = 1: { seconds = 1,
+//! nanos = 2 }, line = 2, structuredMetadata = 3: { name = 1, value = 2 } } } }`. The decoder makes one pass
+//! over the wire format and records the offsets of the lines; only structured metadata is copied. Property
+//! tests check that it accepts the same input as `prost`. Error messages match Go's decoder.
 
 use std::ops::Range;
 
@@ -11,61 +11,67 @@ use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
 
-use super::allowance::{Allowance, NoRoom, Stop};
-use super::encoding::{unsnap, unsnapped_len};
-use super::inflate::DECOMPRESSED;
-use super::metadata::Packer;
+use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
+use super::decompress::DECOMPRESSED_SIZE_SETTING;
+use super::encoding::{decompress_snappy, snappy_decompressed_len};
+use super::metadata::MetadataPacker;
 use super::{NO_TIMESTAMP, utf8};
 
-/// Returns the memory that decoding a message of so many bytes usually takes, the message included.
-pub(crate) fn usual_bytes(message: usize) -> usize {
+/// Estimates the memory needed to decode a typical message of `message_len` bytes, including the message
+/// itself.
+pub(crate) fn estimate_decode_bytes(message_len: usize) -> usize {
     // Offsets of lines, and some metadata.
-    message + message / 4 + message / 4 + 4096
+    message_len + message_len / 4 + message_len / 4 + 4096
 }
 
-/// Decodes a message that came as one raw snappy block, of at most `limit` bytes.
+/// Decompresses one raw Snappy block to at most `limit` bytes and decodes the `PushRequest` in it.
 ///
 /// # Errors
-/// `TooLarge`, and `InvalidArgument` in the words of Go's decoders.
-pub fn decode_snappy(block: &Bytes, limit: usize, mut allowance: Allowance) -> Result<Push, Stop> {
-    allowance.take(unsnapped_len(block).min(limit))?;
-    decode(unsnap(block, limit)?, Some(block.clone()), allowance)
+/// The errors of [`decompress_snappy`] and [`decode`].
+pub fn decode_snappy(block: &Bytes, limit: usize, mut budget: DecodeBudget) -> Result<Push, DecodeError> {
+    budget.try_reserve(snappy_decompressed_len(block).min(limit))?;
+    decode(decompress_snappy(block, limit)?, Some(block.clone()), budget)
 }
 
-/// Decodes `body`, which is the message. `compressed` is the same message as one raw snappy block, if it came that way;
-/// the push keeps it as long as the body is unchanged.
+/// Decodes an uncompressed `PushRequest`.
+///
+/// `compressed` is the raw Snappy block that `body` came from, if any. The push retains it unless invalid
+/// UTF-8 in a line had to be repaired.
 ///
 /// # Errors
-/// `InvalidArgument` in the words of Go's decoder.
-pub fn decode(body: Bytes, compressed: Option<Bytes>, allowance: Allowance) -> Result<Push, Stop> {
-    let mut visitor = Visitor::new(&body, allowance)?;
-    visitor.push().map_err(|fault| match fault {
-        Fault::NoRoom => Stop::NoRoom,
-        fault => Error::invalid(fault.to_string()).into(),
+/// `InvalidArgument` with the message of Go's decoder if `body` is malformed, `TooLarge` above 4 GiB, and
+/// [`DecodeError::BudgetExceeded`] if `budget` is too small.
+pub fn decode(body: Bytes, compressed: Option<Bytes>, budget: DecodeBudget) -> Result<Push, DecodeError> {
+    let mut decoder = Decoder::new(&body, budget)?;
+    decoder.decode_request().map_err(|error| match error {
+        ProtobufError::BudgetExceeded => DecodeError::BudgetExceeded,
+        error => Error::invalid(error.to_string()).into(),
     })?;
-    let Visitor { refs, streams, metadata, replaced, mut allowance, .. } = visitor;
-    if body.len() + replaced.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
-        return Err(crate::body::too_large(body.len() as u64, u32::MAX as usize, DECOMPRESSED).into());
+    let Decoder { refs, streams, metadata, repaired_lines, mut budget, .. } = decoder;
+    if body.len() + repaired_lines.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
+        return Err(
+            crate::body::too_large(body.len() as u64, u32::MAX as usize, DECOMPRESSED_SIZE_SETTING).into()
+        );
     }
     let streams = streams
         .into_iter()
         .map(|(labels, entries)| PushStream { labels: PushLabels::Text(body.slice(labels)), entries })
         .collect();
-    let (body, compressed) = if replaced.is_empty() {
+    let (body, compressed) = if repaired_lines.is_empty() {
         (body, compressed)
     } else {
-        allowance.take(body.len() + replaced.len())?;
-        (Bytes::from([&body[..], &replaced].concat()), None)
+        budget.try_reserve(body.len() + repaired_lines.len())?;
+        (Bytes::from([&body[..], &repaired_lines].concat()), None)
     };
     let metadata = Bytes::from(metadata.into_packed());
     Ok(Push { streams, entries: Entries { body, compressed, metadata, refs }, imported: false })
 }
 
-/// The message is malformed.
+/// An error from decoding the protobuf wire format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum ProtobufError {
     #[error("unexpected EOF")]
-    Cut,
+    UnexpectedEof,
     #[error("proto: integer overflow")]
     Overflow,
     #[error("proto: illegal wireType {0}")]
@@ -79,18 +85,18 @@ pub(super) enum Fault {
     #[error("proto: groups are nested too deeply")]
     TooDeep,
     #[error("timestamp: &types.Timestamp{{Seconds: {0},\nNanos: {1},\n}}: {2}")]
-    Timestamp(i64, i32, &'static str),
+    InvalidTimestamp(i64, i32, &'static str),
     #[error("too many entries or streams for the size of the push")]
-    Overhead,
+    ExcessiveOverhead,
     #[error("couldn't parse labels: 1:{0}: parse error: invalid UTF-8 rune")]
-    Labels(usize),
-    #[error("the message takes too much memory")]
-    NoRoom,
+    InvalidLabels(usize),
+    #[error("decoder exceeded its memory budget")]
+    BudgetExceeded,
 }
 
-impl From<NoRoom> for Fault {
-    fn from(_: NoRoom) -> Self {
-        Fault::NoRoom
+impl From<BudgetExceeded> for ProtobufError {
+    fn from(_: BudgetExceeded) -> Self {
+        ProtobufError::BudgetExceeded
     }
 }
 
@@ -101,95 +107,105 @@ const START_GROUP: u8 = 3;
 const END_GROUP: u8 = 4;
 const FIXED32: u8 = 5;
 
-/// Groups inside of unknown fields may nest this deep.
-const DEPTH_MAX: u32 = 96;
+/// Maximum nesting depth of groups in unknown fields.
+const MAX_DEPTH: u32 = 96;
 
-struct Visitor<'a> {
+struct Decoder<'a> {
     body: &'a [u8],
     refs: Vec<EntryRef>,
     streams: Vec<(Range<usize>, Range<u32>)>,
-    metadata: Packer,
-    /// Repaired lines that were not UTF-8. They are appended to the body.
-    replaced: Vec<u8>,
-    allowance: Allowance,
+    metadata: MetadataPacker,
+    /// Repaired copies of lines with invalid UTF-8. They are appended to the body.
+    repaired_lines: Vec<u8>,
+    budget: DecodeBudget,
 }
 
-impl<'a> Visitor<'a> {
-    fn new(body: &'a [u8], mut allowance: Allowance) -> Result<Self, NoRoom> {
-        // Lines of about 150 bytes are usual: most pushes need no second allocation.
+impl<'a> Decoder<'a> {
+    fn new(body: &'a [u8], mut budget: DecodeBudget) -> Result<Self, BudgetExceeded> {
+        // Typical lines are about 150 bytes long, so most pushes need no reallocation.
         let entries = body.len() / 160 + 1;
-        allowance.take(entries * size_of::<EntryRef>())?;
-        let (streams, metadata, replaced) = (Vec::new(), Packer::default(), Vec::new());
-        Ok(Self { body, refs: Vec::with_capacity(entries), streams, metadata, replaced, allowance })
+        budget.try_reserve(entries * size_of::<EntryRef>())?;
+        Ok(Self {
+            body,
+            refs: Vec::with_capacity(entries),
+            streams: Vec::new(),
+            metadata: MetadataPacker::default(),
+            repaired_lines: Vec::new(),
+            budget,
+        })
     }
 
-    fn push(&mut self) -> Result<(), Fault> {
-        let mut fields = Fields::new(self.body, 0..self.body.len(), "PushRequest");
-        while let Some((number, wire_type)) = fields.next()? {
-            match number {
-                1 => self.stream(fields.message(wire_type, "Streams")?)?,
-                _ => fields.skip(number, wire_type)?,
+    fn decode_request(&mut self) -> Result<(), ProtobufError> {
+        let mut fields = FieldReader::new(self.body, 0..self.body.len(), "PushRequest");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
+                1 => self.decode_stream(fields.read_length_delimited(wire_type, "Streams")?)?,
+                _ => fields.skip(field_number, wire_type)?,
             }
         }
         Ok(())
     }
 
-    fn stream(&mut self, range: Range<usize>) -> Result<(), Fault> {
+    fn decode_stream(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
         if self.streams.len() == self.streams.capacity() {
             self.check_overhead()?;
         }
         let first = self.refs.len() as u32;
         let mut labels = 0..0;
-        let mut fields = Fields::new(self.body, range, "StreamAdapter");
-        while let Some((number, wire_type)) = fields.next()? {
-            match number {
-                1 => labels = fields.message(wire_type, "Labels")?,
-                2 => self.entry(fields.message(wire_type, "Entries")?)?,
-                _ => fields.skip(number, wire_type)?,
+        let mut fields = FieldReader::new(self.body, range, "StreamAdapter");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
+                1 => labels = fields.read_length_delimited(wire_type, "Labels")?,
+                2 => self.decode_entry(fields.read_length_delimited(wire_type, "Entries")?)?,
+                _ => fields.skip(field_number, wire_type)?,
             }
         }
         if let Err(e) = std::str::from_utf8(&self.body[labels.clone()]) {
-            return Err(Fault::Labels(e.valid_up_to() + 1));
+            return Err(ProtobufError::InvalidLabels(e.valid_up_to() + 1));
         }
-        // Here, and once more in the push.
-        self.allowance.take(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
+        // Covers growth of `self.streams`, and the final `PushStream`.
+        self.budget.try_reserve(3 * size_of::<(Range<usize>, Range<u32>)>() + size_of::<PushStream>())?;
         self.streams.push((labels, first..self.refs.len() as u32));
         Ok(())
     }
 
-    fn check_overhead(&self) -> Result<(), Fault> {
+    fn check_overhead(&self) -> Result<(), ProtobufError> {
         let overhead = super::overhead_bytes(self.refs.len(), self.streams.len());
-        if overhead > super::overhead_bytes_max(self.body.len()) { Err(Fault::Overhead) } else { Ok(()) }
+        if overhead > super::max_overhead_bytes(self.body.len()) {
+            Err(ProtobufError::ExcessiveOverhead)
+        } else {
+            Ok(())
+        }
     }
 
-    fn entry(&mut self, range: Range<usize>) -> Result<(), Fault> {
+    fn decode_entry(&mut self, range: Range<usize>) -> Result<(), ProtobufError> {
         if self.refs.len() == self.refs.capacity() {
             self.check_overhead()?;
-            self.allowance.take(2 * size_of_val(&self.refs[..]))?;
+            self.budget.try_reserve(2 * size_of_val(&self.refs[..]))?;
         }
         let mut time = None;
         let mut line = 0..0;
-        let mut fields = Fields::new(self.body, range, "EntryAdapter");
-        while let Some((number, wire_type)) = fields.next()? {
-            match number {
+        let mut fields = FieldReader::new(self.body, range, "EntryAdapter");
+        while let Some((field_number, wire_type)) = fields.next_field()? {
+            match field_number {
                 1 => {
                     let time = time.get_or_insert((0, 0));
-                    timestamp(self.body, fields.message(wire_type, "Timestamp")?, time)?;
+                    merge_timestamp(self.body, fields.read_length_delimited(wire_type, "Timestamp")?, time)?;
                 }
-                2 => line = fields.message(wire_type, "Line")?,
+                2 => line = fields.read_length_delimited(wire_type, "Line")?,
                 3 => {
-                    let range = fields.message(wire_type, "StructuredMetadata")?;
-                    let (name, value) = pair(self.body, range)?;
+                    let range = fields.read_length_delimited(wire_type, "StructuredMetadata")?;
+                    let (name, value) = decode_pair(self.body, range)?;
                     self.metadata.add(&self.body[name], &self.body[value]);
-                    self.metadata.settle(&mut self.allowance)?;
+                    self.metadata.reserve_growth(&mut self.budget)?;
                 }
-                _ => fields.skip(number, wire_type)?,
+                _ => fields.skip(field_number, wire_type)?,
             }
         }
-        let timestamp = time.map_or(Ok(NO_TIMESTAMP), |(seconds, nanos)| nanoseconds(seconds, nanos))?;
-        let line = self.line(line)?;
-        let (metadata_start, metadata_len) = self.metadata.finish();
-        self.metadata.settle(&mut self.allowance)?;
+        let timestamp = time.map_or(Ok(NO_TIMESTAMP), |(seconds, nanos)| to_nanoseconds(seconds, nanos))?;
+        let line = self.repair_line(line)?;
+        let (metadata_start, metadata_len) = self.metadata.finish_entry();
+        self.metadata.reserve_growth(&mut self.budget)?;
         self.refs.push(EntryRef {
             timestamp,
             line_start: line.start as u32,
@@ -200,182 +216,190 @@ impl<'a> Visitor<'a> {
         Ok(())
     }
 
-    /// Returns the range of `line`, or of its repaired form if it is not UTF-8.
-    fn line(&mut self, line: Range<usize>) -> Result<Range<usize>, NoRoom> {
+    /// Returns `line` unchanged if it is valid UTF-8, and otherwise the range of a repaired copy.
+    fn repair_line(&mut self, line: Range<usize>) -> Result<Range<usize>, BudgetExceeded> {
         let bytes = &self.body[line.clone()];
         if simdutf8::basic::from_utf8(bytes).is_ok() {
             return Ok(line);
         }
-        // Each byte may become three, in a buffer that doubles.
-        self.allowance.take(6 * bytes.len())?;
-        let start = self.replaced.len();
-        utf8::replace_invalid(bytes, &mut self.replaced);
-        Ok(self.body.len() + start..self.body.len() + self.replaced.len())
+        // Each invalid byte expands to three, and the buffer grows by doubling.
+        self.budget.try_reserve(6 * bytes.len())?;
+        let start = self.repaired_lines.len();
+        utf8::replace_invalid(bytes, &mut self.repaired_lines);
+        Ok(self.body.len() + start..self.body.len() + self.repaired_lines.len())
     }
 }
 
-fn pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), Fault> {
+fn decode_pair(body: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), ProtobufError> {
     let (mut name, mut value) = (0..0, 0..0);
-    let mut fields = Fields::new(body, range, "LabelPairAdapter");
-    while let Some((number, wire_type)) = fields.next()? {
-        match number {
-            1 => name = fields.message(wire_type, "Name")?,
-            2 => value = fields.message(wire_type, "Value")?,
-            _ => fields.skip(number, wire_type)?,
+    let mut fields = FieldReader::new(body, range, "LabelPairAdapter");
+    while let Some((field_number, wire_type)) = fields.next_field()? {
+        match field_number {
+            1 => name = fields.read_length_delimited(wire_type, "Name")?,
+            2 => value = fields.read_length_delimited(wire_type, "Value")?,
+            _ => fields.skip(field_number, wire_type)?,
         }
     }
     Ok((name, value))
 }
 
-fn timestamp(body: &[u8], range: Range<usize>, time: &mut (i64, i32)) -> Result<(), Fault> {
-    let mut fields = Fields::new(body, range, "Timestamp");
-    while let Some((number, wire_type)) = fields.next()? {
-        match number {
-            1 => time.0 = fields.integer(wire_type, "Seconds")? as i64,
-            2 => time.1 = fields.integer(wire_type, "Nanos")? as i32,
-            _ => fields.skip(number, wire_type)?,
+fn merge_timestamp(body: &[u8], range: Range<usize>, time: &mut (i64, i32)) -> Result<(), ProtobufError> {
+    let mut fields = FieldReader::new(body, range, "Timestamp");
+    while let Some((field_number, wire_type)) = fields.next_field()? {
+        match field_number {
+            1 => time.0 = fields.read_integer(wire_type, "Seconds")? as i64,
+            2 => time.1 = fields.read_integer(wire_type, "Nanos")? as i32,
+            _ => fields.skip(field_number, wire_type)?,
         }
     }
     Ok(())
 }
 
-/// Returns a protobuf timestamp in nanoseconds. Times beyond the reach of 64 bits become the nearest within; the limits
-/// on the age of entries refuse them.
-fn nanoseconds(seconds: i64, nanos: i32) -> Result<Timestamp, Fault> {
+/// Converts a protobuf timestamp to nanoseconds. Values outside the `i64` range saturate; the entry age
+/// limits reject them later.
+fn to_nanoseconds(seconds: i64, nanos: i32) -> Result<Timestamp, ProtobufError> {
     // 0001-01-01 and 10000-01-01.
     const MIN_SECONDS: i64 = -62_135_596_800;
     const MAX_SECONDS: i64 = 253_402_300_800;
-    let fault = |what| Err(Fault::Timestamp(seconds, nanos, what));
+    let error = |reason| Err(ProtobufError::InvalidTimestamp(seconds, nanos, reason));
     if seconds < MIN_SECONDS {
-        return fault("before 0001-01-01");
+        return error("before 0001-01-01");
     }
     if seconds >= MAX_SECONDS {
-        return fault("after 10000-01-01");
+        return error("after 10000-01-01");
     }
     if !(0..1_000_000_000).contains(&nanos) {
-        return fault("nanos not in range [0, 1e9)");
+        return error("nanos not in range [0, 1e9)");
     }
     Ok(seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(nanos)))
 }
 
-/// Walks over the fields of one message. Positions count from the start of the body.
-pub(super) struct Fields<'a> {
+/// Reads the fields of one protobuf message. Offsets are relative to the start of `body`.
+pub(super) struct FieldReader<'a> {
     body: &'a [u8],
-    at: usize,
+    offset: usize,
     end: usize,
-    message: &'static str,
+    message_name: &'static str,
 }
 
-impl<'a> Fields<'a> {
-    pub(super) fn new(body: &'a [u8], range: Range<usize>, message: &'static str) -> Self {
-        Self { body, at: range.start, end: range.end, message }
+impl<'a> FieldReader<'a> {
+    pub(super) fn new(body: &'a [u8], range: Range<usize>, message_name: &'static str) -> Self {
+        Self { body, offset: range.start, end: range.end, message_name }
     }
 
-    /// Returns the number and the wire type of the next field.
+    /// Returns the field number and wire type of the next field.
     #[inline]
-    pub(super) fn next(&mut self) -> Result<Option<(u32, u8)>, Fault> {
-        if self.at == self.end {
+    pub(super) fn next_field(&mut self) -> Result<Option<(u32, u8)>, ProtobufError> {
+        if self.offset == self.end {
             return Ok(None);
         }
-        self.key().map(Some)
+        self.read_key().map(Some)
     }
 
     #[inline]
-    fn key(&mut self) -> Result<(u32, u8), Fault> {
-        let key = u32::try_from(self.varint()?).map_err(|_| Fault::Overflow)?;
-        let (number, wire_type) = (key >> 3, (key & 7) as u8);
+    fn read_key(&mut self) -> Result<(u32, u8), ProtobufError> {
+        let key = u32::try_from(self.read_varint()?).map_err(|_| ProtobufError::Overflow)?;
+        let (field_number, wire_type) = (key >> 3, (key & 7) as u8);
         if wire_type > FIXED32 {
-            return Err(Fault::IllegalWireType(wire_type));
+            return Err(ProtobufError::IllegalWireType(wire_type));
         }
-        if number == 0 {
-            return Err(Fault::IllegalTag(self.message, number, wire_type));
+        if field_number == 0 {
+            return Err(ProtobufError::IllegalTag(self.message_name, field_number, wire_type));
         }
-        Ok((number, wire_type))
+        Ok((field_number, wire_type))
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, Fault> {
-        let rest = &self.body[self.at..self.end];
+    fn read_varint(&mut self) -> Result<u64, ProtobufError> {
+        let rest = &self.body[self.offset..self.end];
         match rest {
             [b, ..] if *b < 0x80 => {
-                self.at += 1;
+                self.offset += 1;
                 Ok(u64::from(*b))
             }
             [a, b, ..] if *b < 0x80 => {
-                self.at += 2;
+                self.offset += 2;
                 Ok(u64::from(*a & 0x7f) | u64::from(*b) << 7)
             }
-            _ => self.long_varint(),
+            _ => self.read_varint_slow(),
         }
     }
 
-    fn long_varint(&mut self) -> Result<u64, Fault> {
+    fn read_varint_slow(&mut self) -> Result<u64, ProtobufError> {
         let mut value = 0u64;
-        for (i, b) in self.body[self.at..self.end].iter().enumerate() {
+        for (i, b) in self.body[self.offset..self.end].iter().enumerate() {
             if i == 9 && *b > 1 {
-                return Err(Fault::Overflow);
+                return Err(ProtobufError::Overflow);
             }
             value |= u64::from(b & 0x7f) << (7 * i);
             if *b < 0x80 {
-                self.at += i + 1;
+                self.offset += i + 1;
                 return Ok(value);
             }
         }
-        Err(Fault::Cut)
+        Err(ProtobufError::UnexpectedEof)
     }
 
     /// Returns the range of a length-delimited field.
     #[inline]
-    pub(super) fn message(&mut self, wire_type: u8, field: &'static str) -> Result<Range<usize>, Fault> {
+    pub(super) fn read_length_delimited(
+        &mut self,
+        wire_type: u8,
+        field: &'static str,
+    ) -> Result<Range<usize>, ProtobufError> {
         if wire_type != LENGTH_DELIMITED {
-            return Err(Fault::WrongWireType(wire_type, field));
+            return Err(ProtobufError::WrongWireType(wire_type, field));
         }
-        let len = self.varint()?;
-        let start = self.at;
+        let len = self.read_varint()?;
+        let start = self.offset;
         self.advance(len)?;
-        Ok(start..self.at)
+        Ok(start..self.offset)
     }
 
-    fn integer(&mut self, wire_type: u8, field: &'static str) -> Result<u64, Fault> {
+    fn read_integer(&mut self, wire_type: u8, field: &'static str) -> Result<u64, ProtobufError> {
         if wire_type != VARINT {
-            return Err(Fault::WrongWireType(wire_type, field));
+            return Err(ProtobufError::WrongWireType(wire_type, field));
         }
-        self.varint()
+        self.read_varint()
     }
 
     #[inline]
-    fn advance(&mut self, len: u64) -> Result<(), Fault> {
-        if len > (self.end - self.at) as u64 {
-            return Err(Fault::Cut);
+    fn advance(&mut self, len: u64) -> Result<(), ProtobufError> {
+        if len > (self.end - self.offset) as u64 {
+            return Err(ProtobufError::UnexpectedEof);
         }
-        self.at += len as usize;
+        self.offset += len as usize;
         Ok(())
     }
 
-    pub(super) fn skip(&mut self, number: u32, wire_type: u8) -> Result<(), Fault> {
-        self.skip_nested(number, wire_type, 0)
+    pub(super) fn skip(&mut self, field_number: u32, wire_type: u8) -> Result<(), ProtobufError> {
+        self.skip_nested(field_number, wire_type, 0)
     }
 
-    fn skip_nested(&mut self, number: u32, wire_type: u8, depth: u32) -> Result<(), Fault> {
-        if depth > DEPTH_MAX {
-            return Err(Fault::TooDeep);
+    fn skip_nested(&mut self, field_number: u32, wire_type: u8, depth: u32) -> Result<(), ProtobufError> {
+        if depth > MAX_DEPTH {
+            return Err(ProtobufError::TooDeep);
         }
         match wire_type {
-            VARINT => self.varint().map(drop),
+            VARINT => self.read_varint().map(drop),
             FIXED64 => self.advance(8),
             FIXED32 => self.advance(4),
             LENGTH_DELIMITED => {
-                let len = self.varint()?;
+                let len = self.read_varint()?;
                 self.advance(len)
             }
             START_GROUP => loop {
-                let (inner, wire_type) = self.key()?;
+                let (inner, wire_type) = self.read_key()?;
                 if wire_type == END_GROUP {
-                    return if inner == number { Ok(()) } else { Err(Fault::EndGroup(self.message)) };
+                    return if inner == field_number {
+                        Ok(())
+                    } else {
+                        Err(ProtobufError::EndGroup(self.message_name))
+                    };
                 }
                 self.skip_nested(inner, wire_type, depth + 1)?;
             },
-            _ => Err(Fault::EndGroup(self.message)),
+            _ => Err(ProtobufError::EndGroup(self.message_name)),
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Repairs text that is not UTF-8 as Go does it: byte by byte.
+//! Repairs invalid UTF-8 byte by byte, as Go does.
 
 const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
 
-/// Appends `bytes` with every byte that is not part of a UTF-8 character replaced by U+FFFD. (Rust's own lossy
-/// conversion makes one of a whole broken sequence.)
+/// Appends `bytes` to `out`, replacing each invalid byte with U+FFFD. `String::from_utf8_lossy` differs: it
+/// emits one U+FFFD for a whole invalid sequence.
 pub(crate) fn replace_invalid(bytes: &[u8], out: &mut Vec<u8>) {
     for chunk in bytes.utf8_chunks() {
         out.extend_from_slice(chunk.valid().as_bytes());
@@ -13,8 +13,8 @@ pub(crate) fn replace_invalid(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends `bytes` without those that are not part of a UTF-8 character.
-pub(crate) fn without_invalid(bytes: &[u8], out: &mut Vec<u8>) {
+/// Appends `bytes` to `out`, omitting invalid bytes.
+pub(crate) fn strip_invalid(bytes: &[u8], out: &mut Vec<u8>) {
     for chunk in bytes.utf8_chunks() {
         out.extend_from_slice(chunk.valid().as_bytes());
     }
@@ -32,7 +32,7 @@ mod tests {
     }
 
     #[test]
-    fn each_invalid_byte_counts() {
+    fn replaces_each_invalid_byte() {
         check(b"bad \xff\xfe utf8", "bad \u{fffd}\u{fffd} utf8");
         check(b"cut \xe2\x82", "cut \u{fffd}\u{fffd}");
         check(b"\xe2\x82x", "\u{fffd}\u{fffd}x");

@@ -1,71 +1,72 @@
-//! The answers of `/api/prom`, for clients from before version 1 of the API.
+//! Response formats of the legacy `/api/prom` endpoints, which predate Loki's v1 API.
 
 use axum::response::Response;
 use skald_model::LogEntry;
 use skald_rpc::frontend::{QueryData, QueryResponse};
 
-use super::answer::{self, Pieces, Rows};
-use super::streams::{Group, group};
+use super::response::{self, Chunks, RowWriter};
+use super::streams::{StreamGroup, group_by_labels};
 use super::{json, stats};
 use crate::error::{ApiError, HandlerResult};
 use crate::rfc3339;
 
-/// `{"streams":[{"labels":"{…}","entries":[{"ts":"…","line":"…"}]}],"stats":{…}}`
+/// Encodes a log query result as
+/// `{"streams":[{"labels":"{…}","entries":[{"ts":"…","line":"…"}]}],"stats":{…}}`.
 ///
 /// # Errors
-/// 400 for metric queries, which this form cannot answer.
+/// 400 for metric queries, which this format cannot represent.
 pub(super) fn respond(response: QueryResponse) -> HandlerResult {
     let QueryData::Streams(entries) = response.data else {
         return Err(ApiError::bad_request("legacy endpoints only support streams result type"));
     };
-    let mut tail = b"],".to_vec();
-    stats::write(&mut tail, &response.stats);
-    tail.extend_from_slice(b"}\n");
-    let rows: Box<dyn Rows> = Box::new(LegacyRows::new(entries));
+    let mut suffix = b"],".to_vec();
+    stats::write(&mut suffix, &response.stats);
+    suffix.extend_from_slice(b"}\n");
+    let rows: Box<dyn RowWriter> = Box::new(LegacyStreamWriter::new(entries));
     let buffer = b"{\"streams\":[".to_vec();
-    Ok(answer::in_pieces(Pieces { buffer, rows: Some(rows), tail, memory: response.memory }))
+    Ok(response::chunked_response(Chunks { buffer, rows: Some(rows), suffix, reservation: response.memory }))
 }
 
-/// `{"values":[…]}`
-pub(super) fn values(values: &[String]) -> Response {
+/// Encodes label names or values as `{"values":[…]}`.
+pub(super) fn values_response(values: &[String]) -> Response {
     let mut out = b"{".to_vec();
     if !values.is_empty() {
         out.extend_from_slice(b"\"values\":");
-        json::strings(&mut out, values.iter().map(String::as_str));
+        json::write_strings(&mut out, values.iter().map(String::as_str));
     }
     out.extend_from_slice(b"}\n");
-    answer::json_response(out)
+    response::json_response(out)
 }
 
-/// Writes streams one by one.
-pub(crate) struct LegacyRows {
+/// Writes one stream per row, in the legacy format.
+pub(crate) struct LegacyStreamWriter {
     entries: Vec<LogEntry>,
-    groups: std::vec::IntoIter<Group>,
-    first: bool,
+    groups: std::vec::IntoIter<StreamGroup>,
+    is_first: bool,
 }
 
-impl LegacyRows {
+impl LegacyStreamWriter {
     pub(crate) fn new(entries: Vec<LogEntry>) -> Self {
-        let groups = group(&entries, false).into_iter();
-        Self { entries, groups, first: true }
+        let groups = group_by_labels(&entries, false).into_iter();
+        Self { entries, groups, is_first: true }
     }
 }
 
-impl Rows for LegacyRows {
-    fn next(&mut self, out: &mut Vec<u8>) -> bool {
+impl RowWriter for LegacyStreamWriter {
+    fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(group) = self.groups.next() else { return false };
-        if !std::mem::take(&mut self.first) {
+        if !std::mem::take(&mut self.is_first) {
             out.push(b',');
         }
         out.extend_from_slice(b"{\"labels\":");
-        json::string(out, &group.labels.to_string());
+        json::write_string(out, &group.labels.to_string());
         out.extend_from_slice(b",\"entries\":[");
-        for (i, at) in group.entries.iter().enumerate() {
-            let entry = &self.entries[*at as usize];
+        for (i, index) in group.entries.iter().enumerate() {
+            let entry = &self.entries[*index as usize];
             out.extend_from_slice(if i > 0 { b",{\"ts\":" } else { b"{\"ts\":" });
-            json::string(out, &rfc3339::format(entry.timestamp));
+            json::write_string(out, &rfc3339::format(entry.timestamp));
             out.extend_from_slice(b",\"line\":");
-            json::line(out, &entry.line);
+            json::write_line(out, &entry.line);
             out.push(b'}');
         }
         out.extend_from_slice(b"]}");

@@ -1,5 +1,5 @@
-//! Limits that a request sets for its own query by the header `X-Loki-Query-Limits`. They apply besides the limits of
-//! the tenant, so they can only tighten them.
+//! Per-request query limits from the `X-Loki-Query-Limits` header. They apply in addition to the tenant's
+//! limits, so they can only tighten them.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::error::ApiError;
 
 const HEADER: &str = "x-loki-query-limits";
 
-/// The content of the header, with Loki's names.
+/// The JSON value of the header, with Loki's field names.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Header {
+struct LimitsHeader {
     max_query_length: String,
     max_query_interval: String,
     max_query_lookback: String,
@@ -29,24 +29,26 @@ struct Header {
     minimum_labels_number: usize,
 }
 
-/// The limits that one request sets; none without the header.
+/// The limits of one request. Empty if the header is absent or disabled.
 #[derive(Debug, Default)]
 pub(crate) struct RequestLimits(Option<Box<Limits>>);
 
 impl RequestLimits {
-    /// Returns the limits of a request, if the configuration allows it to set some.
+    /// Parses the header if `per_request_limits_enabled` is set.
     ///
     /// # Errors
-    /// 400 when the header is malformed.
-    pub(crate) fn of(headers: &HeaderMap, config: &Config) -> Result<Self, ApiError> {
+    /// 400 if the header is malformed.
+    pub(crate) fn from_headers(headers: &HeaderMap, config: &Config) -> Result<Self, ApiError> {
         let Some(value) = headers.get(HEADER).filter(|_| config.per_request_limits_enabled) else {
             return Ok(Self::default());
         };
-        let fail = |e: String| ApiError::bad_request(format!("could not parse X-Loki-Query-Limits: {e}"));
-        let header: Header = serde_json::from_slice(value.as_bytes()).map_err(|e| fail(e.to_string()))?;
+        let parse_error =
+            |e: String| ApiError::bad_request(format!("could not parse X-Loki-Query-Limits: {e}"));
+        let header: LimitsHeader =
+            serde_json::from_slice(value.as_bytes()).map_err(|e| parse_error(e.to_string()))?;
         let nanos = |text: &str| match text {
             "" => Ok(0),
-            text => parse_prometheus_duration(text).map_err(fail),
+            text => parse_prometheus_duration(text).map_err(parse_error),
         };
         Ok(Self(Some(Box::new(Limits {
             max_query_length: nanos(&header.max_query_length)?,
@@ -61,17 +63,17 @@ impl RequestLimits {
         }))))
     }
 
-    /// Applies the limits to a range query.
+    /// Validates a range query, and clamps its start to the maximum lookback.
     ///
     /// # Errors
-    /// 400 in Loki's words.
-    pub(crate) fn check_range(&self, query: &mut RangeQuery, now: Timestamp) -> Result<(), ApiError> {
+    /// 400 with Loki's message if a limit is exceeded.
+    pub(crate) fn apply_to_range(&self, query: &mut RangeQuery, now: Timestamp) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
-        self.check(&query.query)?;
-        let entries_max = limits.max_entries_limit_per_query;
-        if entries_max > 0 && query.limit > entries_max {
+        self.check_query(&query.query)?;
+        let max_entries = limits.max_entries_limit_per_query;
+        if max_entries > 0 && query.limit > max_entries {
             return Err(ApiError::bad_request(format!(
-                "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {entries_max})",
+                "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {max_entries})",
                 query.limit
             )));
         }
@@ -90,35 +92,34 @@ impl RequestLimits {
         Ok(())
     }
 
-    /// Applies the limits to the text of a query. A query that does not parse passes, because the frontend refuses it
-    /// with the reason.
+    /// Validates the query expression. Syntax errors are ignored here, because the frontend reports them.
     ///
     /// # Errors
-    /// 400 in Loki's words.
-    pub(crate) fn check(&self, query: &str) -> Result<(), ApiError> {
+    /// 400 with Loki's message if a limit is exceeded.
+    pub(crate) fn check_query(&self, query: &str) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
-        let mut expressions = RegexBudget::quick();
-        match skald_logql::parse_within(query, ParseOptions::default(), &mut expressions) {
-            Ok(expr) => Ok(skald_logql::guard::check(&expr, limits)?),
-            Err(e) if expressions.is_exceeded() => Err(ApiError::bad_request(e.to_string())),
+        let mut regex_budget = RegexBudget::quick();
+        match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut regex_budget) {
+            Ok(expr) => Ok(skald_logql::limits::check(&expr, limits)?),
+            Err(e) if regex_budget.is_exceeded() => Err(ApiError::bad_request(e.to_string())),
             Err(_) => Ok(()),
         }
     }
 
-    /// Runs a query for as long as the limits allow.
+    /// Awaits `query`, subject to the request's timeout.
     ///
     /// # Errors
-    /// The errors of the query, and 504 when the time is over.
-    pub(crate) async fn timed<T>(
+    /// The query's own error, or 504 on timeout.
+    pub(crate) async fn with_timeout<T>(
         &self,
         query: impl Future<Output = ServiceResult<T>>,
     ) -> Result<T, ApiError> {
         match &self.0 {
             Some(limits) if limits.query_timeout > 0 => {
                 let limit = Duration::from_nanos(limits.query_timeout.unsigned_abs());
-                let text = format!("the query ran longer than {limit:?} (X-Loki-Query-Limits)");
-                let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, text);
-                Ok(tokio::time::timeout(limit, query).await.map_err(late)??)
+                let message = format!("query timed out after {limit:?} (X-Loki-Query-Limits)");
+                let timeout_error = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, message);
+                Ok(tokio::time::timeout(limit, query).await.map_err(timeout_error)??)
             }
             _ => Ok(query.await?),
         }
@@ -131,7 +132,7 @@ mod tests {
     use skald_model::time::SECOND;
     use skald_model::{Direction, TenantId};
 
-    fn check(header: &str, enabled: bool, hours: i64) -> Result<RangeQuery, String> {
+    fn apply_limits(header: &str, enabled: bool, hours: i64) -> Result<RangeQuery, String> {
         let config = Config { per_request_limits_enabled: enabled, ..Config::default() };
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, header.parse().unwrap());
@@ -148,21 +149,23 @@ mod tests {
             with_ties: false,
             tags: String::new(),
         };
-        let limits = RequestLimits::of(&headers, &config).map_err(|e| e.message)?;
-        limits.check_range(&mut query, end).map_err(|e| e.message).map(|()| query)
+        let limits = RequestLimits::from_headers(&headers, &config).map_err(|e| e.message)?;
+        limits.apply_to_range(&mut query, end).map_err(|e| e.message).map(|()| query)
     }
 
     #[test]
-    fn the_header_tightens_limits_where_it_may() {
+    fn header_tightens_limits_when_enabled() {
         let length = r#"{"maxQueryLength":"1h"}"#;
-        assert!(check(length, true, 1).is_ok() && check(length, false, 2).is_ok());
-        let text = "the query time range exceeds the limit (query length: 2h0m0s, limit: 1h)";
-        assert_eq!(check(length, true, 2).unwrap_err(), text);
-        let query = check(r#"{"maxQueryLookback":"1h","unknown":1}"#, true, 5).unwrap();
+        assert!(apply_limits(length, true, 1).is_ok() && apply_limits(length, false, 2).is_ok());
+        let expected = "the query time range exceeds the limit (query length: 2h0m0s, limit: 1h)";
+        assert_eq!(apply_limits(length, true, 2).unwrap_err(), expected);
+        let query = apply_limits(r#"{"maxQueryLookback":"1h","unknown":1}"#, true, 5).unwrap();
         assert_eq!(query.start, 99 * 3600 * SECOND);
-        assert!(check(r#"{"requiredLabels":["env"]}"#, true, 1).unwrap_err().contains("[env]"));
-        assert!(check(r#"{"maxEntriesLimitPerQuery":99}"#, true, 1).unwrap_err().contains("(100 > 99)"));
-        assert!(check("{", true, 1).unwrap_err().starts_with("could not parse X-Loki-Query-Limits"));
-        assert!(check(r#"{"maxQueryTime":"soon"}"#, true, 1).is_err());
+        assert!(apply_limits(r#"{"requiredLabels":["env"]}"#, true, 1).unwrap_err().contains("[env]"));
+        assert!(
+            apply_limits(r#"{"maxEntriesLimitPerQuery":99}"#, true, 1).unwrap_err().contains("(100 > 99)")
+        );
+        assert!(apply_limits("{", true, 1).unwrap_err().starts_with("could not parse X-Loki-Query-Limits"));
+        assert!(apply_limits(r#"{"maxQueryTime":"soon"}"#, true, 1).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the parameters of requests from URL and form, as Go's `net/http` does.
+//! Parses request parameters from the query string and form body, like Go's `net/http`.
 
 use std::sync::Arc;
 
@@ -8,62 +8,65 @@ use http::{Method, header};
 use skald_model::Error;
 
 use crate::body::BodyLimit;
-use crate::body::budget::{BodyBudget, BodyMemory};
+use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::push::encoding::media_type;
 
-/// Longest form that is read, as in Go.
-const FORM: BodyLimit = BodyLimit { bytes: 10 << 20, setting: "of forms, 10 MiB" };
+/// Maximum size of a form body, as in Go.
+const FORM_LIMIT: BodyLimit = BodyLimit { bytes: 10 << 20, setting: "for form size (fixed at 10 MiB)" };
 
-/// Most parameters of a request.
-const PARAMETERS_MAX: usize = 10_000;
+/// Maximum number of parameters per request.
+const MAX_PARAMETERS: usize = 10_000;
 
-/// The parameters of a request. Those of the form come before those of the URL, and the first of a name counts.
+/// The parameters of a request. Form parameters precede URL parameters, and so take precedence.
 #[derive(Debug, Default)]
 pub struct Params {
     pairs: Vec<(String, String)>,
-    /// The memory that the form has taken from the budget.
-    _memory: Option<BodyMemory>,
+    /// Holds the form's memory in the [`FormBudget`] until the parameters are dropped.
+    _reservation: Option<BodyReservation>,
 }
 
-/// The budget for forms, as an extension of a request.
+/// The memory budget for form bodies, passed to handlers as a request extension.
 #[derive(Clone, Debug)]
-pub(crate) struct Forms(pub(crate) Arc<BodyBudget>);
+pub(crate) struct FormBudget(pub(crate) Arc<BodyBudget>);
 
 impl Params {
-    /// Takes the parameters out of a request.
+    /// Parses the form body, if there is one, and the query string.
     ///
     /// # Errors
-    /// For malformed escapes, in Go's words, and for a form that is too long.
-    pub async fn read(request: Request) -> Result<(Parts, Self), Error> {
+    /// Fails on malformed escapes (with Go's messages), too many parameters, or a form that exceeds the size
+    /// limit or the memory budget.
+    pub async fn from_request(request: Request) -> Result<(Parts, Self), Error> {
         let (parts, body) = request.into_parts();
         let (mut pairs, mut memory) = (Vec::new(), None);
         let has_form = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH)
             && parts.headers.contains_key(header::CONTENT_TYPE)
             && media_type(&parts.headers)? == "application/x-www-form-urlencoded";
         if has_form {
-            let forms =
-                parts.extensions.get::<Forms>().ok_or_else(|| Error::internal("forms have no budget"))?;
-            let mut held = forms.0.reserve_none();
-            let form = held.read(&parts.headers, body, FORM).await?;
-            // The form and its parameters.
-            held.grow_to(2 * form.len()).await?;
-            let parsed = held.work(move || parse(&form, Vec::new())).await?;
-            (pairs, memory) = (parsed?, Some(held));
+            let budget = parts
+                .extensions
+                .get::<FormBudget>()
+                .ok_or_else(|| Error::internal("missing form budget request extension"))?;
+            let mut reservation = budget.0.empty_reservation();
+            let form = reservation.read_body(&parts.headers, body, FORM_LIMIT).await?;
+            // Reserve memory for both the raw form and the parsed pairs.
+            reservation.grow_to(2 * form.len()).await?;
+            let parsed = reservation.run_cpu_bound(move || parse(&form, Vec::new())).await?;
+            (pairs, memory) = (parsed?, Some(reservation));
         }
         let pairs = parse(parts.uri.query().unwrap_or("").as_bytes(), pairs)?;
-        Ok((parts, Self { pairs, _memory: memory }))
+        Ok((parts, Self { pairs, _reservation: memory }))
     }
 
-    /// Reads the parameters of a URL only.
+    /// Parses only the query string.
     ///
     /// # Errors
-    /// For malformed escapes, in Go's words.
-    pub fn of_url(uri: &http::Uri) -> Result<Self, Error> {
+    /// Fails on malformed escapes (with Go's messages) or too many parameters.
+    pub fn from_uri(uri: &http::Uri) -> Result<Self, Error> {
         let pairs = parse(uri.query().unwrap_or("").as_bytes(), Vec::new())?;
-        Ok(Self { pairs, _memory: None })
+        Ok(Self { pairs, _reservation: None })
     }
 
-    /// Returns the first value of `name`, or an empty text, which means the same as no parameter.
+    /// Returns the first value of `name`, or an empty string. Empty and missing parameters are equivalent.
     pub fn first(&self, name: &str) -> &str {
         self.all(name).next().unwrap_or("")
     }
@@ -74,17 +77,17 @@ impl Params {
     }
 }
 
-/// Returns `pairs` with those of `query` behind them.
+/// Parses the URL-encoded `query` and appends its parameters to `pairs`.
 fn parse(query: &[u8], mut pairs: Vec<(String, String)>) -> Result<Vec<(String, String)>, Error> {
     for part in query.split(|b| *b == b'&').filter(|p| !p.is_empty()) {
-        if pairs.len() == PARAMETERS_MAX {
-            return Err(Error::invalid(format!("the request has more than {PARAMETERS_MAX} parameters")));
+        if pairs.len() == MAX_PARAMETERS {
+            return Err(Error::invalid(format!("too many request parameters (limit {MAX_PARAMETERS})")));
         }
         if part.contains(&b';') {
             return Err(Error::invalid("invalid semicolon separator in query"));
         }
         let (name, value) = match part.iter().position(|b| *b == b'=') {
-            Some(at) => (&part[..at], &part[at + 1..]),
+            Some(index) => (&part[..index], &part[index + 1..]),
             None => (part, &b""[..]),
         };
         pairs.push((unescape(name)?, unescape(value)?));
@@ -119,20 +122,25 @@ mod tests {
     use super::*;
     use axum::body::Body;
 
-    async fn read(method: &str, uri: &str, kind: Option<&str>, body: &'static str) -> Result<Params, String> {
+    async fn read(
+        method: &str,
+        uri: &str,
+        content_type: Option<&str>,
+        body: &'static str,
+    ) -> Result<Params, String> {
         let mut request = Request::builder().method(method).uri(uri);
-        if let Some(kind) = kind {
-            request = request.header("content-type", kind);
+        if let Some(content_type) = content_type {
+            request = request.header("content-type", content_type);
         }
-        let forms = Forms(crate::body::budget::tests::budget(1 << 20));
-        let request = request.extension(forms).body(Body::from(body)).unwrap();
-        Params::read(request).await.map(|(_, p)| p).map_err(|e| e.message)
+        let budget = FormBudget(crate::body::budget::tests::budget(1 << 20));
+        let request = request.extension(budget).body(Body::from(body)).unwrap();
+        Params::from_request(request).await.map(|(_, p)| p).map_err(|e| e.message)
     }
 
     const FORM: Option<&str> = Some("application/x-www-form-urlencoded; charset=utf-8");
 
     #[tokio::test]
-    async fn forms_come_before_the_url() {
+    async fn form_takes_precedence_over_url() {
         let p = read("POST", "/?limit=3&a=%7Bx%3D%22y%22%7D&b", FORM, "limit=1&query=a+b%2B").await.unwrap();
         assert_eq!(p.first("limit"), "1");
         assert_eq!(p.all("limit").collect::<Vec<_>>(), ["1", "3"]);
@@ -143,14 +151,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bodies_that_are_no_forms_are_not_read() {
-        for (method, kind) in [("GET", FORM), ("POST", None), ("POST", Some("application/json"))] {
-            assert_eq!(read(method, "/?limit=3", kind, "limit=1").await.unwrap().first("limit"), "3");
+    async fn ignores_non_form_bodies() {
+        for (method, content_type) in [("GET", FORM), ("POST", None), ("POST", Some("application/json"))] {
+            assert_eq!(read(method, "/?limit=3", content_type, "limit=1").await.unwrap().first("limit"), "3");
         }
     }
 
     #[tokio::test]
-    async fn malformed_escapes_are_refused() {
+    async fn rejects_malformed_escapes() {
         assert_eq!(read("GET", "/?a=%zz", None, "").await.unwrap_err(), "invalid URL escape \"%zz\"");
         assert_eq!(read("GET", "/?a=%2", None, "").await.unwrap_err(), "invalid URL escape \"%2\"");
         assert_eq!(read("GET", "/?a;b", None, "").await.unwrap_err(), "invalid semicolon separator in query");

@@ -1,5 +1,5 @@
-//! Turns parameters into the messages of the query frontend. The order of the checks is Loki's, since clients see only
-//! the first error.
+//! Builds query frontend requests from HTTP parameters. The checks run in Loki's order, because clients see
+//! only the first error.
 
 use skald_model::time::SECOND;
 use skald_model::{Direction, TenantId, TimeRange, Timestamp};
@@ -11,19 +11,19 @@ use crate::error::ApiError;
 
 type Result<T> = std::result::Result<T, ApiError>;
 
-/// A query without a start goes back this far.
+/// Default lookback for queries without `start` or `since`, in nanoseconds.
 const DEFAULT_SINCE: i64 = 3600 * SECOND;
 const DEFAULT_LIMIT: usize = 100;
-/// The most points of a series in a range query.
-const POINTS_MAX: i64 = 11_000;
+/// Maximum number of points per series in a range query.
+const MAX_POINTS: i64 = 11_000;
 
-/// `query_range`
+/// Parses the parameters of `query_range`.
 ///
 /// # Errors
-/// 400 in Loki's words, as of all functions here.
+/// 400 with Loki's message if a parameter is invalid. The same applies to all functions in this module.
 pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<RangeQuery> {
     let query = params.first("query").to_owned();
-    let (start, end) = bounds(params, now)?;
+    let (start, end) = time_bounds(params, now)?;
     if end < start {
         return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
     }
@@ -32,7 +32,7 @@ pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<
     let step = step(params, start, end)?;
     let interval = match params.first("interval") {
         "" => 0,
-        text => time::seconds_or_duration(text).map_err(ApiError::bad_request)?,
+        text => time::parse_seconds_or_duration(text).map_err(ApiError::bad_request)?,
     };
     if interval < 0 {
         return Err(ApiError::bad_request("interval must be >= 0"));
@@ -51,18 +51,18 @@ pub fn range_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<
     })
 }
 
-/// `query`
+/// Parses the parameters of `query`.
 pub fn instant_query(params: &Params, tenant: TenantId, now: Timestamp) -> Result<InstantQuery> {
     let query = params.first("query").to_owned();
     let limit = limit(params)?;
-    let time = time::timestamp(params.first("time"), now).map_err(ApiError::bad_request)?;
+    let time = time::parse_timestamp(params.first("time"), now).map_err(ApiError::bad_request)?;
     let direction = direction(params)?;
     Ok(InstantQuery { tenant, query, time, limit, direction, tags: String::new() })
 }
 
-/// `labels` and `label/{name}/values`
-pub fn labels(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
-    let (start, end) = bounds(params, now)?;
+/// Parses the parameters of `labels` and `label/{name}/values`.
+pub fn labels_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
+    let (start, end) = time_bounds(params, now)?;
     let selectors = Some(params.first("query")).filter(|q| !q.is_empty()).map(str::to_owned);
     Ok(MetadataRequest {
         tenant,
@@ -71,48 +71,48 @@ pub fn labels(params: &Params, tenant: TenantId, now: Timestamp) -> Result<Metad
     })
 }
 
-/// `series`
-pub fn series(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
-    let (start, end) = bounds(params, now)?;
+/// Parses the parameters of `series`.
+pub fn series_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
+    let (start, end) = time_bounds(params, now)?;
     let mut selectors: Vec<_> = params.all("match").chain(params.all("match[]")).map(str::to_owned).collect();
     selectors.sort();
     selectors.dedup();
-    // A single selector without matchers means all streams, as no selector does.
-    if let [one] = &selectors[..]
-        && one.replace(' ', "") == "{}"
+    // A single empty selector matches all streams, the same as passing none.
+    if let [selector] = &selectors[..]
+        && selector.replace(' ', "") == "{}"
     {
         selectors.clear();
     }
     Ok(MetadataRequest { tenant, range: TimeRange::new(start, end), selectors })
 }
 
-/// Returns start and end.
-pub(crate) fn bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
-    let named =
+/// Returns `(start, end)` from the `start`, `end` and `since` parameters.
+pub(crate) fn time_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
+    let parse_error =
         |name: &str, e: String| ApiError::bad_request(format!("could not parse '{name}' parameter: {e}"));
     let since = match params.first("since") {
         "" => DEFAULT_SINCE,
-        text => time::prometheus_duration(text).map_err(|e| named("since", e))?,
+        text => time::parse_prometheus_duration(text).map_err(|e| parse_error("since", e))?,
     };
-    let end = time::timestamp(params.first("end"), now).map_err(|e| named("end", e))?;
-    let start = time::timestamp(params.first("start"), end.min(now).saturating_sub(since))
-        .map_err(|e| named("start", e))?;
+    let end = time::parse_timestamp(params.first("end"), now).map_err(|e| parse_error("end", e))?;
+    let start = time::parse_timestamp(params.first("start"), end.min(now).saturating_sub(since))
+        .map_err(|e| parse_error("start", e))?;
     Ok((start, end))
 }
 
-/// Returns the distance of points: the parameter `step`, or one that gives about 250 points.
+/// Returns the `step` parameter in nanoseconds. The default yields about 250 points.
 pub(super) fn step(params: &Params, start: Timestamp, end: Timestamp) -> Result<i64> {
     let length = end.saturating_sub(start);
     let step = match params.first("step") {
         "" => (length / (250 * SECOND)).max(1) * SECOND,
-        text => time::seconds_or_duration(text).map_err(ApiError::bad_request)?,
+        text => time::parse_seconds_or_duration(text).map_err(ApiError::bad_request)?,
     };
     if step <= 0 {
         return Err(ApiError::bad_request(
             "zero or negative query resolution step widths are not accepted. Try a positive integer",
         ));
     }
-    if length / step > POINTS_MAX {
+    if length / step > MAX_POINTS {
         return Err(ApiError::bad_request(
             "exceeded maximum resolution of 11,000 points per time series. Try increasing the value of the step \
              parameter",
@@ -122,21 +122,21 @@ pub(super) fn step(params: &Params, start: Timestamp, end: Timestamp) -> Result<
 }
 
 pub(crate) fn limit(params: &Params) -> Result<usize> {
-    positive(params.first("limit"), DEFAULT_LIMIT)
+    parse_limit(params.first("limit"), DEFAULT_LIMIT)
 }
 
-/// Reads a number above 0. An empty text stands for `default`.
-pub(super) fn positive(text: &str, default: usize) -> Result<usize> {
+/// Parses a positive 32-bit limit. Returns `default` for an empty string.
+pub(super) fn parse_limit(text: &str, default: usize) -> Result<usize> {
     if text.is_empty() {
         return Ok(default);
     }
-    let limit = time::integer(text, "Atoi").map_err(ApiError::bad_request)?;
+    let limit = time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?;
     if limit <= 0 {
         return Err(ApiError::bad_request("limit must be a positive value"));
     }
     if limit > i64::from(u32::MAX) {
-        let text = format!("limit value {limit} is out of range [0, {}]", u32::MAX);
-        return Err(ApiError::bad_request(text));
+        let message = format!("limit value {limit} is out of range [0, {}]", u32::MAX);
+        return Err(ApiError::bad_request(message));
     }
     Ok(limit as usize)
 }

@@ -1,13 +1,13 @@
-//! Writes the cost of a query in Loki's shape. Numbers that Skald does not have are 0.
+//! Encodes query statistics in Loki's format. Statistics that Skald does not track are reported as 0.
 
 use std::io::Write as _;
 
 use skald_model::QueryStats;
 
-const CACHE: &str = r#"{"entriesFound":0,"entriesRequested":0,"entriesStored":0,"bytesReceived":0,"bytesSent":0,"requests":0,"downloadTime":0,"queryLengthServed":0}"#;
+const EMPTY_CACHE_STATS: &str = r#"{"entriesFound":0,"entriesRequested":0,"entriesStored":0,"bytesReceived":0,"bytesSent":0,"requests":0,"downloadTime":0,"queryLengthServed":0}"#;
 
 /// Loki's names for its caches.
-const CACHES: [&str; 9] = [
+const CACHE_NAMES: [&str; 9] = [
     "chunk",
     "index",
     "result",
@@ -20,10 +20,11 @@ const CACHES: [&str; 9] = [
 ];
 
 /// Appends `"stats":{…}`.
-pub(crate) fn write(out: &mut Vec<u8>, s: &QueryStats) {
-    let bytes = s.block_bytes + s.head_bytes + s.structured_metadata_bytes;
-    let lines = s.block_lines + s.head_lines;
-    let per_second = |n: u64| if s.exec_seconds > 0.0 { (n as f64 / s.exec_seconds) as u64 } else { 0 };
+pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats) {
+    let bytes = stats.block_bytes + stats.head_bytes + stats.structured_metadata_bytes;
+    let lines = stats.block_lines + stats.head_lines;
+    let per_second =
+        |n: u64| if stats.exec_seconds > 0.0 { (n as f64 / stats.exec_seconds) as u64 } else { 0 };
     out.extend_from_slice(b"\"stats\":{");
     // Writing to a vector cannot fail.
     let _ = write!(
@@ -34,67 +35,67 @@ pub(crate) fn write(out: &mut Vec<u8>, s: &QueryStats) {
          \"totalStructuredMetadataBytesProcessed\":{}}},",
         per_second(bytes),
         per_second(lines),
-        finite(s.exec_seconds),
-        finite(s.queue_seconds),
-        s.subqueries,
-        s.entries_returned,
-        s.subqueries,
-        s.post_filter_lines,
-        s.structured_metadata_bytes,
+        finite_or_zero(stats.exec_seconds),
+        finite_or_zero(stats.queue_seconds),
+        stats.subqueries,
+        stats.entries_returned,
+        stats.subqueries,
+        stats.post_filter_lines,
+        stats.structured_metadata_bytes,
     );
     out.extend_from_slice(b"\"querier\":{");
-    let blocks = Store {
-        refs: s.blocks + s.blocks_pruned,
-        downloaded: s.blocks,
+    let blocks = StoreStats {
+        chunk_refs: stats.blocks + stats.blocks_pruned,
+        chunks_downloaded: stats.blocks,
         head: (0, 0),
-        decompressed: (s.block_bytes, s.block_lines),
-        compressed: s.compressed_bytes,
-        duplicates: s.duplicates,
-        post_filter: s.post_filter_lines,
-        metadata: s.structured_metadata_bytes,
+        decompressed: (stats.block_bytes, stats.block_lines),
+        compressed_bytes: stats.compressed_bytes,
+        duplicates: stats.duplicates,
+        post_filter_lines: stats.post_filter_lines,
+        metadata_bytes: stats.structured_metadata_bytes,
     };
-    store(out, &blocks);
+    write_store(out, &blocks);
     let _ = write!(
         out,
         "}},\"ingester\":{{\"totalReached\":{},\"totalChunksMatched\":0,\"totalBatches\":0,\"totalLinesSent\":0,",
-        s.ingesters
+        stats.ingesters
     );
-    store(out, &Store { head: (s.head_bytes, s.head_lines), ..Store::default() });
+    write_store(out, &StoreStats { head: (stats.head_bytes, stats.head_lines), ..StoreStats::default() });
     out.extend_from_slice(b"},\"cache\":{");
-    for (i, name) in CACHES.iter().enumerate() {
-        let _ = write!(out, "{}\"{name}\":{CACHE}", if i > 0 { "," } else { "" });
+    for (i, name) in CACHE_NAMES.iter().enumerate() {
+        let _ = write!(out, "{}\"{name}\":{EMPTY_CACHE_STATS}", if i > 0 { "," } else { "" });
     }
     let _ = write!(
         out,
         "}},\"index\":{{\"totalChunks\":{},\"postFilterChunks\":{},\"shardsDuration\":0,\"usedBloomFilters\":false,\
          \"totalStreams\":{},\"chunkRefsLookupTime\":0,\"bloomFilterTime\":0}}}}",
-        s.blocks + s.blocks_pruned,
-        s.blocks,
-        s.streams,
+        stats.blocks + stats.blocks_pruned,
+        stats.blocks,
+        stats.streams,
     );
 }
 
-/// Returns 0 for a number that is not finite, because JSON has no word for it.
-fn finite(seconds: f64) -> f64 {
+/// JSON cannot represent NaN or infinity.
+fn finite_or_zero(seconds: f64) -> f64 {
     if seconds.is_finite() { seconds } else { 0.0 }
 }
 
-/// The cost of reading blocks, or of reading memory.
+/// Loki's `store` section: statistics for reading blocks (querier) or in-memory segments (ingester).
 #[derive(Default)]
-struct Store {
-    refs: u64,
-    downloaded: u64,
-    /// Bytes and lines.
+struct StoreStats {
+    chunk_refs: u64,
+    chunks_downloaded: u64,
+    /// `(bytes, lines)` read from memory.
     head: (u64, u64),
-    /// Bytes and lines.
+    /// `(bytes, lines)` decompressed from blocks.
     decompressed: (u64, u64),
-    compressed: u64,
+    compressed_bytes: u64,
     duplicates: u64,
-    post_filter: u64,
-    metadata: u64,
+    post_filter_lines: u64,
+    metadata_bytes: u64,
 }
 
-fn store(out: &mut Vec<u8>, s: &Store) {
+fn write_store(out: &mut Vec<u8>, stats: &StoreStats) {
     let _ = write!(
         out,
         "\"store\":{{\"totalChunksRef\":{},\"totalChunksDownloaded\":{},\"chunksDownloadTime\":0,\
@@ -103,16 +104,16 @@ fn store(out: &mut Vec<u8>, s: &Store) {
          \"postFilterLines\":{},\"headChunkStructuredMetadataBytes\":0,\
          \"decompressedStructuredMetadataBytes\":{}}},\"chunkRefsFetchTime\":0,\"congestionControlLatency\":0,\
          \"pipelineWrapperFilteredLines\":0}}",
-        s.refs,
-        s.downloaded,
-        s.head.0,
-        s.head.1,
-        s.decompressed.0,
-        s.decompressed.1,
-        s.compressed,
-        s.duplicates,
-        s.post_filter,
-        s.metadata,
+        stats.chunk_refs,
+        stats.chunks_downloaded,
+        stats.head.0,
+        stats.head.1,
+        stats.decompressed.0,
+        stats.decompressed.1,
+        stats.compressed_bytes,
+        stats.duplicates,
+        stats.post_filter_lines,
+        stats.metadata_bytes,
     );
 }
 
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_find_what_they_look_for() {
+    fn writes_loki_stats_fields() {
         let stats = QueryStats {
             block_bytes: 1000,
             head_bytes: 24,
@@ -135,14 +136,14 @@ mod tests {
         write(&mut out, &stats);
         out.push(b'}');
         let v: serde_json::Value = serde_json::from_slice(&out).unwrap();
-        let at =
+        let field =
             |path: &str| v.pointer(&format!("/stats/{path}")).unwrap_or_else(|| panic!("{path}")).clone();
-        assert_eq!(at("summary/totalBytesProcessed"), 1024);
-        assert_eq!(at("summary/bytesProcessedPerSecond"), 2048);
-        assert_eq!(at("summary/execTime"), 0.5);
-        assert_eq!(at("querier/store/chunk/decompressedBytes"), 1000);
-        assert_eq!(at("ingester/store/chunk/headChunkBytes"), 24);
-        assert_eq!(at("cache/logResult/requests"), 0);
-        assert_eq!(at("index/totalChunks"), 5);
+        assert_eq!(field("summary/totalBytesProcessed"), 1024);
+        assert_eq!(field("summary/bytesProcessedPerSecond"), 2048);
+        assert_eq!(field("summary/execTime"), 0.5);
+        assert_eq!(field("querier/store/chunk/decompressedBytes"), 1000);
+        assert_eq!(field("ingester/store/chunk/headChunkBytes"), 24);
+        assert_eq!(field("cache/logResult/requests"), 0);
+        assert_eq!(field("index/totalChunks"), 5);
     }
 }

@@ -7,20 +7,21 @@ use http::HeaderMap;
 use skald_model::labels::pack_pair;
 use skald_model::{EntryLabels, Labels, LogEntry};
 
-use super::answer::Rows;
 use super::json;
+use super::response::RowWriter;
 
-const HEADER: &str = "x-loki-response-encoding-flags";
-const CATEGORIZE: &str = "categorize-labels";
+const ENCODING_FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
+const CATEGORIZE_LABELS: &str = "categorize-labels";
 
-/// The encoding flags of a request. Unknown flags have no effect, but the answer repeats them.
+/// The request's `X-Loki-Response-Encoding-Flags`. Unknown flags have no effect, but are echoed in the
+/// response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Flags(Vec<String>);
+pub(crate) struct EncodingFlags(Vec<String>);
 
-impl Flags {
-    /// Returns the flags that a request asks for.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let value = headers.get(HEADER).map_or("", |v| v.to_str().unwrap_or(""));
+impl EncodingFlags {
+    /// Parses the header, dropping duplicate flags.
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        let value = headers.get(ENCODING_FLAGS_HEADER).map_or("", |v| v.to_str().unwrap_or(""));
         let mut flags: Vec<String> = Vec::new();
         for flag in value.split(',').filter(|f| !f.is_empty()) {
             if !flags.iter().any(|f| f == flag) {
@@ -30,52 +31,54 @@ impl Flags {
         Self(flags)
     }
 
-    /// Returns true if the answer should keep stream labels, structured metadata and parsed labels apart.
-    pub(crate) fn categorize(&self) -> bool {
-        self.0.iter().any(|f| f == CATEGORIZE)
+    /// Returns `true` if the response should report stream labels, structured metadata and parsed labels
+    /// separately.
+    pub(crate) fn should_categorize(&self) -> bool {
+        self.0.iter().any(|f| f == CATEGORIZE_LABELS)
     }
 
-    /// Appends `"encodingFlags":[…],` if there are any.
+    /// Appends `"encodingFlags":[…],` if any flag is set.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         if !self.0.is_empty() {
             out.extend_from_slice(b"\"encodingFlags\":");
-            json::strings(out, self.0.iter().map(String::as_str));
+            json::write_strings(out, self.0.iter().map(String::as_str));
             out.push(b',');
         }
     }
 }
 
-/// Entries with the same labels.
-pub(super) struct Group {
-    /// The labels.
+/// The entries of one result stream.
+pub(super) struct StreamGroup {
     pub(super) labels: Labels,
-    /// Indices of the entries, in the order of the answer.
+    /// Indices into the query result, in result order.
     pub(super) entries: Vec<u32>,
 }
 
-/// Groups `entries`. The groups are sorted by labels; the entries of each keep their order.
-pub(super) fn group(entries: &[LogEntry], categorize: bool) -> Vec<Group> {
-    let mut groups: Vec<Group> = Vec::new();
-    // Most entries share the allocation of their labels with the one before or with an earlier one.
+/// Groups `entries` by their merged labels, or by stream labels only if `categorize` is set. Groups are
+/// sorted by labels, and entries keep their order.
+pub(super) fn group_by_labels(entries: &[LogEntry], categorize: bool) -> Vec<StreamGroup> {
+    let mut groups: Vec<StreamGroup> = Vec::new();
+    // Most entries share their label allocation with an earlier entry, so try the pointer before hashing the
+    // labels.
     let mut by_allocation: HashMap<*const EntryLabels, usize> = HashMap::new();
     let mut by_labels: HashMap<Labels, usize> = HashMap::new();
     for (i, entry) in entries.iter().enumerate() {
-        let at = *by_allocation.entry(Arc::as_ptr(&entry.labels)).or_insert_with(|| {
-            let labels = if categorize { entry.labels.stream.clone() } else { all_labels(&entry.labels) };
+        let group_index = *by_allocation.entry(Arc::as_ptr(&entry.labels)).or_insert_with(|| {
+            let labels = if categorize { entry.labels.stream.clone() } else { merge_labels(&entry.labels) };
             *by_labels.entry(labels).or_insert_with_key(|labels| {
-                groups.push(Group { labels: labels.clone(), entries: Vec::new() });
+                groups.push(StreamGroup { labels: labels.clone(), entries: Vec::new() });
                 groups.len() - 1
             })
         });
-        groups[at].entries.push(i as u32);
+        groups[group_index].entries.push(i as u32);
     }
     groups.sort_by(|a, b| a.labels.cmp(&b.labels));
     groups
 }
 
-/// Returns stream labels, structured metadata and parsed labels as one set. No name occurs twice, because the query has
-/// renamed duplicates.
-pub(crate) fn all_labels(labels: &EntryLabels) -> Labels {
+/// Merges stream labels, structured metadata and parsed labels into one set. Names are unique, because the
+/// pipeline has already renamed collisions.
+pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     if labels.structured_metadata.is_empty() && labels.parsed.is_empty() {
         return labels.stream.clone();
     }
@@ -95,62 +98,62 @@ pub(crate) fn all_labels(labels: &EntryLabels) -> Labels {
     Labels::from_packed(&packed).unwrap_or_else(Labels::empty)
 }
 
-/// Writes streams entry by entry.
-pub(crate) struct StreamRows {
+/// Writes streams in the v1 format, one entry per row.
+pub(crate) struct StreamWriter {
     entries: Vec<LogEntry>,
-    groups: Vec<Group>,
+    groups: Vec<StreamGroup>,
     categorize: bool,
-    /// The next entry: the index of its group, and the index in that group.
-    at: (usize, usize),
+    /// The next entry to write, as `(group index, index within the group)`.
+    position: (usize, usize),
 }
 
-impl StreamRows {
+impl StreamWriter {
     pub(crate) fn new(entries: Vec<LogEntry>, categorize: bool) -> Self {
-        let groups = group(&entries, categorize);
-        Self { entries, groups, categorize, at: (0, 0) }
+        let groups = group_by_labels(&entries, categorize);
+        Self { entries, groups, categorize, position: (0, 0) }
     }
 }
 
-impl Rows for StreamRows {
-    fn next(&mut self, out: &mut Vec<u8>) -> bool {
-        let (group_at, at) = self.at;
-        let Some(group) = self.groups.get(group_at) else { return false };
-        if at == 0 {
-            out.extend_from_slice(if group_at > 0 { b",{\"stream\":" } else { b"{\"stream\":" });
-            json::labels(out, group.labels.as_ref());
+impl RowWriter for StreamWriter {
+    fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
+        let (group_index, entry_index) = self.position;
+        let Some(group) = self.groups.get(group_index) else { return false };
+        if entry_index == 0 {
+            out.extend_from_slice(if group_index > 0 { b",{\"stream\":" } else { b"{\"stream\":" });
+            json::write_labels(out, group.labels.as_ref());
             out.extend_from_slice(b",\"values\":[");
         } else {
             out.push(b',');
         }
-        entry(out, &self.entries[group.entries[at] as usize], self.categorize);
-        if at + 1 == group.entries.len() {
+        write_entry(out, &self.entries[group.entries[entry_index] as usize], self.categorize);
+        if entry_index + 1 == group.entries.len() {
             out.extend_from_slice(b"]}");
-            self.at = (group_at + 1, 0);
+            self.position = (group_index + 1, 0);
         } else {
-            self.at.1 += 1;
+            self.position.1 += 1;
         }
         true
     }
 }
 
-fn entry(out: &mut Vec<u8>, entry: &LogEntry, categorize: bool) {
+fn write_entry(out: &mut Vec<u8>, entry: &LogEntry, categorize: bool) {
     out.extend_from_slice(b"[\"");
-    json::integer(out, entry.timestamp);
+    json::write_integer(out, entry.timestamp);
     out.extend_from_slice(b"\",");
-    json::line(out, &entry.line);
+    json::write_line(out, &entry.line);
     if categorize {
         out.extend_from_slice(b",{");
-        let groups = [
+        let categories = [
             ("\"structuredMetadata\":", &entry.labels.structured_metadata),
             ("\"parsed\":", &entry.labels.parsed),
         ];
-        let mut first = true;
-        for (name, labels) in groups.iter().filter(|(_, labels)| !labels.is_empty()) {
-            if !std::mem::take(&mut first) {
+        let mut is_first = true;
+        for (name, labels) in categories.iter().filter(|(_, labels)| !labels.is_empty()) {
+            if !std::mem::take(&mut is_first) {
                 out.push(b',');
             }
             out.extend_from_slice(name.as_bytes());
-            json::labels(out, labels.as_ref());
+            json::write_labels(out, labels.as_ref());
         }
         out.push(b'}');
     }

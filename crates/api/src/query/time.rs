@@ -1,41 +1,41 @@
-//! Times and durations as parameters, with the words of Go's `strconv` and of Prometheus in the errors.
+//! Parses timestamp and duration parameters. Error messages match those of Go's `strconv` and of Prometheus.
 
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 
 use crate::rfc3339;
 
-/// Reads a time: up to ten digits are seconds, more are nanoseconds; with a `.` it is a float of seconds, else RFC
-/// 3339. An empty text stands for `default`.
+/// Parses a timestamp as Loki does: an integer of up to ten digits is seconds, a longer one is nanoseconds, a
+/// float with a `.` is seconds, and anything else is RFC 3339. Returns `default` for an empty string.
 ///
 /// # Errors
-/// In the words of `strconv.ParseInt`.
-pub fn timestamp(text: &str, default: Timestamp) -> Result<Timestamp, String> {
+/// Returns the message of `strconv.ParseInt` if no format matches.
+pub fn parse_timestamp(text: &str, default: Timestamp) -> Result<Timestamp, String> {
     if text.is_empty() {
         return Ok(default);
     }
     if text.contains('.')
-        && let Some(seconds) = float(text)
+        && let Some(seconds) = parse_finite_float(text)
     {
-        // Loki keeps milliseconds of a float.
+        // Loki rounds floats to milliseconds.
         let millis = (seconds.fract() * 1000.0).round() / 1000.0;
         let nanos = (seconds.trunc() as i64).saturating_mul(SECOND);
         return Ok(nanos.saturating_add((millis * SECOND as f64) as i64));
     }
-    match integer(text, "ParseInt") {
+    match parse_int(text, "ParseInt") {
         Ok(n) if text.len() <= 10 => Ok(n.saturating_mul(SECOND)),
         Ok(n) => Ok(n),
         Err(e) => rfc3339::parse(text).ok_or(e),
     }
 }
 
-/// Reads a decimal integer as Go's `strconv` does. `function` is the name of Go's function in errors.
+/// Parses a decimal integer like Go's `strconv`. `function` is the Go function to name in errors.
 ///
 /// # Errors
-/// In the words of `strconv`.
-pub fn integer(text: &str, function: &str) -> Result<i64, String> {
+/// Returns the `strconv` message for invalid syntax or overflow.
+pub fn parse_int(text: &str, function: &str) -> Result<i64, String> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let what = if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
+    let reason = if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         "invalid syntax"
     } else {
         match text.parse() {
@@ -43,31 +43,31 @@ pub fn integer(text: &str, function: &str) -> Result<i64, String> {
             Err(_) => "value out of range",
         }
     };
-    Err(format!("strconv.{function}: parsing {}: {what}", go_quoted(text)))
+    Err(format!("strconv.{function}: parsing {}: {reason}", go_quote(text)))
 }
 
-/// Reads a float of seconds or a Prometheus duration, and returns nanoseconds.
+/// Parses fractional seconds or a Prometheus duration into nanoseconds.
 ///
 /// # Errors
-/// In Loki's words.
-pub fn seconds_or_duration(text: &str) -> Result<i64, String> {
-    let quoted = || go_quoted(text);
-    if let Some(seconds) = float(text).or_else(|| special_float(text)) {
+/// Returns Loki's message for invalid syntax or overflow.
+pub fn parse_seconds_or_duration(text: &str) -> Result<i64, String> {
+    let quoted = || go_quote(text);
+    if let Some(seconds) = parse_finite_float(text).or_else(|| parse_special_float(text)) {
         let nanos = seconds * SECOND as f64;
         if nanos > i64::MAX as f64 || nanos < i64::MIN as f64 {
             return Err(format!("cannot parse {} to a valid duration. It overflows int64", quoted()));
         }
         return Ok(nanos as i64);
     }
-    prometheus_duration(text).map_err(|_| format!("cannot parse {} to a valid duration", quoted()))
+    parse_prometheus_duration(text).map_err(|_| format!("cannot parse {} to a valid duration", quoted()))
 }
 
-/// Reads a Prometheus duration, `1h30m`, and returns nanoseconds. Numbers are whole, and units come from large to
-/// small, each once.
+/// Parses a Prometheus duration such as `1h30m` into nanoseconds. Values are integers. Units must be in
+/// descending order and must not repeat.
 ///
 /// # Errors
-/// In the words of Prometheus.
-pub fn prometheus_duration(text: &str) -> Result<i64, String> {
+/// Returns the Prometheus message for invalid syntax or overflow.
+pub fn parse_prometheus_duration(text: &str) -> Result<i64, String> {
     const MILLI: u64 = 1_000_000;
     const UNITS: [(&str, u64); 7] = [
         ("y", 365 * 86_400_000 * MILLI),
@@ -83,7 +83,7 @@ pub fn prometheus_duration(text: &str) -> Result<i64, String> {
         "" => return Err("empty duration string".to_owned()),
         _ => {}
     }
-    let malformed = || format!("not a valid duration string: {}", go_quoted(text));
+    let malformed = || format!("not a valid duration string: {}", go_quote(text));
     let (mut rest, mut total, mut next_unit) = (text, 0u64, 0);
     while !rest.is_empty() {
         let (digits, after) = split_where(rest, |b| !b.is_ascii_digit());
@@ -93,7 +93,7 @@ pub fn prometheus_duration(text: &str) -> Result<i64, String> {
             return Err(malformed());
         }
         let Some(position) = UNITS.iter().position(|(name, _)| *name == unit) else {
-            return Err(format!("unknown unit {} in duration {}", go_quoted(unit), go_quoted(text)));
+            return Err(format!("unknown unit {} in duration {}", go_quote(unit), go_quote(text)));
         };
         if position < next_unit {
             return Err(malformed());
@@ -113,27 +113,27 @@ fn split_where(text: &str, stop: impl Fn(u8) -> bool) -> (&str, &str) {
     text.split_at(text.bytes().position(stop).unwrap_or(text.len()))
 }
 
-/// Reads a finite decimal float as `strconv.ParseFloat` accepts it.
-fn float(text: &str) -> Option<f64> {
-    let decimal = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-    text.parse().ok().filter(|f: &f64| decimal && f.is_finite())
+/// Parses a finite decimal float like `strconv.ParseFloat`.
+fn parse_finite_float(text: &str) -> Option<f64> {
+    let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
+    text.parse().ok().filter(|f: &f64| is_decimal && f.is_finite())
 }
 
-/// Reads the other texts that `strconv.ParseFloat` accepts: infinities and NaN.
-fn special_float(text: &str) -> Option<f64> {
+/// Parses the infinities and NaN that `strconv.ParseFloat` accepts.
+fn parse_special_float(text: &str) -> Option<f64> {
     let (sign, name) = match text.strip_prefix('-') {
         Some(name) => (-1.0, name),
         None => (1.0, text.strip_prefix('+').unwrap_or(text)),
     };
-    let infinite = name.eq_ignore_ascii_case("inf") || name.eq_ignore_ascii_case("infinity");
-    if infinite {
+    let is_infinite = name.eq_ignore_ascii_case("inf") || name.eq_ignore_ascii_case("infinity");
+    if is_infinite {
         return Some(sign * f64::INFINITY);
     }
     text.eq_ignore_ascii_case("nan").then_some(f64::NAN)
 }
 
-/// Returns a text in quotes, as Go's `%q` prints it.
-pub fn go_quoted(text: &str) -> String {
+/// Quotes a string like Go's `%q`.
+pub fn go_quote(text: &str) -> String {
     let mut out = String::new();
     // Writing to a string cannot fail.
     let _ = skald_model::labels::write_go_quoted(&mut out, text);
@@ -147,7 +147,7 @@ mod tests {
     const S: i64 = SECOND;
 
     #[test]
-    fn timestamps() {
+    fn parses_timestamps() {
         for (text, expected) in [
             ("", 7),
             ("1768438800", 1_768_438_800 * S),
@@ -164,9 +164,9 @@ mod tests {
             ("2026-01-15T01:00:00.5Z", 1_768_438_800 * S + S / 2),
             ("2026-01-15T02:00:00+01:00", 1_768_438_800 * S),
         ] {
-            assert_eq!(timestamp(text, 7), Ok(expected), "{text}");
+            assert_eq!(parse_timestamp(text, 7), Ok(expected), "{text}");
         }
-        for (text, what) in [
+        for (text, reason) in [
             ("x", "invalid syntax"),
             ("now-1h", "invalid syntax"),
             ("2026-01-15 01:00:00", "invalid syntax"),
@@ -174,12 +174,15 @@ mod tests {
             ("1e3", "invalid syntax"),
             ("99999999999999999999", "value out of range"),
         ] {
-            assert_eq!(timestamp(text, 7), Err(format!("strconv.ParseInt: parsing \"{text}\": {what}")));
+            assert_eq!(
+                parse_timestamp(text, 7),
+                Err(format!("strconv.ParseInt: parsing \"{text}\": {reason}"))
+            );
         }
     }
 
     #[test]
-    fn seconds_and_durations() {
+    fn parses_seconds_and_durations() {
         for (text, expected) in [
             ("15", 15 * S),
             ("1.9", 1_900_000_000),
@@ -192,9 +195,9 @@ mod tests {
             ("1h30m", 5400 * S),
             ("1d", 86_400 * S),
         ] {
-            assert_eq!(seconds_or_duration(text), Ok(expected), "{text}");
+            assert_eq!(parse_seconds_or_duration(text), Ok(expected), "{text}");
         }
-        for (text, end) in [
+        for (text, suffix) in [
             ("abc", ""),
             ("1ns", ""),
             ("1.5h", ""),
@@ -203,13 +206,13 @@ mod tests {
             ("99999999999999999999", ". It overflows int64"),
             ("Inf", ". It overflows int64"),
         ] {
-            let expected = format!("cannot parse \"{text}\" to a valid duration{end}");
-            assert_eq!(seconds_or_duration(text), Err(expected));
+            let expected = format!("cannot parse \"{text}\" to a valid duration{suffix}");
+            assert_eq!(parse_seconds_or_duration(text), Err(expected));
         }
     }
 
     #[test]
-    fn prometheus_durations() {
+    fn parses_prometheus_durations() {
         for (text, expected) in [
             ("x", "not a valid duration string: \"x\""),
             ("90", "not a valid duration string: \"90\""),
@@ -219,10 +222,10 @@ mod tests {
             ("1000y", "duration out of range"),
             ("", "empty duration string"),
         ] {
-            assert_eq!(prometheus_duration(text), Err(expected.to_owned()), "{text}");
+            assert_eq!(parse_prometheus_duration(text), Err(expected.to_owned()), "{text}");
         }
         assert_eq!(
-            prometheus_duration("1y2w3d4h5m6s7ms"),
+            parse_prometheus_duration("1y2w3d4h5m6s7ms"),
             Ok(((365 + 14 + 3) * 86_400 + 14_706) * S + 7_000_000)
         );
     }

@@ -1,4 +1,5 @@
-//! Sizes of streams: `index/stats`, `index/volume`, `index/volume_range`, `index/shards`.
+//! Index statistics and volume endpoints: `index/stats`, `index/volume`, `index/volume_range` and
+//! `index/shards`.
 
 use axum::extract::{Request, State};
 use serde_json::json;
@@ -6,44 +7,45 @@ use skald_model::{TenantId, TimeRange, Timestamp};
 use skald_rpc::frontend::{IndexStats, MetadataRequest, VolumeQuery};
 
 use super::params::Params;
-use super::streams::Flags;
-use super::{QueryState, answer, request, time};
+use super::streams::EncodingFlags;
+use super::{QueryState, request, response, time};
 use crate::error::{ApiError, HandlerResult};
 
 type Result<T> = std::result::Result<T, ApiError>;
 
 /// `/loki/api/v1/index/stats`
 pub(crate) async fn stats(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.open(request).await?;
+    let (tenant, _, params) = state.parse_request(request).await?;
     let request = stats_request(&params, tenant, state.clock.now())?;
     let stats = state.frontend.index_stats(request).await?;
-    Ok(answer::json_response(stats_json(&stats).to_string().into_bytes()))
+    Ok(response::json_response(stats_json(&stats).to_string().into_bytes()))
 }
 
-/// `/loki/api/v1/index/shards`: always one shard. Skald divides queries by blocks, so more shards would gain nothing.
+/// `/loki/api/v1/index/shards`: always returns one shard. Skald parallelizes queries by block, so client-side
+/// sharding would not help.
 pub(crate) async fn shards(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, _, params) = state.open(request).await?;
+    let (tenant, _, params) = state.parse_request(request).await?;
     let request = stats_request(&params, tenant, state.clock.now())?;
     let stats = state.frontend.index_stats(request).await?;
     let shard = json!({ "bounds": { "min": 0, "max": u64::MAX }, "stats": stats_json(&stats) });
-    Ok(answer::json_response(json!({ "shards": [shard], "statistics": {} }).to_string().into_bytes()))
+    Ok(response::json_response(json!({ "shards": [shard], "statistics": {} }).to_string().into_bytes()))
 }
 
 /// `/loki/api/v1/index/volume`
 pub(crate) async fn volume(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.open(request).await?;
+    let (tenant, parts, params) = state.parse_request(request).await?;
     let query = volume_query(&params, tenant, state.clock.now(), 0)?;
-    Ok(answer::respond(state.frontend.volume(query).await?, &Flags::of(&parts.headers)))
+    Ok(response::respond(state.frontend.volume(query).await?, &EncodingFlags::from_headers(&parts.headers)))
 }
 
 /// `/loki/api/v1/index/volume_range`
 pub(crate) async fn volume_range(State(state): State<QueryState>, request: Request) -> HandlerResult {
-    let (tenant, parts, params) = state.open(request).await?;
+    let (tenant, parts, params) = state.parse_request(request).await?;
     let now = state.clock.now();
-    let (start, end) = bounds(&params, now)?;
+    let (start, end) = checked_bounds(&params, now)?;
     let step = request::step(&params, start, end)?;
     let query = volume_query(&params, tenant, now, step)?;
-    Ok(answer::respond(state.frontend.volume(query).await?, &Flags::of(&parts.headers)))
+    Ok(response::respond(state.frontend.volume(query).await?, &EncodingFlags::from_headers(&parts.headers)))
 }
 
 fn stats_json(stats: &IndexStats) -> serde_json::Value {
@@ -52,13 +54,13 @@ fn stats_json(stats: &IndexStats) -> serde_json::Value {
 }
 
 fn stats_request(params: &Params, tenant: TenantId, now: Timestamp) -> Result<MetadataRequest> {
-    let (start, end) = bounds(params, now)?;
+    let (start, end) = checked_bounds(params, now)?;
     let selectors = vec![params.first("query").to_owned()];
     Ok(MetadataRequest { tenant, range: TimeRange::new(start, end), selectors })
 }
 
-fn bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
-    let (start, end) = request::bounds(params, now)?;
+fn checked_bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
+    let (start, end) = request::time_bounds(params, now)?;
     if end < start {
         return Err(ApiError::bad_request("end timestamp must not be before or equal to start time"));
     }
@@ -66,10 +68,10 @@ fn bounds(params: &Params, now: Timestamp) -> Result<(Timestamp, Timestamp)> {
 }
 
 fn volume_query(params: &Params, tenant: TenantId, now: Timestamp, step: i64) -> Result<VolumeQuery> {
-    let (start, end) = bounds(params, now)?;
+    let (start, end) = checked_bounds(params, now)?;
     let limit = match params.first("limit") {
         "" => 0,
-        text => time::integer(text, "Atoi").map_err(ApiError::bad_request)?,
+        text => time::parse_int(text, "Atoi").map_err(ApiError::bad_request)?,
     };
     let limit =
         usize::try_from(limit).map_err(|_| ApiError::bad_request("limit must be a positive value"))?;

@@ -1,35 +1,35 @@
-//! The JSON text frames that a tail sends, in the shapes of version 1 and of the legacy interface.
+//! Encodes tail batches as JSON text frames, in the v1 or legacy format.
 
 use axum::extract::ws::Utf8Bytes;
 use skald_model::LogEntry;
 use skald_rpc::tail::{DroppedEntries, TailBatch};
 
-use crate::query::answer::Rows;
 use crate::query::json;
-use crate::query::legacy::LegacyRows;
-use crate::query::streams::{Flags, StreamRows};
+use crate::query::legacy::LegacyStreamWriter;
+use crate::query::response::RowWriter;
+use crate::query::streams::{EncodingFlags, StreamWriter};
 use crate::rfc3339;
 
-/// Most entries of a frame, as in Loki.
-const FRAME_ENTRIES_MAX: usize = 100;
+/// Maximum number of entries per frame, as in Loki.
+const MAX_FRAME_ENTRIES: usize = 100;
 
-/// Writes frames.
-pub(super) struct Frames {
+/// Encodes the frames of one tail connection.
+pub(super) struct FrameEncoder {
     /// The encoding flags of the request.
-    pub(super) flags: Flags,
-    /// Writes the shape of `/api/prom`.
+    pub(super) flags: EncodingFlags,
+    /// Whether to use the `/api/prom` format.
     pub(super) legacy: bool,
 }
 
-impl Frames {
-    /// Returns the frames for a batch, in order. The first one lists the dropped entries.
-    pub(super) fn of(&self, batch: TailBatch) -> Vec<Utf8Bytes> {
+impl FrameEncoder {
+    /// Splits a batch into frames, in order. Dropped entries are reported in the first frame.
+    pub(super) fn encode(&self, batch: TailBatch) -> Vec<Utf8Bytes> {
         let TailBatch { mut entries, dropped } = batch;
-        let mut frames = Vec::with_capacity(entries.len() / FRAME_ENTRIES_MAX + 1);
+        let mut frames = Vec::with_capacity(entries.len() / MAX_FRAME_ENTRIES + 1);
         let mut dropped = Some(dropped);
         loop {
-            let rest = entries.split_off(entries.len().min(FRAME_ENTRIES_MAX));
-            frames.push(self.frame(entries, &dropped.take().unwrap_or_default()));
+            let rest = entries.split_off(entries.len().min(MAX_FRAME_ENTRIES));
+            frames.push(self.encode_frame(entries, &dropped.take().unwrap_or_default()));
             if rest.is_empty() {
                 return frames;
             }
@@ -37,32 +37,33 @@ impl Frames {
         }
     }
 
-    fn frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {
+    fn encode_frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {
         let mut out = b"{\"streams\":[".to_vec();
-        let mut rows: Box<dyn Rows> = match self.legacy {
-            true => Box::new(LegacyRows::new(entries)),
-            false => Box::new(StreamRows::new(entries, self.flags.categorize())),
+        let mut rows: Box<dyn RowWriter> = if self.legacy {
+            Box::new(LegacyStreamWriter::new(entries))
+        } else {
+            Box::new(StreamWriter::new(entries, self.flags.should_categorize()))
         };
-        while rows.next(&mut out) {}
+        while rows.write_next(&mut out) {}
         out.push(b']');
-        if !dropped.listed.is_empty() {
+        if !dropped.samples.is_empty() {
             out.extend_from_slice(b",\"dropped_entries\":[");
-            self.dropped(&mut out, dropped);
+            self.write_dropped(&mut out, dropped);
             out.push(b']');
         }
         if !self.legacy {
             out.push(b',');
             self.flags.write(&mut out);
-            // If there are flags, they end in a comma; else the comma before them is the last. It goes.
+            // Remove the trailing comma: the one after the flags or, without flags, the one just pushed.
             out.pop();
         }
         out.push(b'}');
-        // The JSON is UTF-8, because it is written from texts.
+        // Cannot fail, because the JSON writers only emit valid UTF-8.
         Utf8Bytes::try_from(out).unwrap_or_default()
     }
 
-    fn dropped(&self, out: &mut Vec<u8>, dropped: &DroppedEntries) {
-        for (i, entry) in dropped.listed.iter().enumerate() {
+    fn write_dropped(&self, out: &mut Vec<u8>, dropped: &DroppedEntries) {
+        for (i, entry) in dropped.samples.iter().enumerate() {
             if i > 0 {
                 out.push(b',');
             }
@@ -70,11 +71,11 @@ impl Frames {
             if self.legacy {
                 out.extend_from_slice(rfc3339::format(entry.timestamp).as_bytes());
                 out.extend_from_slice(b"\",\"labels\":");
-                json::string(out, &entry.labels.to_string());
+                json::write_string(out, &entry.labels.to_string());
             } else {
-                json::integer(out, entry.timestamp);
+                json::write_integer(out, entry.timestamp);
                 out.extend_from_slice(b"\",\"labels\":");
-                json::labels(out, entry.labels.as_ref());
+                json::write_labels(out, entry.labels.as_ref());
             }
             out.push(b'}');
         }

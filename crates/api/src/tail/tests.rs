@@ -3,7 +3,7 @@ use std::sync::Arc;
 use skald_model::{EntryHash, EntryLabels, Labels, LogEntry, StreamId};
 use skald_rpc::tail::{DroppedEntries, TailBatch};
 
-use super::frame::Frames;
+use super::frame::FrameEncoder;
 use super::*;
 
 fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
@@ -19,11 +19,11 @@ fn batch(entries: i64, dropped: &[i64]) -> TailBatch {
         stream: StreamId(1),
         identity: EntryHash(0),
     };
-    let mut lost = DroppedEntries::default();
+    let mut dropped_entries = DroppedEntries::default();
     for timestamp in dropped {
-        lost.add(*timestamp, &labels.stream);
+        dropped_entries.add(*timestamp, &labels.stream);
     }
-    TailBatch { entries: (0..entries).map(entry).collect(), dropped: lost }
+    TailBatch { entries: (0..entries).map(entry).collect(), dropped: dropped_entries }
 }
 
 #[track_caller]
@@ -32,13 +32,13 @@ fn check(header: Option<&str>, legacy: bool, batch: TailBatch, expected: &str) {
     if let Some(flags) = header {
         headers.insert("x-loki-response-encoding-flags", flags.parse().unwrap());
     }
-    let frames = Frames { flags: Flags::of(&headers), legacy }.of(batch);
+    let frames = FrameEncoder { flags: EncodingFlags::from_headers(&headers), legacy }.encode(batch);
     assert_eq!(frames.len(), 1);
     assert_eq!(frames[0].as_str(), expected);
 }
 
 #[test]
-fn frames_have_the_shapes_of_loki() {
+fn frames_match_loki_format() {
     check(
         None,
         false,
@@ -66,8 +66,8 @@ fn frames_have_the_shapes_of_loki() {
 }
 
 #[test]
-fn a_frame_has_at_most_a_hundred_entries_and_tells_of_losses_once() {
-    let frames = Frames { flags: Flags::default(), legacy: false }.of(batch(250, &[1]));
+fn splits_large_batch_and_reports_dropped_entries_once() {
+    let frames = FrameEncoder { flags: EncodingFlags::default(), legacy: false }.encode(batch(250, &[1]));
     let counts: Vec<_> = frames.iter().map(|f| f.matches("a \\\"line\\\"").count()).collect();
     assert_eq!(counts, [100, 100, 50]);
     assert_eq!(frames.iter().filter(|f| f.contains("dropped_entries")).count(), 1);

@@ -1,4 +1,5 @@
-//! Compares answers with recorded ones of Loki, for requests that need no storage. The corpus is `conformance/server`.
+//! Conformance tests against responses recorded from Loki (`conformance/server`), for requests that need no
+//! storage.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,20 +14,20 @@ use skald_model::labels::pack_pair;
 use skald_model::{EntryHash, EntryLabels, Labels, LabelsBuilder, LogEntry, Push, PushLabels, StreamId};
 use skald_rpc::frontend::{QueryData, Series};
 
-use crate::services::{Answer, Services, send, surface};
+use crate::services::{MockServices, TestResponse, send, test_router};
 
-fn cases(categories: &[&str]) -> Vec<Value> {
-    let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../conformance/server"));
+fn load_cases(categories: &[&str]) -> Vec<Value> {
+    let dir = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../conformance/server"));
     let mut out = Vec::new();
     for category in categories {
-        let path = folder.join("cases").join(format!("{category}.jsonl"));
+        let path = dir.join("cases").join(format!("{category}.jsonl"));
         let text = std::fs::read_to_string(&path).unwrap();
         out.extend(text.lines().map(|l| serde_json::from_str::<Value>(l).unwrap()));
     }
     out
 }
 
-fn request(case: &Value) -> Request<Body> {
+fn build_request(case: &Value) -> Request<Body> {
     let encode = |pairs: &Value| {
         let pairs = pairs.as_array().into_iter().flatten();
         let escaped =
@@ -41,7 +42,7 @@ fn request(case: &Value) -> Request<Body> {
     let body = if let Some(text) = case["body"].as_str() {
         text.to_owned().into_bytes()
     } else if let Some(text) = case["body_b64"].as_str() {
-        base64(text)
+        decode_base64(text)
     } else if !case["form"].is_null() {
         request = request.header("content-type", "application/x-www-form-urlencoded");
         encode(&case["form"]).into_bytes()
@@ -51,7 +52,7 @@ fn request(case: &Value) -> Request<Body> {
     request.body(Body::from(body)).unwrap()
 }
 
-fn base64(text: &str) -> Vec<u8> {
+fn decode_base64(text: &str) -> Vec<u8> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let (mut out, mut bits, mut n) = (Vec::new(), 0u32, 0);
     for b in text.bytes().filter(|b| *b != b'=') {
@@ -65,8 +66,9 @@ fn base64(text: &str) -> Vec<u8> {
     out
 }
 
-/// Returns the streams of a push as a query would show them, with the labels and metadata that Loki gives them.
-fn shown(push: &Push) -> Result<Vec<Value>, String> {
+/// Converts a push to the streams that a query would return, including the labels and metadata that Loki
+/// adds.
+fn to_query_streams(push: &Push) -> Result<Vec<Value>, String> {
     let mut streams: BTreeMap<Labels, Vec<(i64, String)>> = BTreeMap::new();
     for s in &push.streams {
         let text = match &s.labels {
@@ -99,30 +101,32 @@ fn shown(push: &Push) -> Result<Vec<Value>, String> {
     Ok(streams.collect())
 }
 
-/// Cases that the distributor decides, by limits or by what is stored already.
-const LIMITS: [&str; 3] = ["ingest-labels-015", "ingest-protobuf-031", "ingest-otlp-025"];
+/// Cases whose outcome depends on the distributor's limits or on previously stored data.
+const DISTRIBUTOR_CASES: [&str; 3] = ["ingest-labels-015", "ingest-protobuf-031", "ingest-otlp-025"];
 
 #[tokio::test]
-async fn pushes_are_taken_or_refused_as_by_loki() {
+async fn push_handling_matches_loki() {
     let categories = ["ingest_json", "ingest_labels", "ingest_encoding", "ingest_protobuf", "ingest_otlp"];
-    for case in cases(&categories) {
+    for case in load_cases(&categories) {
         let id = case["id"].as_str().unwrap();
-        if LIMITS.contains(&id) {
+        if DISTRIBUTOR_CASES.contains(&id) {
             continue;
         }
-        let services = Arc::new(Services::default());
-        let answer = send(&surface(&services), request(&case)).await;
-        let said = String::from_utf8_lossy(&answer.body);
-        let stored = services.pushes.lock().unwrap().pop().map(|(_, push)| shown(&push)).transpose();
+        let services = Arc::new(MockServices::default());
+        let response = send(&test_router(&services), build_request(&case)).await;
+        let response_text = String::from_utf8_lossy(&response.body);
+        let stored =
+            services.pushes.lock().unwrap().pop().map(|(_, push)| to_query_streams(&push)).transpose();
         let (status, text) = match &stored {
             Err(e) => (400, e.as_str()),
-            Ok(_) => (answer.status.as_u16(), said.trim_end()),
+            Ok(_) => (response.status.as_u16(), response_text.trim_end()),
         };
         assert_eq!(u64::from(status), case["expect"]["status"], "{id}: {text}");
         if let Some(expected) = case["expect"]["text"].as_str() {
             assert_eq!(text, expected, "{id}");
         }
-        // What is asked for differs by labels that some pushes do not have; those show all there is.
+        // Compare with the result of the case's follow-up query. The two excluded cases select by labels that
+        // not all pushed streams have.
         let expected = case["followup"][0]["expect"]["body"]["data"]["result"].as_array();
         if let (Ok(stored), Some(expected)) = (stored, expected) {
             let mut expected = expected.clone();
@@ -136,7 +140,7 @@ async fn pushes_are_taken_or_refused_as_by_loki() {
     }
 }
 
-/// Beginnings of refusals that depend on the parameters only.
+/// Prefixes of the error messages that depend only on the parameters.
 const PARAMETER_ERRORS: [&str; 10] = [
     "could not parse '",
     "strconv.",
@@ -151,7 +155,7 @@ const PARAMETER_ERRORS: [&str; 10] = [
 ];
 
 #[tokio::test]
-async fn parameters_are_read_as_by_loki() {
+async fn parameter_parsing_matches_loki() {
     let categories = [
         "errors_params",
         "api_params",
@@ -165,32 +169,32 @@ async fn parameters_are_read_as_by_loki() {
         "categorize_labels",
         "structured_metadata",
     ];
-    let known = ["/query_range", "/query", "/labels", "/label", "/values", "/series"];
-    for case in cases(&categories) {
+    let endpoints = ["/query_range", "/query", "/labels", "/label", "/values", "/series"];
+    for case in load_cases(&categories) {
         let (id, path) = (case["id"].as_str().unwrap(), case["path"].as_str().unwrap());
-        let metadata_of_other_kinds = path.contains("detected") || path.contains("index");
-        if metadata_of_other_kinds || !known.iter().any(|k| path.ends_with(k)) {
+        let is_other_metadata_endpoint = path.contains("detected") || path.contains("index");
+        if is_other_metadata_endpoint || !endpoints.iter().any(|k| path.ends_with(k)) {
             continue;
         }
-        let services = Arc::new(Services::default());
-        let answer = send(&surface(&services), request(&case)).await;
+        let services = Arc::new(MockServices::default());
+        let response = send(&test_router(&services), build_request(&case)).await;
         let text = case["expect"]["text"].as_str().unwrap_or("");
         if PARAMETER_ERRORS.iter().any(|p| text.starts_with(p)) {
             assert_eq!(
-                (u64::from(answer.status.as_u16()), answer.text()),
+                (u64::from(response.status.as_u16()), response.text()),
                 (case["expect"]["status"].as_u64().unwrap(), text),
                 "{id}"
             );
         } else {
-            // Everything else is for the frontend to decide.
-            assert_eq!(answer.status, 200, "{id}: {}", answer.text());
-            assert_eq!(services.asked().len(), 1, "{id}");
+            // All other requests must be forwarded to the frontend.
+            assert_eq!(response.status, 200, "{id}: {}", response.text());
+            assert_eq!(services.take_calls().len(), 1, "{id}");
         }
     }
 }
 
-/// Built by hand, because queries make labels with empty values too.
-fn labels(object: &Value) -> Labels {
+/// Packs the labels directly, because query results can contain empty label values.
+fn parse_labels(object: &Value) -> Labels {
     let mut packed = Vec::new();
     for (name, value) in object.as_object().into_iter().flatten() {
         pack_pair(&mut packed, name, value.as_str().unwrap());
@@ -198,25 +202,25 @@ fn labels(object: &Value) -> Labels {
     Labels::from_packed(&packed).unwrap()
 }
 
-fn sample(pair: &Value) -> (i64, f64) {
+fn parse_sample(pair: &Value) -> (i64, f64) {
     let time = (pair[0].as_f64().unwrap() * 1000.0).round() as i64 * 1_000_000;
     (time, pair[1].as_str().unwrap().parse().unwrap())
 }
 
-fn data(recorded: &Value) -> Option<QueryData> {
+fn parse_query_data(recorded: &Value) -> Option<QueryData> {
     let result = &recorded["result"];
-    let all = || result.as_array().into_iter().flatten();
+    let items = || result.as_array().into_iter().flatten();
     Some(match recorded["resultType"].as_str()? {
         "streams" => QueryData::Streams(
-            all()
+            items()
                 .flat_map(|s| {
                     s["values"].as_array().unwrap().iter().map(|v| LogEntry {
                         timestamp: v[0].as_str().unwrap().parse().unwrap(),
                         line: Bytes::from(v[1].as_str().unwrap().to_owned()),
                         labels: Arc::new(EntryLabels {
-                            stream: labels(&s["stream"]),
-                            structured_metadata: labels(&v[2]["structuredMetadata"]),
-                            parsed: labels(&v[2]["parsed"]),
+                            stream: parse_labels(&s["stream"]),
+                            structured_metadata: parse_labels(&v[2]["structuredMetadata"]),
+                            parsed: parse_labels(&v[2]["parsed"]),
                         }),
                         stream: StreamId(0),
                         identity: EntryHash(0),
@@ -225,16 +229,19 @@ fn data(recorded: &Value) -> Option<QueryData> {
                 .collect(),
         ),
         "matrix" => QueryData::Matrix(
-            all()
+            items()
                 .map(|s| Series {
-                    labels: labels(&s["metric"]),
-                    samples: s["values"].as_array().unwrap().iter().map(sample).collect(),
+                    labels: parse_labels(&s["metric"]),
+                    samples: s["values"].as_array().unwrap().iter().map(parse_sample).collect(),
                 })
                 .collect(),
         ),
         "vector" => QueryData::Vector(
-            all()
-                .map(|s| Series { labels: labels(&s["metric"]), samples: vec![sample(&s["value"])] })
+            items()
+                .map(|s| Series {
+                    labels: parse_labels(&s["metric"]),
+                    samples: vec![parse_sample(&s["value"])],
+                })
                 .collect(),
         ),
         "scalar" => QueryData::Scalar(
@@ -245,8 +252,8 @@ fn data(recorded: &Value) -> Option<QueryData> {
     })
 }
 
-/// Recorded answers without statistics, streams and series sorted, values that JSON cannot hold as text.
-fn normal(mut body: Value) -> Value {
+/// Removes the statistics and sorts streams and series, so that responses can be compared.
+fn normalize(mut body: Value) -> Value {
     body["data"].as_object_mut().unwrap().remove("stats");
     if let Some(result) = body["data"]["result"].as_array_mut()
         && result.first().is_some_and(Value::is_object)
@@ -256,12 +263,12 @@ fn normal(mut body: Value) -> Value {
     body
 }
 
-fn body(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap()
+fn json_body(response: &TestResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap()
 }
 
 #[tokio::test]
-async fn recorded_answers_are_written_alike() {
+async fn response_encoding_matches_loki() {
     let categories = [
         "api_params",
         "categorize_labels",
@@ -276,29 +283,29 @@ async fn recorded_answers_are_written_alike() {
         "error_label",
         "unwrap",
     ];
-    for mut case in cases(&categories) {
+    for mut case in load_cases(&categories) {
         let id = case["id"].as_str().unwrap().to_owned();
         let expected = case["expect"]["body"].take();
-        let Some(data) = data(&expected["data"]) else { continue };
-        let services = Arc::new(Services::default());
+        let Some(data) = parse_query_data(&expected["data"]) else { continue };
+        let services = Arc::new(MockServices::default());
         *services.data.lock().unwrap() = Some(data);
-        let mut recorded = request(&case);
+        let mut recorded = build_request(&case);
         recorded.headers_mut().remove("accept-encoding");
-        let answer = send(&surface(&services), recorded).await;
+        let response = send(&test_router(&services), recorded).await;
         if case["compare"] == "exact" {
-            assert_eq!(normal(body(&answer)), normal(expected), "{id}");
+            assert_eq!(normalize(json_body(&response)), normalize(expected), "{id}");
         }
     }
 }
 
 #[tokio::test]
-async fn queries_are_printed_as_by_loki() {
-    for case in cases(&["format_query"]) {
+async fn query_formatting_matches_loki() {
+    for case in load_cases(&["format_query"]) {
         let id = case["id"].as_str().unwrap();
-        let answer = send(&surface(&Arc::new(Services::default())), request(&case)).await;
+        let response = send(&test_router(&Arc::new(MockServices::default())), build_request(&case)).await;
         let expected = &case["expect"];
         assert_eq!(
-            (&json!(answer.status.as_u16()), &body(&answer)),
+            (&json!(response.status.as_u16()), &json_body(&response)),
             (&expected["status"], &expected["body"]),
             "{id}"
         );

@@ -1,4 +1,4 @@
-//! Delete requests over HTTP: the calls to the service, and the words of refusals.
+//! Tests of the deletion API: service calls and error messages.
 
 use std::sync::Arc;
 
@@ -7,74 +7,79 @@ use http::Request;
 use skald_api::Config;
 use skald_model::{Error, Kind};
 
-use crate::services::{Answer, NOW, Services, get, send, surface, surface_with};
+use crate::services::{MockServices, NOW, TestResponse, get, send, test_router, test_router_with};
 
 const SECOND: i64 = 1_000_000_000;
 
-async fn call(services: &Arc<Services>, method: &str, query: &str) -> Answer {
+async fn call(services: &Arc<MockServices>, method: &str, query: &str) -> TestResponse {
     let uri = format!("/loki/api/v1/delete?{query}");
     let request = Request::builder().method(method).uri(uri).body(Body::empty()).unwrap();
-    send(&surface(services), request).await
+    send(&test_router(services), request).await
 }
 
 #[tokio::test]
-async fn requests_are_taken() {
-    let services = Arc::new(Services::default());
+async fn adds_delete_requests() {
+    let services = Arc::new(MockServices::default());
     for (method, query, expected) in [
         ("POST", "query={app%3D%22a%22}&start=0000000000&end=0000000001", (0, SECOND)),
         ("PUT", "query={app%3D%22a%22}&start=2026-01-15T05:00:00Z", (NOW - 3600 * SECOND, NOW)),
-        // The day of another time zone.
+        // A calendar day in a non-UTC time zone.
         (
             "POST",
             "query={app%3D%22a%22}&start=2026-01-14T00:00:00%2B02:00&end=2026-01-15T00:00:00%2B02:00",
             (NOW - 32 * 3600 * SECOND, NOW - 8 * 3600 * SECOND),
         ),
     ] {
-        let answer = call(&services, method, query).await;
-        assert_eq!((answer.status.as_u16(), answer.text()), (204, ""), "{query}");
-        assert_eq!(answer.header("x-delete-request-id"), "0123");
+        let response = call(&services, method, query).await;
+        assert_eq!((response.status.as_u16(), response.text()), (204, ""), "{query}");
+        assert_eq!(response.header("x-delete-request-id"), "0123");
         let (start, end) = expected;
         assert_eq!(
-            services.asked(),
+            services.take_calls(),
             [format!(r#"add tenant=fake query={{app="a"}} start={start} end={end}"#)]
         );
     }
 }
 
 #[tokio::test]
-async fn requests_are_listed() {
-    let services = Arc::new(Services::default());
-    let answer = call(&services, "GET", "").await;
-    assert_eq!(answer.header("content-type"), "application/json");
-    let one = |id: &str, status: &str| {
+async fn lists_delete_requests() {
+    let services = Arc::new(MockServices::default());
+    let response = call(&services, "GET", "").await;
+    assert_eq!(response.header("content-type"), "application/json");
+    let request_json = |id: &str, status: &str| {
         format!(
             r#"{{"request_id":"{id}","start_time":1768453200,"end_time":1768456799.5,"query":"{{app=\"a\"}} |= \"x\"","status":"{status}","created_at":1768456800}}"#
         )
     };
-    let expected = [one("a", "received"), one("b", "42% Complete"), one("c", "processed")].join(",");
-    assert_eq!(answer.text(), format!("[{expected}]"));
-    let generation = get(&surface(&services), "/loki/api/v1/cache/generation_numbers").await;
+    let expected =
+        [request_json("a", "received"), request_json("b", "42% Complete"), request_json("c", "processed")]
+            .join(",");
+    assert_eq!(response.text(), format!("[{expected}]"));
+    let generation = get(&test_router(&services), "/loki/api/v1/cache/generation_numbers").await;
     assert_eq!((generation.status.as_u16(), generation.text()), (200, "\"7\""));
 }
 
 #[tokio::test]
-async fn requests_are_cancelled() {
-    let services = Arc::new(Services::default());
+async fn cancels_delete_requests() {
+    let services = Arc::new(MockServices::default());
     assert_eq!(call(&services, "DELETE", "request_id=a&force=true").await.status, 204);
     assert_eq!(call(&services, "DELETE", "request_id=b").await.status, 204);
     assert_eq!(
-        services.asked(),
+        services.take_calls(),
         ["cancel tenant=fake id=a force=true", "cancel tenant=fake id=b force=false"]
     );
-    let refusal = Error::new(Kind::NotFound, "could not find delete request with given id");
-    *services.refusal.lock().unwrap() = Some(refusal);
-    let answer = call(&services, "DELETE", "request_id=c").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (404, "could not find delete request with given id"));
+    let error = Error::new(Kind::NotFound, "could not find delete request with given id");
+    *services.error.lock().unwrap() = Some(error);
+    let response = call(&services, "DELETE", "request_id=c").await;
+    assert_eq!(
+        (response.status.as_u16(), response.text()),
+        (404, "could not find delete request with given id")
+    );
 }
 
 #[tokio::test]
-async fn nonsense_is_refused_in_lokis_words() {
-    let services = Arc::new(Services::default());
+async fn rejects_invalid_requests_with_loki_messages() {
+    let services = Arc::new(MockServices::default());
     let selector = "query={app%3D%22a%22}";
     let filter = "query={app%3D%22a%22}|%3D%22x%22";
     for (query, expected) in [
@@ -116,20 +121,20 @@ async fn nonsense_is_refused_in_lokis_words() {
             "max_interval can't be greater than the interval to be deleted (1s)",
         ),
     ] {
-        let answer = call(&services, "POST", &query).await;
-        assert_eq!(answer.status, 400, "{query}");
-        assert!(answer.text().starts_with(expected), "{query}: {}", answer.text());
+        let response = call(&services, "POST", &query).await;
+        assert_eq!(response.status, 400, "{query}");
+        assert!(response.text().starts_with(expected), "{query}: {}", response.text());
     }
-    assert_eq!(services.asked(), [] as [String; 0], "nothing of it reached the service");
-    // Without a filter the same is nothing to complain about.
-    let point = format!("{selector}&start=0000000001&end=0000000001&max_interval=soon");
-    assert_eq!(call(&services, "POST", &point).await.status, 204);
+    assert_eq!(services.take_calls(), [] as [String; 0], "invalid requests must not reach the service");
+    // Without a filter, neither the range length nor `max_interval` is validated.
+    let zero_length = format!("{selector}&start=0000000001&end=0000000001&max_interval=soon");
+    assert_eq!(call(&services, "POST", &zero_length).await.status, 204);
 }
 
 #[tokio::test]
-async fn who_has_no_tenant_or_no_deletes_is_turned_away() {
-    let services = Arc::new(Services::default());
-    let router = surface_with(&services, Config { auth_enabled: true, ..Config::default() });
-    let answer = get(&router, "/loki/api/v1/delete").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (401, "no org id"));
+async fn rejects_request_without_tenant() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router_with(&services, Config { auth_enabled: true, ..Config::default() });
+    let response = get(&router, "/loki/api/v1/delete").await;
+    assert_eq!((response.status.as_u16(), response.text()), (401, "no org id"));
 }

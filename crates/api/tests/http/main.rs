@@ -1,18 +1,12 @@
-//! Tests the HTTP surface over services that only record their calls.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    unreachable_pub,
-    reason = "all of this is test code"
-)]
+//! Integration tests of the HTTP API, run against mock services that record their calls.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, unreachable_pub, reason = "test code")]
 
 mod conformance;
 mod deletes;
 mod entries;
+mod permissions;
 mod push;
 mod query;
-mod rights;
 mod services;
 mod status;
 mod ui;

@@ -1,3 +1,5 @@
+//! Tests of the query endpoints: parameter parsing, frontend calls and response formats.
+
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -5,23 +7,24 @@ use http::Request;
 use skald_api::Config;
 use skald_model::{Digest, Error, Labels, StreamId};
 use skald_rpc::frontend::{QueryData, Series};
-use skald_rpc::tasks::HeldStream;
+use skald_rpc::tasks::StreamStats;
 
-use crate::services::{Services, get, send, surface, surface_with};
+use crate::services::{MockServices, get, send, test_router, test_router_with};
 
-/// Returns the calls to the frontend that a request leads to, or its refusal.
+/// Asserts that a request results in `expected`: either the single frontend call, or the error status and
+/// message.
 async fn check(uri: &str, expected: &str) {
-    let services = Arc::new(Services::default());
-    let answer = get(&surface(&services), uri).await;
-    let got = match &services.asked()[..] {
-        [question] if answer.status == 200 => question.clone(),
-        _ => format!("{} {}", answer.status.as_u16(), answer.text()),
+    let services = Arc::new(MockServices::default());
+    let response = get(&test_router(&services), uri).await;
+    let actual = match &services.take_calls()[..] {
+        [call] if response.status == 200 => call.clone(),
+        _ => format!("{} {}", response.status.as_u16(), response.text()),
     };
-    assert_eq!(got, expected, "{uri}");
+    assert_eq!(actual, expected, "{uri}");
 }
 
 #[tokio::test]
-async fn defaults_of_a_range_query() {
+async fn applies_range_query_defaults() {
     check(
         "/loki/api/v1/query_range?query=%7Ba%3D%22b%22%7D",
         "range tenant=fake query={a=\"b\"} start=1768453200000000000 end=1768456800000000000 \
@@ -34,7 +37,7 @@ async fn defaults_of_a_range_query() {
          step=1000000000 interval=60000000000 limit=100 Forward",
     )
     .await;
-    // `since` counts from the end, or from now if that is earlier.
+    // `since` is relative to `end`, or to the current time if that is earlier.
     check(
         "/loki/api/v1/query_range?query=x&since=5m&end=4000000000",
         "range tenant=fake query=x start=1768456500000000000 end=4000000000000000000 \
@@ -45,26 +48,29 @@ async fn defaults_of_a_range_query() {
 }
 
 #[tokio::test]
-async fn the_first_complaint_is_lokis() {
-    const R: &str = "/loki/api/v1/query_range?query=x&start=1768438800&end=1768442400";
+async fn validates_parameters_in_loki_order() {
+    const RANGE_URI: &str = "/loki/api/v1/query_range?query=x&start=1768438800&end=1768442400";
     for (uri, expected) in [
         (
-            format!("{R}&since=x&limit=abc"),
+            format!("{RANGE_URI}&since=x&limit=abc"),
             "400 could not parse 'since' parameter: not a valid duration string: \"x\"",
         ),
-        (format!("{R}&limit=abc&step=abc"), "400 strconv.Atoi: parsing \"abc\": invalid syntax"),
-        (format!("{R}&limit=-1"), "400 limit must be a positive value"),
-        (format!("{R}&limit=4294967296"), "400 limit value 4294967296 is out of range [0, 4294967295]"),
-        (format!("{R}&direction=up&step=0"), "400 invalid direction 'up'"),
+        (format!("{RANGE_URI}&limit=abc&step=abc"), "400 strconv.Atoi: parsing \"abc\": invalid syntax"),
+        (format!("{RANGE_URI}&limit=-1"), "400 limit must be a positive value"),
         (
-            format!("{R}&step=0&interval=x"),
+            format!("{RANGE_URI}&limit=4294967296"),
+            "400 limit value 4294967296 is out of range [0, 4294967295]",
+        ),
+        (format!("{RANGE_URI}&direction=up&step=0"), "400 invalid direction 'up'"),
+        (
+            format!("{RANGE_URI}&step=0&interval=x"),
             "400 zero or negative query resolution step widths are not accepted. Try a positive integer",
         ),
         (
-            format!("{R}&step=1ms&interval=x"),
+            format!("{RANGE_URI}&step=1ms&interval=x"),
             "400 exceeded maximum resolution of 11,000 points per time series. Try increasing the value of the step parameter",
         ),
-        (format!("{R}&interval=-1"), "400 interval must be >= 0"),
+        (format!("{RANGE_URI}&interval=-1"), "400 interval must be >= 0"),
         (
             "/loki/api/v1/query_range?start=2&end=1&limit=abc".to_owned(),
             "400 end timestamp must not be before or equal to start time",
@@ -85,70 +91,82 @@ async fn the_first_complaint_is_lokis() {
 }
 
 #[tokio::test]
-async fn other_queries_are_passed_on() {
+async fn forwards_instant_label_and_series_queries() {
     const RANGE: &str = "start=1768438800&end=1768442400";
-    const T: &str = "tenant=fake start=1768438800000000000 end=1768442400000000000";
+    const TENANT_AND_RANGE: &str = "tenant=fake start=1768438800000000000 end=1768442400000000000";
     check(
         "/loki/api/v1/query?query=vector(1)%2Bvector(1)&direction=backward&time=4000000000",
         "instant tenant=fake query=vector(1)+vector(1) time=4000000000000000000 limit=100 Backward",
     )
     .await;
     for (uri, expected) in [
-        (format!("/loki/api/v1/labels?{RANGE}"), format!("names {T} selectors=[]")),
+        (format!("/loki/api/v1/labels?{RANGE}"), format!("names {TENANT_AND_RANGE} selectors=[]")),
         (
             format!("/loki/api/v1/label?{RANGE}&query=%7Ba%3D%22b%22%7D"),
-            format!("names {T} selectors=[\"{{a=\\\"b\\\"}}\"]"),
+            format!("names {TENANT_AND_RANGE} selectors=[\"{{a=\\\"b\\\"}}\"]"),
         ),
-        (format!("/loki/api/v1/label/a-b/values?{RANGE}"), format!("values of a-b {T} selectors=[]")),
-        (format!("/loki/api/v1/label/a%2Fb/values?{RANGE}"), format!("values of a/b {T} selectors=[]")),
-        (format!("/loki/api/v1/series?{RANGE}"), format!("series {T} selectors=[]")),
-        (format!("/loki/api/v1/series?{RANGE}&match=%7B+%7D"), format!("series {T} selectors=[]")),
+        (
+            format!("/loki/api/v1/label/a-b/values?{RANGE}"),
+            format!("values of a-b {TENANT_AND_RANGE} selectors=[]"),
+        ),
+        (
+            format!("/loki/api/v1/label/a%2Fb/values?{RANGE}"),
+            format!("values of a/b {TENANT_AND_RANGE} selectors=[]"),
+        ),
+        (format!("/loki/api/v1/series?{RANGE}"), format!("series {TENANT_AND_RANGE} selectors=[]")),
+        (
+            format!("/loki/api/v1/series?{RANGE}&match=%7B+%7D"),
+            format!("series {TENANT_AND_RANGE} selectors=[]"),
+        ),
         (
             format!("/loki/api/v1/series?{RANGE}&match[]=b&match=c&match[]=a&match[]=b"),
-            format!("series {T} selectors=[\"a\", \"b\", \"c\"]"),
+            format!("series {TENANT_AND_RANGE} selectors=[\"a\", \"b\", \"c\"]"),
         ),
-        (format!("/api/prom/label?{RANGE}"), format!("names {T} selectors=[]")),
-        (format!("/api/prom/label/a/values?{RANGE}"), format!("values of a {T} selectors=[]")),
-        (format!("/api/prom/series?{RANGE}"), format!("series {T} selectors=[]")),
+        (format!("/api/prom/label?{RANGE}"), format!("names {TENANT_AND_RANGE} selectors=[]")),
+        (format!("/api/prom/label/a/values?{RANGE}"), format!("values of a {TENANT_AND_RANGE} selectors=[]")),
+        (format!("/api/prom/series?{RANGE}"), format!("series {TENANT_AND_RANGE} selectors=[]")),
     ] {
         check(&uri, &expected).await;
     }
 }
 
 #[tokio::test]
-async fn forms_count_before_the_url() {
-    let services = Arc::new(Services::default());
+async fn form_takes_precedence_over_url() {
+    let services = Arc::new(MockServices::default());
     let request = Request::post("/loki/api/v1/query?limit=3&time=1768442400")
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Body::from("query=a+%7B&limit=1"))
         .unwrap();
-    assert_eq!(send(&surface(&services), request).await.status, 200);
-    assert_eq!(services.asked(), ["instant tenant=fake query=a { time=1768442400000000000 limit=1 Backward"]);
+    assert_eq!(send(&test_router(&services), request).await.status, 200);
+    assert_eq!(
+        services.take_calls(),
+        ["instant tenant=fake query=a { time=1768442400000000000 limit=1 Backward"]
+    );
 }
 
 #[tokio::test]
-async fn queries_need_a_tenant() {
-    let services = Arc::new(Services::default());
-    let router = surface_with(&services, Config::default());
+async fn rejects_query_without_tenant() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router_with(&services, Config::default());
     for uri in ["/loki/api/v1/query_range", "/loki/api/v1/labels?start=x", "/loki/api/v1/series"] {
-        let answer = get(&router, uri).await;
-        assert_eq!((answer.status.as_u16(), answer.text()), (401, "no org id"));
+        let response = get(&router, uri).await;
+        assert_eq!((response.status.as_u16(), response.text()), (401, "no org id"));
     }
     let request =
         Request::get("/loki/api/v1/labels").header("x-scope-orgid", "t").body(Body::empty()).unwrap();
     assert_eq!(send(&router, request).await.status, 200);
-    assert!(services.asked()[0].starts_with("names tenant=t "));
+    assert!(services.take_calls()[0].starts_with("names tenant=t "));
 }
 
 #[tokio::test]
-async fn answers_of_names_values_and_series() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
+async fn encodes_label_and_series_responses() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
     assert_eq!(get(&router, "/loki/api/v1/labels").await.text(), r#"{"status":"success"}"#);
     assert_eq!(get(&router, "/api/prom/label").await.text(), "{}");
     assert_eq!(get(&router, "/loki/api/v1/series").await.text(), r#"{"status":"success","data":[]}"#);
     *services.names.lock().unwrap() = vec!["a".to_owned(), "\"b\"".to_owned()];
-    let stream = |pairs: &[(&str, &str)]| HeldStream {
+    let stream = |pairs: &[(&str, &str)]| StreamStats {
         id: StreamId(0),
         labels: Labels::from_pairs(pairs.iter().copied()),
         min_ts: 0,
@@ -158,9 +176,9 @@ async fn answers_of_names_values_and_series() {
         digest: Digest::default(),
     };
     *services.series.lock().unwrap() = vec![stream(&[("b", "2"), ("a", "1")]), stream(&[])];
-    let answer = get(&router, "/loki/api/v1/label/x/values").await;
-    assert_eq!(answer.text(), r#"{"status":"success","data":["a","\"b\""]}"#);
-    assert_eq!(answer.header("content-type"), "application/json; charset=UTF-8");
+    let response = get(&router, "/loki/api/v1/label/x/values").await;
+    assert_eq!(response.text(), r#"{"status":"success","data":["a","\"b\""]}"#);
+    assert_eq!(response.header("content-type"), "application/json; charset=UTF-8");
     assert_eq!(get(&router, "/api/prom/label/x/values").await.text(), r#"{"values":["a","\"b\""]}"#);
     assert_eq!(
         get(&router, "/loki/api/v1/series").await.text(),
@@ -169,33 +187,36 @@ async fn answers_of_names_values_and_series() {
 }
 
 #[tokio::test]
-async fn the_legacy_query_adds_its_regexp() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
-    let answer = get(&router, "/api/prom/query?query=%7Ba%3D%22b%22%7D&regexp=x%22y&start=1&end=2").await;
-    assert!(answer.text().starts_with(r#"{"streams":[],"stats":{"#), "{}", answer.text());
-    assert!(services.asked()[0].starts_with(r#"range tenant=fake query={a="b"} |~ "x\"y" start="#));
+async fn legacy_query_appends_regexp_filter() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
+    let response = get(&router, "/api/prom/query?query=%7Ba%3D%22b%22%7D&regexp=x%22y&start=1&end=2").await;
+    assert!(response.text().starts_with(r#"{"streams":[],"stats":{"#), "{}", response.text());
+    assert!(services.take_calls()[0].starts_with(r#"range tenant=fake query={a="b"} |~ "x\"y" start="#));
     *services.data.lock().unwrap() = Some(QueryData::Vector(vec![]));
-    let answer = get(&router, "/api/prom/query?query=x&start=1&end=2").await;
+    let response = get(&router, "/api/prom/query?query=x&start=1&end=2").await;
     assert_eq!(
-        (answer.status.as_u16(), answer.text()),
+        (response.status.as_u16(), response.text()),
         (400, "legacy endpoints only support streams result type")
     );
 }
 
 #[tokio::test]
-async fn refusals_of_the_frontend_keep_their_words() {
-    let services = Arc::new(Services::default());
-    *services.refusal.lock().unwrap() = Some(Error::invalid("parse error : syntax error: unexpected $end"));
-    let answer = get(&surface(&services), "/loki/api/v1/query_range").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (400, "parse error : syntax error: unexpected $end"));
-    assert_eq!(answer.header("content-type"), "text/plain; charset=utf-8");
+async fn propagates_frontend_errors() {
+    let services = Arc::new(MockServices::default());
+    *services.error.lock().unwrap() = Some(Error::invalid("parse error : syntax error: unexpected $end"));
+    let response = get(&test_router(&services), "/loki/api/v1/query_range").await;
+    assert_eq!(
+        (response.status.as_u16(), response.text()),
+        (400, "parse error : syntax error: unexpected $end")
+    );
+    assert_eq!(response.header("content-type"), "text/plain; charset=utf-8");
 }
 
 #[tokio::test]
-async fn large_answers_are_compressed_if_wanted() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
+async fn compresses_large_responses_if_accepted() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
     let series = (0..50).map(|i| Series {
         labels: Labels::from_pairs([("pod", format!("pod-{i}").as_str())]),
         samples: vec![(1_768_442_400_000_000_000, f64::from(i))],
@@ -216,7 +237,7 @@ async fn large_answers_are_compressed_if_wanted() {
 }
 
 #[tokio::test]
-async fn metadata_routes_ask_with_their_defaults() {
+async fn applies_metadata_query_defaults() {
     const HOUR: &str = "start=1768453200000000000 end=1768456800000000000";
     for (uri, expected) in [
         ("index/stats?query=%7B%7D", format!("stats tenant=fake {HOUR} selectors=[\"{{}}\"]")),
@@ -251,61 +272,61 @@ async fn metadata_routes_ask_with_their_defaults() {
 }
 
 #[tokio::test]
-async fn metadata_answers_have_lokis_shapes() {
-    let services = Arc::new(Services::default());
-    let ask = async |path: &str| {
-        let answer = get(&surface(&services), &format!("/loki/api/v1/{path}")).await;
-        answer.text().to_owned()
+async fn metadata_responses_match_loki_format() {
+    let services = Arc::new(MockServices::default());
+    let get_text = async |path: &str| {
+        let response = get(&test_router(&services), &format!("/loki/api/v1/{path}")).await;
+        response.text().to_owned()
     };
-    assert_eq!(ask("index/stats?query=x").await, r#"{"bytes":3,"chunks":2,"entries":4,"streams":1}"#);
-    let shards = ask("index/shards?query=x").await;
+    assert_eq!(get_text("index/stats?query=x").await, r#"{"bytes":3,"chunks":2,"entries":4,"streams":1}"#);
+    let shards = get_text("index/shards?query=x").await;
     assert!(shards.contains(r#""bounds":{"max":18446744073709551615,"min":0}"#), "{shards}");
     for path in ["detected_labels", "detected_fields", "detected_field/a/values"] {
-        assert_eq!(ask(path).await, "{}");
+        assert_eq!(get_text(path).await, "{}");
     }
     *services.names.lock().unwrap() = vec!["a".into(), "b".into()];
     assert_eq!(
-        ask("detected_labels").await,
+        get_text("detected_labels").await,
         r#"{"detectedLabels":[{"cardinality":2,"label":"a"},{"cardinality":2,"label":"b"}]}"#
     );
     assert_eq!(
-        ask("detected_fields").await,
+        get_text("detected_fields").await,
         concat!(
             r#"{"fields":[{"cardinality":7,"label":"a","parsers":null,"type":"int"},"#,
             r#"{"cardinality":7,"jsonPath":["b","x"],"label":"b","parsers":["json"],"type":"int"}],"limit":1000}"#
         )
     );
-    assert_eq!(ask("detected_field/a/values").await, r#"{"limit":1000,"values":["a","b"]}"#);
-    let columns = get(&surface(&services), "/api/v1/field-columns").await;
+    assert_eq!(get_text("detected_field/a/values").await, r#"{"limit":1000,"values":["a","b"]}"#);
+    let columns = get(&test_router(&services), "/api/v1/field-columns").await;
     assert_eq!(columns.text(), r#"{"fields":{"level":1.0,"status":0.25}}"#);
 }
 
 #[tokio::test]
-async fn patterns_are_asked_for_and_answered_with_numbers() {
-    const P: &str = "/loki/api/v1/patterns?query=%7Ba%3D%22b%22%7D";
+async fn forwards_pattern_query_and_encodes_numeric_samples() {
+    const PATTERNS_URI: &str = "/loki/api/v1/patterns?query=%7Ba%3D%22b%22%7D";
     check(
-        P,
+        PATTERNS_URI,
         "patterns tenant=fake query={a=\"b\"} start=1768453200000000000 end=1768456800000000000 step=14000000000",
     )
     .await;
     check(
-        &format!("{P}&start=1&end=2&step=10m"),
+        &format!("{PATTERNS_URI}&start=1&end=2&step=10m"),
         "patterns tenant=fake query={a=\"b\"} start=1000000000 end=2000000000 step=600000000000",
     )
     .await;
     check(
-        &format!("{P}&start=zz"),
+        &format!("{PATTERNS_URI}&start=zz"),
         "400 could not parse 'start' parameter: strconv.ParseInt: parsing \"zz\": invalid syntax",
     )
     .await;
-    let services = Arc::new(Services::default());
+    let services = Arc::new(MockServices::default());
     let form = Request::post("/loki/api/v1/patterns")
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Body::from("query=x"))
         .unwrap();
-    let answer = send(&surface(&services), form).await;
+    let response = send(&test_router(&services), form).await;
     assert_eq!(
-        answer.text(),
+        response.text(),
         r#"{"status":"success","data":[{"pattern":"took \u003c_\u003e","level":"info","samples":[[10,1],[20,3]]}]}"#
     );
 }

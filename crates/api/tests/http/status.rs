@@ -1,3 +1,5 @@
+//! Tests of the status and admin endpoints, and of router fallbacks.
+
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -8,23 +10,23 @@ use skald_api::{ApiDeps, Config, router};
 use skald_model::{Error, Limits};
 use skald_runtime::clock::ManualClock;
 
-use crate::services::{Services, get, send, surface, surface_with};
+use crate::services::{MockServices, get, send, test_router, test_router_with};
 
 #[tokio::test]
-async fn ready_or_why_not() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
-    let answer = get(&router, "/ready").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (200, "ready"));
-    *services.unready.lock().unwrap() = Some("replaying the write-ahead log".to_owned());
-    let answer = get(&router, "/ready").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (503, "replaying the write-ahead log"));
+async fn reports_readiness_with_reason() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
+    let response = get(&router, "/ready").await;
+    assert_eq!((response.status.as_u16(), response.text()), (200, "ready"));
+    *services.not_ready_reason.lock().unwrap() = Some("replaying the write-ahead log".to_owned());
+    let response = get(&router, "/ready").await;
+    assert_eq!((response.status.as_u16(), response.text()), (503, "replaying the write-ahead log"));
 }
 
 #[tokio::test]
-async fn build_services_config_and_limits() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
+async fn serves_build_info_services_config_and_limits() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
     let build: Value =
         serde_json::from_slice(&get(&router, "/loki/api/v1/status/buildinfo").await.body).unwrap();
     for key in ["version", "revision", "branch", "buildUser", "buildDate", "goVersion"] {
@@ -42,27 +44,27 @@ async fn build_services_config_and_limits() {
 }
 
 #[tokio::test]
-async fn the_log_level_can_be_seen_and_set() {
-    let services = Arc::new(Services::default());
-    *services.level.lock().unwrap() = "info".to_owned();
-    let router = surface(&services);
+async fn gets_and_sets_log_level() {
+    let services = Arc::new(MockServices::default());
+    *services.log_level.lock().unwrap() = "info".to_owned();
+    let router = test_router(&services);
     assert_eq!(get(&router, "/log_level").await.text(), r#"{"message":"Current log level is info"}"#);
     let set =
         |level: &str| Request::post(format!("/log_level?log_level={level}")).body(Body::empty()).unwrap();
-    let answer = send(&router, set("debug")).await;
-    assert_eq!(answer.text(), r#"{"message":"Log level set to debug","status":"success"}"#);
-    assert_eq!(*services.level.lock().unwrap(), "debug");
-    let answer = send(&router, set("loud")).await;
+    let response = send(&router, set("debug")).await;
+    assert_eq!(response.text(), r#"{"message":"Log level set to debug","status":"success"}"#);
+    assert_eq!(*services.log_level.lock().unwrap(), "debug");
+    let response = send(&router, set("loud")).await;
     assert_eq!(
-        (answer.status.as_u16(), answer.text()),
+        (response.status.as_u16(), response.text()),
         (400, r#"{"message":"unrecognized log level \"loud\"","status":"failed"}"#)
     );
 }
 
 #[tokio::test]
-async fn flush_waits_and_tells_failures() {
-    let services = Arc::new(Services::default());
-    let router = surface_with(&services, Config::default());
+async fn flush_waits_and_reports_errors() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router_with(&services, Config::default());
     let post = |uri: &str, tenant: Option<&str>| {
         let mut request = Request::post(uri);
         if let Some(tenant) = tenant {
@@ -71,30 +73,30 @@ async fn flush_waits_and_tells_failures() {
         request.body(Body::empty()).unwrap()
     };
     assert_eq!(send(&router, post("/flush", None)).await.status, 204);
-    assert_eq!(services.asked(), ["flush None"]);
+    assert_eq!(services.take_calls(), ["flush None"]);
     assert_eq!(send(&router, post("/flush/tenant", None)).await.status, 401);
     assert_eq!(send(&router, post("/flush/tenant", Some("t"))).await.status, 204);
-    assert_eq!(services.asked(), ["flush Some(t)"]);
-    *services.refusal.lock().unwrap() = Some(Error::unavailable("the bucket does not answer"));
-    let answer = get(&router, "/flush").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (503, "the bucket does not answer"));
+    assert_eq!(services.take_calls(), ["flush Some(t)"]);
+    *services.error.lock().unwrap() = Some(Error::unavailable("object store unavailable"));
+    let response = get(&router, "/flush").await;
+    assert_eq!((response.status.as_u16(), response.text()), (503, "object store unavailable"));
     assert_eq!(get(&router, "/flush?wait=false").await.status, 204);
 }
 
 #[tokio::test]
-async fn unknown_routes_and_methods_answer_in_text() {
-    let router = surface(&Arc::new(Services::default()));
-    let answer = get(&router, "/loki/api/v1/nonsense").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (404, "404 page not found"));
-    assert_eq!(answer.header("content-type"), "text/plain; charset=utf-8");
-    let answer = get(&router, "/loki/api/v1/push").await;
-    assert_eq!((answer.status.as_u16(), answer.text()), (405, "method not allowed"));
+async fn unknown_route_or_method_returns_plain_text() {
+    let router = test_router(&Arc::new(MockServices::default()));
+    let response = get(&router, "/loki/api/v1/nonsense").await;
+    assert_eq!((response.status.as_u16(), response.text()), (404, "404 page not found"));
+    assert_eq!(response.header("content-type"), "text/plain; charset=utf-8");
+    let response = get(&router, "/loki/api/v1/push").await;
+    assert_eq!((response.status.as_u16(), response.text()), (405, "method not allowed"));
 }
 
 #[tokio::test]
-async fn requests_are_counted_by_route() {
-    let services = Arc::new(Services::default());
-    let router = surface(&services);
+async fn records_request_metrics_per_route() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router(&services);
     get(&router, "/loki/api/v1/label/some-name/values").await;
     get(&router, "/loki/api/v1/query?limit=0").await;
     let text = String::from_utf8(get(&router, "/metrics").await.body).unwrap();
@@ -109,8 +111,8 @@ async fn requests_are_counted_by_route() {
 }
 
 #[tokio::test]
-async fn roles_that_do_not_run_have_no_routes() {
-    let services = Arc::new(Services::default());
+async fn omits_routes_of_disabled_roles() {
+    let services = Arc::new(MockServices::default());
     let router = router(ApiDeps {
         config: Config { auth_enabled: false, ..Config::default() },
         clock: Arc::new(ManualClock::default()),
@@ -119,7 +121,7 @@ async fn roles_that_do_not_run_have_no_routes() {
         limits: Arc::new(Arc::new(Limits::default())),
         distributor: None,
         frontend: Some(services),
-        files: None,
+        parquet_encoders: None,
         deletes: None,
         flush: None,
         members: None,

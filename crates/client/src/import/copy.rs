@@ -1,4 +1,4 @@
-//! Copies one slice: reads it page by page, pushes what it has, and counts it in the target.
+//! Copies one time slice: pages through the source, pushes to the target, and verifies the entry counts.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,77 +11,87 @@ use skald_model::{Labels, Selector, Timestamp};
 use skald_push::{Batch, PushOutcome};
 
 use super::progress::Progress;
-use super::selectors::{covering, divide, exact};
+use super::selectors::{equality_selector, partition, split_by_weight};
 use super::verify;
-use crate::answer::{self, Data, Entry, Pairs, QueryAnswer};
-use crate::http::{Client, Patience};
-use crate::paging::{Pager, UnpageableTime};
-use crate::query::next_page;
+use crate::http::{Client, RetryMode};
+use crate::pagination::{Pager, TimestampOverflow};
+use crate::query::fetch_next_page;
+use crate::response::{self, Entry, LabelMap, QueryResponse, QueryResult};
 
-/// The lines that the first page of a slice asks for. Servers that allow fewer say so.
-const PAGE_LINES: u64 = 10_000;
-/// The size that a page should have, by the lines that came before.
-const PAGE_BYTES: u64 = 8 << 20;
-/// The size of a push. Loki takes no more than 4 MB by default.
-const PUSH_BYTES: usize = 3 << 20;
-/// The longest range of a question for the oldest or the newest entry; Loki allows no more than 30 days and an hour.
-const LOOK: i64 = 30 * 86_400 * SECOND;
-/// The number of such questions, back from now: five years.
-const LOOKS: i64 = 61;
+/// Entry limit of the first page request. It is lowered if the source reports a smaller maximum.
+const INITIAL_PAGE_LINES: u64 = 10_000;
+/// Later pages aim for this size, based on the average line length of the previous page.
+const TARGET_PAGE_BYTES: u64 = 8 << 20;
+/// A batch is pushed when it reaches this size. Loki's default limit is 4 MB.
+const PUSH_BATCH_BYTES: usize = 3 << 20;
+/// Time range of one probe for the oldest or newest entry. Loki limits queries to 30 days and 1 hour.
+const PROBE_WINDOW_NANOS: i64 = 30 * 86_400 * SECOND;
+/// The probes cover five years.
+const MAX_PROBE_WINDOWS: i64 = 61;
 
-/// Copies slices from one server to another.
+/// Copies slices from the source to the target. Shared by all workers.
 pub(super) struct Copier {
     pub(super) source: Client,
     pub(super) target: Client,
-    /// The streams to copy; all without it.
+    /// The streams to copy, or `None` for all streams.
     pub(super) selector: Option<Selector>,
-    /// The most lines that the source returns at once, once it has said so.
-    pub(super) lines_max: AtomicU64,
-    /// The lines of each stream in the slice that was read last.
-    pub(super) lines: Mutex<HashMap<Arc<Pairs>, u64>>,
+    /// The source's `max_entries_limit_per_query`, or `u64::MAX` until the source reports it.
+    pub(super) max_lines: AtomicU64,
+    /// Lines per stream in the last non-empty slice, used as the estimate for the next slice.
+    pub(super) estimates: Mutex<HashMap<Arc<LabelMap>, u64>>,
 }
 
-/// The outcome of a slice.
+/// The result of copying one slice.
 #[derive(Debug, Default)]
-pub(super) struct Copied {
+pub(super) struct CopyReport {
     pub(super) lines: u64,
     pub(super) bytes: u64,
-    /// Lines that the target does not have, although it has taken them, or because it refused them.
+    /// Lines that verification did not find in the target, whether or not it accepted them.
     pub(super) missing: u64,
-    /// The reason of the target for refusing some, if it did.
-    pub(super) refusal: Option<String>,
-    /// The places that could not be read to the end.
-    pub(super) unread: Vec<String>,
-    /// The number of lines by the labels of their stream.
-    pub(super) streams: HashMap<Arc<Pairs>, u64>,
+    /// The target's error message, if it rejected any entries.
+    pub(super) rejection: Option<String>,
+    /// One warning for each stream and timestamp whose entries could not all be read.
+    pub(super) truncated: Vec<String>,
+    pub(super) lines_by_stream: HashMap<Arc<LabelMap>, u64>,
 }
 
-impl Copied {
+impl CopyReport {
     pub(super) fn is_complete(&self) -> bool {
-        self.missing == 0 && self.refusal.is_none() && self.unread.is_empty()
+        self.missing == 0 && self.rejection.is_none() && self.truncated.is_empty()
     }
 }
 
 #[derive(Deserialize)]
-struct Series {
+struct SeriesResponse {
     #[serde(default)]
-    data: Vec<Pairs>,
+    data: Vec<LabelMap>,
 }
 
 impl Copier {
-    /// Returns the time of the first entry before `end` in this direction: the oldest or the newest one. `None` if there is none.
-    pub(super) async fn first(&self, end: Timestamp, direction: Direction) -> Result<Option<Timestamp>> {
-        for look in 0..LOOKS {
-            let look = if direction == Direction::Forward { LOOKS - 1 - look } else { look };
-            let range = TimeRange::new(end - (look + 1) * LOOK, end - look * LOOK);
-            let streams = self.streams(range, self.selector.as_ref()).await?;
-            let mut times = Vec::new();
-            for (selector, _) in self.groups(&streams) {
+    /// Finds the timestamp of the oldest (`Forward`) or newest (`Backward`) entry before `end`, if there is
+    /// one.
+    pub(super) async fn first_timestamp(
+        &self,
+        end: Timestamp,
+        direction: Direction,
+    ) -> Result<Option<Timestamp>> {
+        for window in 0..MAX_PROBE_WINDOWS {
+            let window =
+                if direction == Direction::Forward { MAX_PROBE_WINDOWS - 1 - window } else { window };
+            let range =
+                TimeRange::new(end - (window + 1) * PROBE_WINDOW_NANOS, end - window * PROBE_WINDOW_NANOS);
+            let streams = self.list_streams(range, self.selector.as_ref()).await?;
+            let mut timestamps = Vec::new();
+            for (selector, _) in self.group_streams(&streams) {
                 let mut pager = Pager::new(direction, range.start, range.end, 1, 1);
-                let entries = self.page(&mut pager, &selector).await?.unwrap_or_default();
-                times.extend(entries.first().map(|entry| entry.timestamp));
+                let entries = self.fetch_page(&mut pager, &selector).await?.unwrap_or_default();
+                timestamps.extend(entries.first().map(|entry| entry.timestamp));
             }
-            let first = if direction == Direction::Forward { times.iter().min() } else { times.iter().max() };
+            let first = if direction == Direction::Forward {
+                timestamps.iter().min()
+            } else {
+                timestamps.iter().max()
+            };
             if first.is_some() {
                 return Ok(first.copied());
             }
@@ -89,112 +99,120 @@ impl Copier {
         Ok(None)
     }
 
-    /// Copies a slice, and counts it in the target.
-    pub(super) async fn copy(&self, slice: TimeRange, progress: &Progress) -> Result<Copied> {
-        let mut copied = Copied::default();
-        let streams = self.streams(slice, self.selector.as_ref()).await?;
-        for selector in self.selectors(slice, &streams).await? {
-            self.copy_selected(slice, &selector, &mut copied, progress).await?;
+    /// Copies `slice` and verifies it against the target.
+    pub(super) async fn copy_slice(&self, slice: TimeRange, progress: &Progress) -> Result<CopyReport> {
+        let mut report = CopyReport::default();
+        let streams = self.list_streams(slice, self.selector.as_ref()).await?;
+        for selector in self.plan_selectors(slice, &streams).await? {
+            self.copy_selector(slice, &selector, &mut report, progress).await?;
         }
-        if !copied.streams.is_empty() {
-            *self.lines.lock().unwrap_or_else(PoisonError::into_inner) = copied.streams.clone();
+        if !report.lines_by_stream.is_empty() {
+            *self.estimates.lock().unwrap_or_else(PoisonError::into_inner) = report.lines_by_stream.clone();
         }
-        copied.missing = verify::missing(&self.target, slice, &copied.streams).await?;
-        Ok(copied)
+        report.missing = verify::count_missing(&self.target, slice, &report.lines_by_stream).await?;
+        Ok(report)
     }
 
-    /// Returns selectors of which each stream passes one. Each should find about as many lines as the source returns at once:
-    /// for few streams over a whole slice it reads far less than for all streams over a short time.
-    async fn selectors(&self, slice: TimeRange, streams: &[Arc<Pairs>]) -> Result<Vec<Selector>> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    /// Partitions `streams` into disjoint selectors that each match about one page of lines. The source scans
+    /// far less data for a few streams over the whole slice than for all streams over a short range.
+    async fn plan_selectors(&self, slice: TimeRange, streams: &[Arc<LabelMap>]) -> Result<Vec<Selector>> {
+        let mut estimates = self.estimates.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut selectors = Vec::new();
-        for (selector, streams) in self.groups(streams) {
-            if lines.is_empty() {
-                lines = self.estimate(slice, &selector).await?;
+        for (selector, streams) in self.group_streams(streams) {
+            if estimates.is_empty() {
+                estimates = self.estimate_lines(slice, &selector).await?;
             }
-            let lines_max = self.lines_max.load(Ordering::Relaxed).min(PAGE_LINES) * 4 / 5;
-            let weight = |stream: &Arc<Pairs>| 1 + lines.get(stream).copied().unwrap_or_default();
-            let groups = divide(streams, selector.matchers, &weight, lines_max);
+            let max_lines = self.max_lines.load(Ordering::Relaxed).min(INITIAL_PAGE_LINES) * 4 / 5;
+            let weight = |stream: &Arc<LabelMap>| 1 + estimates.get(stream).copied().unwrap_or_default();
+            let groups = split_by_weight(streams, selector.matchers, &weight, max_lines);
             selectors.extend(groups.into_iter().map(|(matchers, _)| Selector { matchers }));
         }
         Ok(selectors)
     }
 
-    /// Estimates the lines of each stream in a slice by its first page.
-    async fn estimate(&self, slice: TimeRange, selector: &Selector) -> Result<HashMap<Arc<Pairs>, u64>> {
-        let mut pager = self.pager(Direction::Forward, slice);
-        let entries = self.page(&mut pager, selector).await?.unwrap_or_default();
-        let is_all = matches!(pager.next(), Ok(None));
-        let end = entries.last().filter(|_| !is_all).map_or(slice.end, |last| last.timestamp + 1);
-        let pages = ((slice.end - slice.start) / (end - slice.start).max(1)) as u64;
-        let mut lines = HashMap::new();
-        for entry in entries {
-            *lines.entry(entry.labels).or_default() += pages;
-        }
-        Ok(lines)
-    }
-
-    async fn copy_selected(
+    /// Estimates the lines per stream in `slice` by extrapolating from the first page.
+    async fn estimate_lines(
         &self,
         slice: TimeRange,
         selector: &Selector,
-        copied: &mut Copied,
+    ) -> Result<HashMap<Arc<LabelMap>, u64>> {
+        let mut pager = self.new_pager(Direction::Forward, slice);
+        let entries = self.fetch_page(&mut pager, selector).await?.unwrap_or_default();
+        let is_exhausted = matches!(pager.next_request(), Ok(None));
+        let end = entries.last().filter(|_| !is_exhausted).map_or(slice.end, |last| last.timestamp + 1);
+        let pages = ((slice.end - slice.start) / (end - slice.start).max(1)) as u64;
+        let mut estimates = HashMap::new();
+        for entry in entries {
+            *estimates.entry(entry.labels).or_default() += pages;
+        }
+        Ok(estimates)
+    }
+
+    async fn copy_selector(
+        &self,
+        slice: TimeRange,
+        selector: &Selector,
+        report: &mut CopyReport,
         progress: &Progress,
     ) -> Result<()> {
-        // The oldest entries come first, also where the newest slices do: so entries with equal times keep their order.
-        let mut seen = LastTime::default();
-        let mut rest = slice;
-        while rest.start < rest.end {
-            let mut pager = self.pager(Direction::Forward, rest);
-            let crowded = loop {
-                match self.page(&mut pager, selector).await {
+        // Always read forward, even if the newest slices go first, to preserve the order of entries with
+        // equal timestamps.
+        let mut dedup = Deduplicator::default();
+        let mut remaining = slice;
+        while remaining.start < remaining.end {
+            let mut pager = self.new_pager(Direction::Forward, remaining);
+            let timestamp = loop {
+                match self.fetch_page(&mut pager, selector).await {
                     Ok(Some(entries)) => {
                         let bytes: u64 = entries.iter().map(|e| e.line.len() as u64).sum();
-                        let average = bytes / (entries.len() as u64).max(1) + 1;
-                        pager.set_batch((PAGE_BYTES / average).clamp(100, 10 * PAGE_LINES));
-                        self.push(entries, &mut seen, copied, progress).await?;
+                        let average_line_bytes = bytes / (entries.len() as u64).max(1) + 1;
+                        pager.set_page_size(
+                            (TARGET_PAGE_BYTES / average_line_bytes).clamp(100, 10 * INITIAL_PAGE_LINES),
+                        );
+                        self.push_entries(entries, &mut dedup, report, progress).await?;
                     }
                     Ok(None) => return Ok(()),
-                    Err(error) => match error.downcast_ref::<UnpageableTime>() {
-                        Some(crowded) => break crowded.timestamp(),
+                    Err(error) => match error.downcast_ref::<TimestampOverflow>() {
+                        Some(overflow) => break overflow.timestamp(),
                         None => return Err(error),
                     },
                 }
             };
-            // More entries have this time than the source returns at once.
-            self.copy_instant(crowded, selector, &mut seen, copied, progress).await?;
-            rest.start = crowded + 1;
+            // More entries share this timestamp than fit in one response.
+            self.copy_timestamp(timestamp, selector, &mut dedup, report, progress).await?;
+            remaining.start = timestamp + 1;
         }
         Ok(())
     }
 
-    /// Copies the entries of one time stream by stream.
-    async fn copy_instant(
+    /// Copies the entries with one timestamp, querying each stream separately.
+    async fn copy_timestamp(
         &self,
-        time: Timestamp,
+        timestamp: Timestamp,
         selector: &Selector,
-        seen: &mut LastTime,
-        copied: &mut Copied,
+        dedup: &mut Deduplicator,
+        report: &mut CopyReport,
         progress: &Progress,
     ) -> Result<()> {
-        let instant = TimeRange::new(time, time + 1);
-        for stream in self.streams(instant, Some(selector)).await? {
-            // The order among equal times is the server's choice, so both ends may bring others.
+        let instant = TimeRange::new(timestamp, timestamp + 1);
+        for stream in self.list_streams(instant, Some(selector)).await? {
+            // The server decides the order of ties, so the opposite direction may return different entries.
             for direction in [Direction::Forward, Direction::Backward] {
-                let mut pager = self.pager(direction, instant);
-                let mut entries = self.page(&mut pager, &exact(&stream)).await?.unwrap_or_default();
+                let mut pager = self.new_pager(direction, instant);
+                let mut entries =
+                    self.fetch_page(&mut pager, &equality_selector(&stream)).await?.unwrap_or_default();
                 if direction == Direction::Backward {
                     entries.reverse();
                 }
-                self.push(entries, seen, copied, progress).await?;
-                if pager.next()?.is_none() {
+                self.push_entries(entries, dedup, report, progress).await?;
+                if pager.next_request()?.is_none() {
                     break;
                 }
                 if direction == Direction::Backward {
-                    copied.unread.push(format!(
-                        "stream {} has more entries with the time {time} (in nanoseconds) than the source returns at once; \
+                    report.truncated.push(format!(
+                        "stream {} has more entries at timestamp {timestamp} ns than the source returns per query; \
                          raise its max_entries_limit_per_query",
-                        exact(&stream)
+                        equality_selector(&stream)
                     ));
                 }
             }
@@ -202,106 +220,113 @@ impl Copier {
         Ok(())
     }
 
-    /// Pushes a page without the entries that came before.
-    async fn push(
+    /// Deduplicates `entries` and pushes them in batches.
+    async fn push_entries(
         &self,
         mut entries: Vec<Entry>,
-        seen: &mut LastTime,
-        copied: &mut Copied,
+        dedup: &mut Deduplicator,
+        report: &mut CopyReport,
         progress: &Progress,
     ) -> Result<()> {
-        entries.retain(|entry| seen.is_new(entry));
-        let mut labels: HashMap<Arc<Pairs>, Labels> = HashMap::new();
+        entries.retain(|entry| dedup.insert(entry));
+        let mut label_cache: HashMap<Arc<LabelMap>, Labels> = HashMap::new();
         let mut batch = Batch::default();
         for entry in entries {
-            let Entry { timestamp, line, labels: of_stream, metadata, parsed: _ } = entry;
-            copied.lines += 1;
-            copied.bytes += line.len() as u64;
-            match copied.streams.get_mut(&of_stream) {
+            let Entry { timestamp, line, labels: stream, metadata, parsed: _ } = entry;
+            report.lines += 1;
+            report.bytes += line.len() as u64;
+            match report.lines_by_stream.get_mut(&stream) {
                 Some(lines) => *lines += 1,
-                None => drop(copied.streams.insert(of_stream.clone(), 1)),
+                None => drop(report.lines_by_stream.insert(stream.clone(), 1)),
             }
-            let labels = labels.entry(of_stream.clone()).or_insert_with(|| {
-                Labels::from_pairs(of_stream.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+            let labels = label_cache.entry(stream.clone()).or_insert_with(|| {
+                Labels::from_pairs(stream.iter().map(|(name, value)| (name.as_str(), value.as_str())))
             });
             let metadata: Vec<_> = metadata.into_iter().collect();
             batch.add(labels, skald_push::Entry { timestamp, line: &line, metadata: &metadata });
-            if batch.bytes() >= PUSH_BYTES {
-                self.send(std::mem::take(&mut batch), copied, progress).await?;
+            if batch.bytes() >= PUSH_BATCH_BYTES {
+                self.send_batch(std::mem::take(&mut batch), report, progress).await?;
             }
         }
-        self.send(batch, copied, progress).await
+        self.send_batch(batch, report, progress).await
     }
 
-    async fn send(&self, batch: Batch, copied: &mut Copied, progress: &Progress) -> Result<()> {
+    async fn send_batch(&self, batch: Batch, report: &mut CopyReport, progress: &Progress) -> Result<()> {
         if batch.is_empty() {
             return Ok(());
         }
         let (lines, bytes) = (batch.entries(), batch.bytes() as u64);
         match self.target.push(&batch.encode()?).await {
-            PushOutcome::Accepted => progress.add(lines, bytes),
-            PushOutcome::Refused { reason, .. } => copied.refusal = Some(reason),
-            PushOutcome::GivenUp(error) => return Err(error.into()),
+            PushOutcome::Accepted => progress.record_push(lines, bytes),
+            PushOutcome::Rejected { reason, .. } => report.rejection = Some(reason),
+            PushOutcome::Failed(error) => return Err(error.into()),
         }
         Ok(())
     }
 
-    fn pager(&self, direction: Direction, range: TimeRange) -> Pager {
-        let mut pager = Pager::new(direction, range.start, range.end, PAGE_LINES, 0);
-        pager.shrink(self.lines_max.load(Ordering::Relaxed));
+    fn new_pager(&self, direction: Direction, range: TimeRange) -> Pager {
+        let mut pager = Pager::new(direction, range.start, range.end, INITIAL_PAGE_LINES, 0);
+        pager.lower_server_limit(self.max_lines.load(Ordering::Relaxed));
         pager
     }
 
-    /// Fetches the next page of entries.
-    async fn page(&self, pager: &mut Pager, selector: &Selector) -> Result<Option<Vec<Entry>>> {
+    /// Fetches the next page from the source. Returns `None` after the last page.
+    async fn fetch_page(&self, pager: &mut Pager, selector: &Selector) -> Result<Option<Vec<Entry>>> {
         let query = selector.to_string();
-        let Some((page, body)) = next_page(&self.source, pager, &query, None, Patience::Long).await? else {
+        let Some((page, body)) =
+            fetch_next_page(&self.source, pager, &query, None, RetryMode::WaitForServer).await?
+        else {
             return Ok(None);
         };
-        self.lines_max.fetch_min(pager.ceiling(), Ordering::Relaxed);
-        let answer: QueryAnswer =
-            serde_json::from_slice(&body).context("the source did not answer as Loki answers a query")?;
-        let Data::Streams(streams) = answer.data else {
-            anyhow::bail!("the source did not answer with log lines")
+        self.max_lines.fetch_min(pager.server_limit(), Ordering::Relaxed);
+        let response: QueryResponse = serde_json::from_slice(&body)
+            .context("unexpected response from source: expected a Loki query response")?;
+        let QueryResult::Streams(streams) = response.data else {
+            anyhow::bail!("unexpected result type from source: expected streams")
         };
-        Ok(Some(pager.accept(page, answer::entries(streams))))
+        Ok(Some(pager.accept(page, response::flatten_streams(streams))))
     }
 
-    /// Returns the streams in groups with a selector for each.
-    fn groups<'a>(&self, streams: &'a [Arc<Pairs>]) -> Vec<(Selector, Vec<&'a Arc<Pairs>>)> {
+    /// Partitions `streams` into groups and returns a selector for each group.
+    fn group_streams<'a>(&self, streams: &'a [Arc<LabelMap>]) -> Vec<(Selector, Vec<&'a Arc<LabelMap>>)> {
         match &self.selector {
             Some(_) if streams.is_empty() => vec![],
             Some(selector) => vec![(selector.clone(), streams.iter().collect())],
-            None => covering(streams)
+            None => partition(streams)
                 .into_iter()
-                .map(|(m, streams)| (Selector { matchers: m }, streams))
+                .map(|(matchers, streams)| (Selector { matchers }, streams))
                 .collect(),
         }
     }
 
-    async fn streams(&self, range: TimeRange, selector: Option<&Selector>) -> Result<Vec<Arc<Pairs>>> {
+    async fn list_streams(
+        &self,
+        range: TimeRange,
+        selector: Option<&Selector>,
+    ) -> Result<Vec<Arc<LabelMap>>> {
         let mut parameters = vec![("start", range.start.to_string()), ("end", range.end.to_string())];
         parameters.extend(selector.map(|selector| ("match[]", selector.to_string())));
-        let body = self.source.get_patiently("/loki/api/v1/series", &parameters).await?;
-        let series: Series = serde_json::from_slice(&body)
-            .context("the source did not answer as Loki answers a question for series")?;
+        let body = self.source.get_waiting_for_server("/loki/api/v1/series", &parameters).await?;
+        let series: SeriesResponse = serde_json::from_slice(&body)
+            .context("unexpected response from source: expected a Loki series response")?;
         Ok(series.data.into_iter().map(Arc::new).collect())
     }
 }
 
-/// The entries of the time that was read last, so that equal ones are counted once.
+/// Deduplicates entries that arrive in timestamp order. Tracks only the most recent timestamp.
 #[derive(Debug, Default)]
-struct LastTime {
+struct Deduplicator {
     timestamp: Option<Timestamp>,
-    identities: HashSet<u128>,
+    fingerprints: HashSet<u128>,
 }
 
-impl LastTime {
-    fn is_new(&mut self, entry: &Entry) -> bool {
+impl Deduplicator {
+    /// Records `entry`. Returns `false` if it is a duplicate.
+    fn insert(&mut self, entry: &Entry) -> bool {
         if self.timestamp != Some(entry.timestamp) {
             self.timestamp = Some(entry.timestamp);
-            self.identities.clear();
+            self.fingerprints.clear();
         }
-        self.identities.insert(entry.identity())
+        self.fingerprints.insert(entry.fingerprint())
     }
 }

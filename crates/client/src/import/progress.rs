@@ -1,4 +1,4 @@
-//! Tells the user how far an import is.
+//! Progress reporting and the final summary of an import.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,28 +9,29 @@ use skald_model::time::{SECOND, TimeRange};
 use skald_runtime::units::format_nanos;
 use tokio::time::Instant;
 
-use super::copy::Copied;
-use crate::answer::Pairs;
-use crate::notes::{Notes, bar, count};
+use super::copy::CopyReport;
+use crate::reporter::{Reporter, format_count, progress_bar};
+use crate::response::LabelMap;
 
-/// The time between two notes if there is no terminal to draw on.
-const NOTE_EVERY: Duration = Duration::from_secs(30);
-/// The most problems that are told one by one.
-const PROBLEMS_MAX: usize = 10;
+/// Interval between progress messages if stderr is not a terminal.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// Further warnings are counted but not printed.
+const MAX_WARNINGS: usize = 10;
 
-/// Returns so many seconds as `1h2m3s`.
-fn seconds(seconds: u64) -> String {
+/// Formats a duration as `1h2m3s`.
+fn format_seconds(seconds: u64) -> String {
     format_nanos(seconds as i64 * SECOND)
 }
 
-/// The counts of an import over all its tasks.
+/// Import progress, shared by all workers.
 #[derive(Debug)]
 pub(super) struct Progress {
-    notes: Notes,
+    reporter: Reporter,
     started: Instant,
-    /// The length of the whole range, and of what earlier runs have copied.
-    nanos: i64,
-    before_nanos: i64,
+    /// Length of the entire time range.
+    total_nanos: i64,
+    /// Length of the slices that previous runs completed.
+    resumed_nanos: i64,
     state: Mutex<Counts>,
 }
 
@@ -40,114 +41,112 @@ struct Counts {
     bytes: u64,
     done_nanos: i64,
     missing: u64,
-    problems: usize,
-    streams: HashSet<Arc<Pairs>>,
-    noted: Instant,
+    warnings: usize,
+    streams: HashSet<Arc<LabelMap>>,
+    reported_at: Instant,
 }
 
 impl Progress {
-    pub(super) fn new(notes: Notes, nanos: i64, before_nanos: i64) -> Self {
+    pub(super) fn new(reporter: Reporter, total_nanos: i64, resumed_nanos: i64) -> Self {
         let now = Instant::now();
         let state = Counts {
             lines: 0,
             bytes: 0,
-            done_nanos: before_nanos,
+            done_nanos: resumed_nanos,
             missing: 0,
-            problems: 0,
+            warnings: 0,
             streams: HashSet::new(),
-            noted: now,
+            reported_at: now,
         };
-        Self { notes, started: now, nanos, before_nanos, state: Mutex::new(state) }
+        Self { reporter, started: now, total_nanos, resumed_nanos, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, Counts> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts lines that the target has taken.
-    pub(super) fn add(&self, lines: u64, bytes: u64) {
+    /// Records a batch that the target accepted, and updates the progress output.
+    pub(super) fn record_push(&self, lines: u64, bytes: u64) {
         let mut state = self.state();
         state.lines += lines;
         state.bytes += bytes;
-        self.notes.progress(|| self.line(&state));
-        if !self.notes.is_terminal() && state.noted.elapsed() >= NOTE_EVERY {
-            state.noted = Instant::now();
-            self.notes.say(&self.line(&state));
+        self.reporter.draw_progress(|| self.progress_line(&state));
+        if !self.reporter.is_terminal() && state.reported_at.elapsed() >= REPORT_INTERVAL {
+            state.reported_at = Instant::now();
+            self.reporter.info(&self.progress_line(&state));
         }
     }
 
-    /// Counts a slice that has been copied, and tells what is wrong with it.
-    pub(super) fn finish(&self, slice: TimeRange, copied: &Copied) {
+    /// Records a finished slice and warns about rejected, missing or unread entries.
+    pub(super) fn record_slice(&self, slice: TimeRange, report: &CopyReport) {
         let mut state = self.state();
         state.done_nanos += slice.end - slice.start;
-        state.missing += copied.missing;
-        state.streams.extend(copied.streams.keys().cloned());
-        let refusal = copied.refusal.iter().map(|reason| format!("the target refused entries: {reason}"));
-        let missing = (copied.missing > 0 && copied.refusal.is_none()).then(|| {
+        state.missing += report.missing;
+        state.streams.extend(report.lines_by_stream.keys().cloned());
+        let rejection = report.rejection.iter().map(|reason| format!("target rejected entries: {reason}"));
+        let missing = (report.missing > 0 && report.rejection.is_none()).then(|| {
             format!(
-                "{} lines from {} to {} are not in the target",
-                count(copied.missing),
-                crate::time::exact(slice.start),
-                crate::time::exact(slice.end)
+                "{} lines from {} to {} are missing from the target",
+                format_count(report.missing),
+                crate::time::format_exact(slice.start),
+                crate::time::format_exact(slice.end)
             )
         });
-        for problem in refusal.chain(missing).chain(copied.unread.iter().cloned()) {
-            state.problems += 1;
-            if state.problems <= PROBLEMS_MAX {
-                self.notes.warn(&problem);
+        for warning in rejection.chain(missing).chain(report.truncated.iter().cloned()) {
+            state.warnings += 1;
+            if state.warnings <= MAX_WARNINGS {
+                self.reporter.warn(&warning);
             }
         }
     }
 
-    /// Returns true if nothing was refused and nothing is missing.
+    /// Returns `true` if no entries were rejected, missing or unread so far.
     pub(super) fn is_complete(&self) -> bool {
-        self.state().problems == 0
+        self.state().warnings == 0
     }
 
-    /// Tells the sums.
-    pub(super) fn tell(&self) {
+    pub(super) fn print_summary(&self) {
         let state = self.state();
-        let took = self.started.elapsed();
-        self.notes.clear();
+        let elapsed = self.started.elapsed();
+        self.reporter.clear_progress();
         let mut text = format!(
-            "copied {} lines, {}, of {} streams in {} ({}/s)",
-            count(state.lines),
+            "copied {} lines ({}) from {} streams in {} ({}/s)",
+            format_count(state.lines),
             format_bytes(state.bytes),
-            count(state.streams.len() as u64),
-            seconds(took.as_secs()),
-            format_bytes((state.bytes as f64 / took.as_secs_f64().max(0.001)) as u64),
+            format_count(state.streams.len() as u64),
+            format_seconds(elapsed.as_secs()),
+            format_bytes((state.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64),
         );
-        text += match (state.problems, state.done_nanos >= self.nanos) {
-            (0, true) => "; the target has every one of them",
-            (0, false) => "; not everything yet",
+        text += match (state.warnings, state.done_nanos >= self.total_nanos) {
+            (0, true) => "; all verified in the target",
+            (0, false) => "; import is incomplete",
             _ => "",
         };
         if state.missing > 0 {
-            text += &format!("; {} lines are missing", count(state.missing));
+            text += &format!("; {} lines are missing", format_count(state.missing));
         }
-        if state.problems > PROBLEMS_MAX {
-            text += &format!("; {} further problems", state.problems - PROBLEMS_MAX);
+        if state.warnings > MAX_WARNINGS {
+            text += &format!("; {} more warnings suppressed", state.warnings - MAX_WARNINGS);
         }
-        self.notes.say(&text);
+        self.reporter.info(&text);
     }
 
-    fn line(&self, state: &Counts) -> String {
-        let took = self.started.elapsed().as_secs_f64().max(0.001);
-        let share = |nanos: i64| nanos as f64 / self.nanos.max(1) as f64;
-        let of_this_run = share(state.done_nanos - self.before_nanos);
-        let left = match of_this_run > 0.0 {
-            true => {
-                let seconds = took * (1.0 - share(state.done_nanos)) / of_this_run;
-                format!(", {} left", self::seconds(seconds as u64))
-            }
-            false => String::new(),
+    fn progress_line(&self, state: &Counts) -> String {
+        let elapsed = self.started.elapsed().as_secs_f64().max(0.001);
+        let fraction = |nanos: i64| nanos as f64 / self.total_nanos.max(1) as f64;
+        let this_run = fraction(state.done_nanos - self.resumed_nanos);
+        let eta = if this_run > 0.0 {
+            let seconds = elapsed * (1.0 - fraction(state.done_nanos)) / this_run;
+            format!(", {} left", format_seconds(seconds as u64))
+        } else {
+            String::new()
         };
         format!(
-            "{} {} lines, {}, {}/s{left}",
-            bar(state.done_nanos.max(0) as u64, self.nanos.max(1) as u64, 20),
-            count(state.lines),
+            "{} {} lines, {}, {}/s{eta}",
+            progress_bar(state.done_nanos.max(0) as u64, self.total_nanos.max(1) as u64, 20),
+            format_count(state.lines),
             format_bytes(state.bytes),
-            format_bytes((state.bytes as f64 / took) as u64),
+            format_bytes((state.bytes as f64 / elapsed) as u64),
         )
     }
 }

@@ -1,7 +1,7 @@
-//! The file that remembers which slices are done.
+//! The state file that checkpoints an import.
 //!
-//! Its first line tells the job and its range, each further line one slice. Lines are only added. A line that was cut off by a
-//! crash is a slice that is copied again.
+//! The file is append-only JSON Lines: a header with the job and its time range, then one record per
+//! completed slice. A record torn by a crash is ignored, so its slice is copied again.
 
 use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::TimeRange;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::copy::Copied;
+use super::copy::CopyReport;
 
-/// The progress of an import on disk.
+/// An open state file and the slices that previous runs completed.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct StateFile {
     path: PathBuf,
     range: TimeRange,
     done: HashSet<(i64, i64)>,
@@ -26,66 +26,68 @@ pub(super) struct State {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Head {
+struct Header {
     job: String,
     start: i64,
     end: i64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Done {
+struct SliceRecord {
     start: i64,
     end: i64,
     lines: u64,
     bytes: u64,
 }
 
-impl State {
-    /// Opens the file of a job, or makes it for the range that `range` finds out. Without a path its name follows from the job.
+impl StateFile {
+    /// Opens the state file of `job`, or creates it with the range from `resolve_range`. The default path is
+    /// derived from a hash of `job`.
     pub(super) async fn open<F: Future<Output = Result<TimeRange>>>(
         path: Option<&Path>,
         job: &[String],
-        range: impl FnOnce() -> F,
+        resolve_range: impl FnOnce() -> F,
     ) -> Result<Self> {
         let job = job.join("\n");
-        let name = || PathBuf::from(format!("skald-import-{:08x}.state", xxh3_64(job.as_bytes()) as u32));
-        let path = path.map_or_else(name, Path::to_owned);
-        let text = match std::fs::read_to_string(&path) {
-            Ok(text) => text,
+        let default_path =
+            || PathBuf::from(format!("skald-import-{:08x}.state", xxh3_64(job.as_bytes()) as u32));
+        let path = path.map_or_else(default_path, Path::to_owned);
+        let contents = match std::fs::read_to_string(&path) {
+            Ok(contents) => contents,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
-        let mut lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-        let (head, is_new) = match lines.next().map(serde_json::from_str::<Head>) {
-            Some(head) => {
-                (head.with_context(|| format!("{} is no state of an import", path.display()))?, false)
+        let mut lines = contents.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        let (header, is_new) = match lines.next().map(serde_json::from_str::<Header>) {
+            Some(header) => {
+                (header.with_context(|| format!("invalid import state file {}", path.display()))?, false)
             }
             None => {
-                let TimeRange { start, end } = range().await?;
-                (Head { job: job.clone(), start, end }, true)
+                let TimeRange { start, end } = resolve_range().await?;
+                (Header { job: job.clone(), start, end }, true)
             }
         };
         ensure!(
-            head.job == job,
-            "{} belongs to another import; remove it, or name another file with --state",
+            header.job == job,
+            "{} belongs to another import; delete it or choose a different file with --state",
             path.display()
         );
-        let done = lines.filter_map(|line| serde_json::from_str::<Done>(line).ok());
-        let done = done.map(|done| (done.start, done.end)).collect();
+        let records = lines.filter_map(|line| serde_json::from_str::<SliceRecord>(line).ok());
+        let done = records.map(|record| (record.start, record.end)).collect();
         let open = || {
             let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
             if is_new {
-                writeln!(file, "{}", serde_json::to_string(&head)?)?;
-            } else if !text.ends_with('\n') {
+                writeln!(file, "{}", serde_json::to_string(&header)?)?;
+            } else if !contents.ends_with('\n') {
                 writeln!(file)?;
             }
             anyhow::Ok(file)
         };
         let file = open().with_context(|| format!("failed to write {}", path.display()))?;
-        Ok(Self { range: TimeRange::new(head.start, head.end), path, done, file: Mutex::new(file) })
+        Ok(Self { range: TimeRange::new(header.start, header.end), path, done, file: Mutex::new(file) })
     }
 
-    /// Returns the range of the job.
+    /// Returns the time range that the first run resolved.
     pub(super) fn range(&self) -> TimeRange {
         self.range
     }
@@ -94,8 +96,8 @@ impl State {
         &self.path
     }
 
-    /// Returns the number of slices that runs before this one have done.
-    pub(super) fn done(&self) -> usize {
+    /// Returns the number of slices that previous runs completed.
+    pub(super) fn done_count(&self) -> usize {
         self.done.len()
     }
 
@@ -103,17 +105,18 @@ impl State {
         self.done.contains(&(slice.start, slice.end))
     }
 
-    /// Notes that a slice is in the target.
-    pub(super) fn note(&self, slice: TimeRange, copied: &Copied) -> Result<()> {
-        let done = Done { start: slice.start, end: slice.end, lines: copied.lines, bytes: copied.bytes };
-        let line = format!("{}\n", serde_json::to_string(&done)?);
+    /// Records that `slice` was copied and verified.
+    pub(super) fn mark_done(&self, slice: TimeRange, report: &CopyReport) -> Result<()> {
+        let record =
+            SliceRecord { start: slice.start, end: slice.end, lines: report.lines, bytes: report.bytes };
+        let line = format!("{}\n", serde_json::to_string(&record)?);
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         file.write_all(line.as_bytes()).with_context(|| format!("failed to write {}", self.path.display()))
     }
 
-    /// Removes the file, as the job is done.
+    /// Deletes the file after a successful import.
     pub(super) fn remove(&self) {
-        // If it stays, the next run finds that everything is done.
+        // A leftover file is harmless: the next run finds that all slices are done.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -122,28 +125,28 @@ impl State {
 mod tests {
     use super::*;
 
-    async fn open(path: &Path, job: &str, range: TimeRange) -> Result<State> {
-        State::open(Some(path), &[job.to_owned()], || async move { Ok(range) }).await
+    async fn open(path: &Path, job: &str, range: TimeRange) -> Result<StateFile> {
+        StateFile::open(Some(path), &[job.to_owned()], || async move { Ok(range) }).await
     }
 
     #[tokio::test]
-    async fn what_is_done_is_known_to_the_next_run() {
+    async fn resumes_after_torn_write() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         let (first, second) = (TimeRange::new(0, 5), TimeRange::new(5, 9));
         let state = open(&path, "a", TimeRange::new(0, 9)).await.unwrap();
-        state.note(first, &Copied::default()).unwrap();
-        // A crash in the middle of a line.
+        state.mark_done(first, &CopyReport::default()).unwrap();
+        // Simulate a crash in the middle of a write.
         std::fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b"{\"start\":5,").unwrap();
 
-        let again = open(&path, "a", TimeRange::new(0, 100)).await.unwrap();
-        assert_eq!(again.range(), TimeRange::new(0, 9), "the range stays what it was");
-        assert!(again.is_done(first) && !again.is_done(second));
-        again.note(second, &Copied::default()).unwrap();
-        assert_eq!(open(&path, "a", first).await.unwrap().done(), 2);
+        let resumed = open(&path, "a", TimeRange::new(0, 100)).await.unwrap();
+        assert_eq!(resumed.range(), TimeRange::new(0, 9), "the stored range should take precedence");
+        assert!(resumed.is_done(first) && !resumed.is_done(second));
+        resumed.mark_done(second, &CopyReport::default()).unwrap();
+        assert_eq!(open(&path, "a", first).await.unwrap().done_count(), 2);
         let error = open(&path, "b", first).await.unwrap_err().to_string();
         assert!(error.contains("another import"), "{error}");
-        again.remove();
+        resumed.remove();
         assert!(!path.exists());
     }
 }

@@ -1,4 +1,4 @@
-//! Counts in the target what was copied, stream by stream.
+//! Verifies an imported slice by comparing per-stream entry counts with the target.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -7,99 +7,104 @@ use anyhow::{Context as _, Result};
 use skald_model::time::{SECOND, TimeRange};
 use skald_model::{MatchOp, Matcher, Selector};
 
-use super::selectors::{divide, matcher};
-use crate::answer::{Data, Pairs, QueryAnswer};
+use super::selectors::{matcher, split_by_weight};
 use crate::http::Client;
+use crate::response::{LabelMap, QueryResponse, QueryResult};
 
-/// The most streams that a question is about: servers return no more than 500 series by default.
-const STREAMS_MAX: u64 = 400;
-/// The label that servers add to streams that lack it.
+/// Stays below the default `max_query_series` of 500.
+const MAX_STREAMS_PER_QUERY: u64 = 400;
+/// The server adds this label to streams that don't have it.
 const ADDED_LABEL: &str = "service_name";
 
-/// A question for the number of entries of some streams, which all have the same names of labels.
+/// A `count_over_time` query over streams that have the same label names.
 #[derive(Debug)]
-struct Question {
+struct CountQuery {
     selector: Selector,
-    names: Vec<String>,
-    expected: HashMap<Arc<Pairs>, u64>,
+    label_names: Vec<String>,
+    expected: HashMap<Arc<LabelMap>, u64>,
 }
 
-/// Returns the number of entries of a slice that the target lacks. It may have more than were copied.
-pub(super) async fn missing(
+/// Returns how many copied entries of `slice` are missing from the target. Extra entries are ignored.
+pub(super) async fn count_missing(
     target: &Client,
     slice: TimeRange,
-    copied: &HashMap<Arc<Pairs>, u64>,
+    copied: &HashMap<Arc<LabelMap>, u64>,
 ) -> Result<u64> {
     let mut missing = 0;
-    for question in questions(copied) {
-        // A range ends with its time and begins behind its start, so both lie a nanosecond before the slice's.
-        let length = (slice.end - slice.start) / SECOND;
+    for count_query in plan_queries(copied) {
+        // LogQL ranges are `(start, end]` and slices are `[start, end)`, so evaluate 1 ns before the slice
+        // ends.
+        let seconds = (slice.end - slice.start) / SECOND;
         let query = format!(
-            "sum by ({}) (count_over_time({}[{length}s]))",
-            question.names.join(","),
-            question.selector
+            "sum by ({}) (count_over_time({}[{seconds}s]))",
+            count_query.label_names.join(","),
+            count_query.selector
         );
         let parameters = [("query", query), ("time", (slice.end - 1).to_string())];
-        let body = target.get_patiently("/loki/api/v1/query", &parameters).await?;
-        let answer: QueryAnswer =
-            serde_json::from_slice(&body).context("the target did not answer as Loki answers a query")?;
-        let Data::Vector(points) = answer.data else {
-            anyhow::bail!("the target did not answer with counts")
+        let body = target.get_waiting_for_server("/loki/api/v1/query", &parameters).await?;
+        let response: QueryResponse = serde_json::from_slice(&body)
+            .context("unexpected response from target: expected a Loki query response")?;
+        let QueryResult::Vector(series) = response.data else {
+            anyhow::bail!("unexpected result type from target: expected a vector")
         };
-        let found: HashMap<Pairs, u64> = points
+        let found: HashMap<LabelMap, u64> = series
             .into_iter()
             .map(|point| (point.metric, point.value.1.parse::<f64>().unwrap_or_default() as u64))
             .collect();
-        for (stream, expected) in &question.expected {
+        for (stream, expected) in &count_query.expected {
             missing += expected.saturating_sub(found.get(&**stream).copied().unwrap_or_default());
         }
     }
     Ok(missing)
 }
 
-/// Divides streams into questions.
-fn questions(copied: &HashMap<Arc<Pairs>, u64>) -> Vec<Question> {
-    let all: BTreeSet<&str> = copied.keys().flat_map(|stream| stream.keys()).map(String::as_str).collect();
-    let mut by_names: BTreeMap<Vec<&str>, Vec<&Arc<Pairs>>> = BTreeMap::new();
+/// Partitions the copied streams into count queries.
+fn plan_queries(copied: &HashMap<Arc<LabelMap>, u64>) -> Vec<CountQuery> {
+    let all_names: BTreeSet<&str> =
+        copied.keys().flat_map(|stream| stream.keys()).map(String::as_str).collect();
+    let mut by_names: BTreeMap<Vec<&str>, Vec<&Arc<LabelMap>>> = BTreeMap::new();
     for stream in copied.keys() {
         by_names.entry(stream.keys().map(String::as_str).collect()).or_default().push(stream);
     }
-    let mut questions = Vec::new();
+    let mut queries = Vec::new();
     for (names, streams) in by_names {
-        // Metadata may have the name of a label, so streams without it must not pass.
-        let absent = all.iter().filter(|name| !names.contains(name) && **name != ADDED_LABEL);
+        // Structured metadata can share a name with a label, so the selector must exclude streams without
+        // that label.
+        let absent = all_names.iter().filter(|name| !names.contains(name) && **name != ADDED_LABEL);
         let present = names.iter().map(|name| matcher(name, MatchOp::NotEqual, ""));
         let matchers: Vec<Matcher> =
             present.chain(absent.map(|name| matcher(name, MatchOp::Equal, ""))).collect();
-        let groups = divide(streams, matchers, &|_| 1, STREAMS_MAX);
-        questions.extend(groups.into_iter().map(|(matchers, streams)| Question {
+        let groups = split_by_weight(streams, matchers, &|_| 1, MAX_STREAMS_PER_QUERY);
+        queries.extend(groups.into_iter().map(|(matchers, streams)| CountQuery {
             selector: Selector { matchers },
-            names: names.iter().map(|name| (*name).to_owned()).collect(),
+            label_names: names.iter().map(|name| (*name).to_owned()).collect(),
             expected: streams.into_iter().map(|stream| (stream.clone(), copied[stream])).collect(),
         }));
     }
-    questions
+    queries
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn stream(pairs: &[(&str, &str)]) -> Arc<Pairs> {
+    fn stream(pairs: &[(&str, &str)]) -> Arc<LabelMap> {
         Arc::new(pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect())
     }
 
     #[test]
-    fn streams_with_other_names_are_asked_for_apart() {
+    fn groups_streams_by_label_names() {
         let copied = HashMap::from([
             (stream(&[("app", "x")]), 1),
             (stream(&[("app", "x"), ("pod", "1")]), 2),
             (stream(&[("app", "y"), ("service_name", "y")]), 3),
         ]);
-        let questions: Vec<_> =
-            questions(&copied).iter().map(|q| format!("{} {}", q.names.join(","), q.selector)).collect();
+        let queries: Vec<_> = plan_queries(&copied)
+            .iter()
+            .map(|q| format!("{} {}", q.label_names.join(","), q.selector))
+            .collect();
         assert_eq!(
-            questions,
+            queries,
             [
                 r#"app {app!="", pod=""}"#,
                 r#"app,pod {app!="", pod!=""}"#,
@@ -109,19 +114,19 @@ mod tests {
     }
 
     #[test]
-    fn no_question_is_about_too_many_streams() {
+    fn limits_streams_per_query() {
         let copied: HashMap<_, _> = (0..3000)
             .map(|n| (stream(&[("app", if n < 2000 { "a.b|c" } else { "d" }), ("pod", &format!("p{n}"))]), n))
             .collect();
-        let questions = questions(&copied);
+        let queries = plan_queries(&copied);
         let mut found = 0;
-        for question in &questions {
-            assert!(question.expected.len() as u64 <= STREAMS_MAX);
-            for stream in question.expected.keys() {
+        for query in &queries {
+            assert!(query.expected.len() as u64 <= MAX_STREAMS_PER_QUERY);
+            for stream in query.expected.keys() {
                 let labels =
                     skald_model::Labels::from_pairs(stream.iter().map(|(n, v)| (n.as_str(), v.as_str())));
-                let passed = questions.iter().filter(|q| q.selector.matches(labels.as_ref())).count();
-                assert_eq!(passed, 1);
+                let matching = queries.iter().filter(|q| q.selector.matches(labels.as_ref())).count();
+                assert_eq!(matching, 1);
                 found += 1;
             }
         }

@@ -1,103 +1,115 @@
-//! Counts entries by what became of them.
+//! Tallies push outcomes for the final summary.
 
 use std::fmt;
 
 use http::StatusCode;
 
-use crate::notes::{Notes, count};
+use crate::reporter::{Reporter, format_count};
 
-/// The most refusals that are printed one by one.
-const REASONS_MAX: u64 = 10;
+/// Further errors are counted but not printed.
+const MAX_WARNINGS: u64 = 10;
 
-/// Numbers of entries, by what became of them.
+/// Entry counts by outcome. The `Display` output is the summary line.
 #[derive(Debug, Default)]
 pub(super) struct PushCounts {
-    /// Entries of requests that the server accepted as a whole.
+    /// Entries in fully accepted requests.
     acknowledged: u64,
     requests: u64,
-    /// Entries of requests of which the server refused a part, or all.
-    in_refused_requests: u64,
-    /// The refused entries among these, as far as the server counted them.
-    refused: u64,
-    /// Lines of the input that could not be read as entries.
-    unreadable: u64,
-    /// Entries of requests that failed.
+    /// Entries in requests that were partially or fully rejected.
+    in_rejected_requests: u64,
+    /// How many of those entries the server reported as rejected. This is a lower bound.
+    rejected: u64,
+    /// Input lines that could not be parsed as entries.
+    invalid_lines: u64,
+    /// Entries in failed or aborted requests.
     failed: u64,
-    told: u64,
+    warnings: u64,
 }
 
 impl PushCounts {
-    /// Counts a request that the server accepted as a whole.
-    pub(super) fn acknowledge(&mut self, entries: u64) {
+    pub(super) fn record_accepted(&mut self, entries: u64) {
         self.acknowledged += entries;
         self.requests += 1;
     }
 
-    /// Counts a request that the server refused as a whole or in part.
-    pub(super) fn refuse(&mut self, notes: &Notes, entries: u64, status: StatusCode, message: &str) {
+    /// Records a request that the server partially or fully rejected, and prints its error.
+    pub(super) fn record_rejected(
+        &mut self,
+        reporter: &Reporter,
+        entries: u64,
+        status: StatusCode,
+        message: &str,
+    ) {
         self.requests += 1;
-        self.in_refused_requests += entries;
-        self.refused += ignored(message).unwrap_or_default();
-        self.tell(
-            notes,
-            &format!("the server refused entries of a request of {entries} ({status}): {message}"),
+        self.in_rejected_requests += entries;
+        self.rejected += parse_ignored_count(message).unwrap_or_default();
+        self.warn(
+            reporter,
+            &format!("server rejected entries in a batch of {entries} ({status}): {message}"),
         );
     }
 
-    /// Counts a line of the input that could not be read as an entry.
-    pub(super) fn refuse_here(&mut self, notes: &Notes, reason: &str) {
-        self.unreadable += 1;
-        self.tell(notes, reason);
+    pub(super) fn record_invalid_line(&mut self, reporter: &Reporter, reason: &str) {
+        self.invalid_lines += 1;
+        self.warn(reporter, reason);
     }
 
-    /// Counts the entries of a failed request.
-    pub(super) fn fail(&mut self, entries: u64) {
+    pub(super) fn record_failed(&mut self, entries: u64) {
         self.failed += entries;
     }
 
-    /// Returns the number of entries that are certainly stored.
+    /// Returns the number of entries that are known to be stored.
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Returns true if every line of the input is stored.
+    /// Returns `true` if every input line was stored.
     pub(super) fn is_complete(&self) -> bool {
-        self.in_refused_requests == 0 && self.unreadable == 0 && self.failed == 0
+        self.in_rejected_requests == 0 && self.invalid_lines == 0 && self.failed == 0
     }
 
-    fn tell(&mut self, notes: &Notes, text: &str) {
-        self.told += 1;
-        if self.told <= REASONS_MAX {
-            notes.warn(text);
+    fn warn(&mut self, reporter: &Reporter, text: &str) {
+        self.warnings += 1;
+        if self.warnings <= MAX_WARNINGS {
+            reporter.warn(text);
         }
-        if self.told == REASONS_MAX {
-            notes.warn("further refusals are only counted");
+        if self.warnings == MAX_WARNINGS {
+            reporter.warn("further errors are counted but not printed");
         }
     }
 }
 
 impl fmt::Display for PushCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "pushed {} entries in {} requests", count(self.acknowledged), count(self.requests))?;
-        if self.in_refused_requests > 0 {
-            let counted = match self.refused {
+        write!(
+            f,
+            "pushed {} entries in {} requests",
+            format_count(self.acknowledged),
+            format_count(self.requests)
+        )?;
+        if self.in_rejected_requests > 0 {
+            let amount = match self.rejected {
                 0 => "some or all".to_owned(),
-                refused => format!("at least {}", count(refused)),
+                rejected => format!("at least {}", format_count(rejected)),
             };
-            write!(f, "; of {} further entries {counted} were refused", count(self.in_refused_requests))?;
+            write!(
+                f,
+                "; {amount} of {} other entries were rejected",
+                format_count(self.in_rejected_requests)
+            )?;
         }
         if self.failed > 0 {
-            write!(f, "; {} entries were not acknowledged", count(self.failed))?;
+            write!(f, "; {} entries were not acknowledged", format_count(self.failed))?;
         }
-        if self.unreadable > 0 {
-            write!(f, "; {} lines of the input are no entries", count(self.unreadable))?;
+        if self.invalid_lines > 0 {
+            write!(f, "; {} input lines were invalid", format_count(self.invalid_lines))?;
         }
         Ok(())
     }
 }
 
-/// Returns the number in a refusal's `total ignored: 3 out of 10`, summed over its streams.
-fn ignored(message: &str) -> Option<u64> {
+/// Sums the counts in all `total ignored: 3 out of 10` phrases of a Loki error, which has one per stream.
+fn parse_ignored_count(message: &str) -> Option<u64> {
     let numbers =
         message.split("total ignored: ").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok());
     numbers.reduce(|a: u64, b: u64| a + b)
@@ -108,28 +120,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_servers_count_is_read() {
+    fn parses_ignored_count() {
         let text = "entry with timestamp 1 ignored, reason: 'x', user 'fake', total ignored: 3 out of 10 for stream: {}";
-        assert_eq!(ignored(text), Some(3));
-        assert_eq!(ignored(&format!("{text}\n{text}")), Some(6));
-        assert_eq!(ignored("max line size exceeded"), None);
+        assert_eq!(parse_ignored_count(text), Some(3));
+        assert_eq!(parse_ignored_count(&format!("{text}\n{text}")), Some(6));
+        assert_eq!(parse_ignored_count("max line size exceeded"), None);
     }
 
     #[test]
-    fn the_count_at_the_end_is_whole() {
-        let notes = Notes::new(true);
-        let mut outcome = PushCounts::default();
-        outcome.acknowledge(1000);
-        assert!(outcome.is_complete());
-        assert_eq!(outcome.to_string(), "pushed 1,000 entries in 1 requests");
-        outcome.refuse(&notes, 10, StatusCode::BAD_REQUEST, "total ignored: 3 out of 10");
-        outcome.refuse_here(&notes, "line 7: x");
-        outcome.fail(5);
-        assert!(!outcome.is_complete());
+    fn summary_covers_all_outcomes() {
+        let reporter = Reporter::new(true);
+        let mut counts = PushCounts::default();
+        counts.record_accepted(1000);
+        assert!(counts.is_complete());
+        assert_eq!(counts.to_string(), "pushed 1,000 entries in 1 requests");
+        counts.record_rejected(&reporter, 10, StatusCode::BAD_REQUEST, "total ignored: 3 out of 10");
+        counts.record_invalid_line(&reporter, "line 7: x");
+        counts.record_failed(5);
+        assert!(!counts.is_complete());
         assert_eq!(
-            outcome.to_string(),
-            "pushed 1,000 entries in 2 requests; of 10 further entries at least 3 were refused; 5 entries were not \
-             acknowledged; 1 lines of the input are no entries"
+            counts.to_string(),
+            "pushed 1,000 entries in 2 requests; at least 3 of 10 other entries were rejected; 5 entries were not \
+             acknowledged; 1 input lines were invalid"
         );
     }
 }

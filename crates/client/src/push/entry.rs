@@ -1,4 +1,4 @@
-//! Reads lines of the input as entries.
+//! Parses input lines into log entries.
 
 use clap::ValueEnum;
 use serde::Deserialize;
@@ -7,15 +7,15 @@ use skald_model::label_text::is_label_name;
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_push::Entry;
 
-use crate::answer::Pairs;
+use crate::response::LabelMap;
 use crate::time;
 
-/// The format of the input.
+/// The value of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputFormat {
-    /// A log line; its time is the time at which it is read.
+    /// Plain log lines, timestamped when they are read.
     Lines,
-    /// A JSON object: timestamp, line, labels, metadata, as `skald query -o jsonl` writes it.
+    /// JSON Lines with timestamp, line, labels and metadata, as written by `skald query -o jsonl`.
     Jsonl,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct InputEntry {
 }
 
 impl InputEntry {
-    /// Returns the entry without its labels, as a batch takes it.
+    /// Borrows the entry in the form that `Batch::add` takes.
     pub(super) fn without_labels(&self) -> Entry<'_> {
         Entry { timestamp: self.timestamp, line: &self.line, metadata: &self.metadata }
     }
@@ -41,16 +41,16 @@ struct JsonLine {
     timestamp: Option<Value>,
     line: String,
     #[serde(default)]
-    labels: Pairs,
+    labels: LabelMap,
     #[serde(default)]
-    metadata: Pairs,
-    /// Labels that a query parsed out of the line are not pushed.
+    metadata: LabelMap,
+    /// Accepted so that query output can be pushed again, but ignored.
     #[serde(default, rename = "parsed")]
-    _parsed: Pairs,
+    _parsed: LabelMap,
 }
 
-/// Reads a line. Returns `None` if it is empty.
-pub(super) fn read(
+/// Parses one input line, adding `labels` and `metadata`. Returns `None` for a blank line.
+pub(super) fn parse(
     format: InputFormat,
     text: &str,
     now: Timestamp,
@@ -67,33 +67,34 @@ pub(super) fn read(
             labels: labels.clone(),
             metadata: metadata.to_vec(),
         })),
-        InputFormat::Jsonl => read_json(text, now, labels, metadata).map(Some),
+        InputFormat::Jsonl => parse_json(text, now, labels, metadata).map(Some),
     }
 }
 
-fn read_json(
+fn parse_json(
     text: &str,
     now: Timestamp,
     labels: &Labels,
     metadata: &[(String, String)],
 ) -> Result<InputEntry, String> {
-    let json: JsonLine = serde_json::from_str(text)
-        .map_err(|error| format!("not an object with timestamp, line, labels and metadata: {error}"))?;
+    let json: JsonLine = serde_json::from_str(text).map_err(|error| {
+        format!("invalid JSON entry: expected an object with timestamp, line, labels and metadata: {error}")
+    })?;
     let timestamp = match &json.timestamp {
         None | Some(Value::Null) => now,
         Some(Value::String(text)) => time::parse(text, now)?,
         Some(other) => time::parse(&other.to_string(), now)?,
     };
-    let mut all = LabelsBuilder::from_labels(labels);
+    let mut builder = LabelsBuilder::from_labels(labels);
     for (name, value) in &json.labels {
         if !is_label_name(name) {
-            return Err(format!("{name:?} is not a label name"));
+            return Err(format!("invalid label name {name:?}"));
         }
-        all.set(name, value);
+        builder.set(name, value);
     }
-    let labels = all.build();
+    let labels = builder.build();
     if labels.is_empty() {
-        return Err("no labels; give some in the object, or with --label".into());
+        return Err("entry has no labels; add a \"labels\" object or pass --label".into());
     }
     let metadata = metadata.iter().cloned().chain(json.metadata).collect();
     Ok(InputEntry { timestamp, line: json.line, labels, metadata })
@@ -103,31 +104,31 @@ fn read_json(
 mod tests {
     use super::*;
 
-    fn json(text: &str) -> Result<InputEntry, String> {
+    fn parse_jsonl(text: &str) -> Result<InputEntry, String> {
         let labels = Labels::from_pairs([("job", "x")]);
-        read(InputFormat::Jsonl, text, 7, &labels, &[]).map(Option::unwrap)
+        parse(InputFormat::Jsonl, text, 7, &labels, &[]).map(Option::unwrap)
     }
 
     #[test]
-    fn plain_lines_are_kept_as_they_are() {
+    fn preserves_plain_lines() {
         let labels = Labels::from_pairs([("job", "x")]);
         let metadata = [("a".to_owned(), "b".to_owned())];
-        let entry = read(InputFormat::Lines, "  {\"line\":1} ", 7, &labels, &metadata).unwrap().unwrap();
+        let entry = parse(InputFormat::Lines, "  {\"line\":1} ", 7, &labels, &metadata).unwrap().unwrap();
         assert_eq!((entry.line.as_str(), entry.timestamp), ("  {\"line\":1} ", 7));
         assert_eq!(entry.metadata, metadata);
-        assert_eq!(read(InputFormat::Lines, " ", 7, &labels, &[]), Ok(None));
+        assert_eq!(parse(InputFormat::Lines, " ", 7, &labels, &[]), Ok(None));
     }
 
     #[test]
-    fn objects_bring_time_labels_and_metadata() {
-        let entry = json(
+    fn parses_json_timestamp_labels_and_metadata() {
+        let entry = parse_jsonl(
             r#"{"timestamp":"1970-01-01T00:00:01.000000002Z","line":"l","labels":{"app":"y"},"metadata":{"t":"1"},"parsed":{"p":"1"}}"#,
         )
         .unwrap();
         assert_eq!((entry.timestamp, entry.line.as_str()), (1_000_000_002, "l"));
         assert_eq!(entry.labels.to_string(), r#"{app="y", job="x"}"#);
         assert_eq!(entry.metadata, [("t".to_owned(), "1".to_owned())]);
-        let time = |text: &str| json(text).unwrap().timestamp;
+        let time = |text: &str| parse_jsonl(text).unwrap().timestamp;
         assert_eq!(time(r#"{"line":"l"}"#), 7);
         assert_eq!(time(r#"{"line":"l","timestamp":1700000000123456789}"#), 1_700_000_000_123_456_789);
         assert_eq!(time(r#"{"line":"l","timestamp":"1700000000123456789"}"#), 1_700_000_000_123_456_789);
@@ -135,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_an_object_is_said() {
-        let error = |text: &str| json(text).unwrap_err();
-        assert!(error("plain").contains("not an object"));
+    fn reports_invalid_json_entries() {
+        let error = |text: &str| parse_jsonl(text).unwrap_err();
+        assert!(error("plain").contains("invalid JSON entry"));
         assert!(error(r#"{"msg":"x"}"#).contains("msg"));
-        assert!(error(r#"{"line":"x","labels":{"a b":"c"}}"#).contains("\"a b\" is not a label name"));
-        assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("not a time"));
-        let error = read(InputFormat::Jsonl, r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
+        assert!(error(r#"{"line":"x","labels":{"a b":"c"}}"#).contains("invalid label name \"a b\""));
+        assert!(error(r#"{"line":"x","timestamp":"noon"}"#).contains("invalid time"));
+        let error = parse(InputFormat::Jsonl, r#"{"line":"x"}"#, 7, &Labels::empty(), &[]).unwrap_err();
         assert!(error.contains("--label"), "{error}");
     }
 }

@@ -1,33 +1,32 @@
-//! The messages that a server sends to a tail.
+//! Wire format of `/loki/api/v1/tail` WebSocket messages.
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::answer::Stream;
-use crate::notes::count;
+use crate::reporter::format_count;
+use crate::response::Stream;
 
-/// One message.
+/// One tail response.
 #[derive(Debug, Deserialize)]
 pub(super) struct Frame {
-    /// New entries.
-    #[serde(default, deserialize_with = "null_is_empty")]
+    #[serde(default, deserialize_with = "null_as_empty")]
     pub(super) streams: Vec<Stream>,
-    /// Entries that the server left out because this reader was too slow.
-    #[serde(default, deserialize_with = "null_is_empty")]
+    /// Entries that the server dropped because the client was too slow.
+    #[serde(default, deserialize_with = "null_as_empty")]
     dropped_entries: Vec<Value>,
 }
 
 impl Frame {
-    /// Returns a note about entries that were left out.
-    pub(super) fn dropped(&self) -> Option<String> {
-        let number = self.dropped_entries.len() as u64;
-        (number > 0).then(|| {
-            format!("the server left out {} entries, because this reader was too slow", count(number))
+    /// Returns a warning if the server dropped any entries.
+    pub(super) fn dropped_warning(&self) -> Option<String> {
+        let dropped = self.dropped_entries.len() as u64;
+        (dropped > 0).then(|| {
+            format!("server dropped {} entries because the client was too slow", format_count(dropped))
         })
     }
 }
 
-fn null_is_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+fn null_as_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
@@ -38,15 +37,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_have_entries_or_losses_or_neither() {
+    fn parses_streams_and_dropped_entries() {
         let frame = |text: &str| serde_json::from_str::<Frame>(text).unwrap();
         let both = frame(
             r#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}],
                 "dropped_entries":[{"timestamp":"1","labels":{"a":"b"}},{"timestamp":"2","labels":"{}"}]}"#,
         );
-        assert_eq!(crate::answer::entries(both.streams).len(), 1);
+        assert_eq!(crate::response::flatten_streams(both.streams).len(), 1);
         let lossy = frame(r#"{"streams":null,"dropped_entries":[{"timestamp":"1"}]}"#);
-        assert!(lossy.dropped().unwrap().contains("left out 1 entries"));
-        assert_eq!(frame("{}").dropped(), None);
+        assert!(lossy.dropped_warning().unwrap().contains("dropped 1 entries"));
+        assert_eq!(frame("{}").dropped_warning(), None);
     }
 }

@@ -1,66 +1,69 @@
-//! Remembers the entries that were shown last, so that none is shown twice after a new connection.
+//! Deduplicates tailed entries across reconnects.
 
 use std::collections::{HashMap, VecDeque};
 
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 
-use crate::answer::Entry;
+use crate::response::Entry;
 
-/// After a new connection, entries are still found if they come late by up to this time.
-const WINDOW: i64 = 10 * SECOND;
+/// A reconnect resumes this far before the newest entry, to pick up late arrivals.
+const RESUME_OVERLAP_NANOS: i64 = 10 * SECOND;
 
-/// The most entries that are remembered; they take about 3 MB.
-const ENTRIES_MAX: usize = 50_000;
+/// The oldest entries are evicted beyond this count, which takes about 3 MB.
+const MAX_ENTRIES: usize = 50_000;
 
-/// The identities of the entries of the last seconds.
+/// A bounded FIFO of the timestamps and fingerprints of recently emitted entries.
 #[derive(Debug, Default)]
 pub(super) struct RecentEntries {
     newest: Option<Timestamp>,
-    /// All entries that were shown from this time on are remembered.
-    from: Timestamp,
+    /// Every emitted entry at or after this timestamp is still tracked.
+    complete_since: Timestamp,
     order: VecDeque<(Timestamp, u128)>,
     counts: HashMap<(Timestamp, u128), u32>,
-    limit: Option<usize>,
+    /// Overrides [`MAX_ENTRIES`] in tests.
+    capacity: Option<usize>,
 }
 
 impl RecentEntries {
-    /// Returns the time from which a new connection should send entries. All shown entries since then are remembered.
+    /// Returns the timestamp to resume from, or `None` before the first entry. It never precedes an evicted
+    /// entry, so the overlap can be fully deduplicated.
     pub(super) fn resume_from(&self) -> Option<Timestamp> {
-        self.newest.map(|newest| newest.saturating_sub(WINDOW).max(self.from))
+        self.newest.map(|newest| newest.saturating_sub(RESUME_OVERLAP_NANOS).max(self.complete_since))
     }
 
-    /// Returns the entries that were not shown before, and remembers them. Equal entries within one answer are all
-    /// returned.
-    pub(super) fn take_new(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
+    /// Drops entries that were already emitted and tracks the rest. Identical entries within one response are
+    /// not duplicates of each other.
+    pub(super) fn deduplicate(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
         if self.newest.is_none() {
-            // Older entries were left out because of the limit, and should not appear later.
-            self.from = entries.iter().map(|entry| entry.timestamp).min().unwrap_or_default();
+            // `--limit` excluded older entries from the first response. A reconnect must not fetch them.
+            self.complete_since = entries.iter().map(|entry| entry.timestamp).min().unwrap_or_default();
         }
-        let mut known: HashMap<(Timestamp, u128), u32> = HashMap::new();
+        let mut duplicates: HashMap<(Timestamp, u128), u32> = HashMap::new();
         let mut new = Vec::with_capacity(entries.len());
         for entry in entries {
-            let key = (entry.timestamp, entry.identity());
-            let seen = known.entry(key).or_insert_with(|| self.counts.get(&key).copied().unwrap_or_default());
-            if *seen > 0 {
-                *seen -= 1;
+            let key = (entry.timestamp, entry.fingerprint());
+            let remaining =
+                duplicates.entry(key).or_insert_with(|| self.counts.get(&key).copied().unwrap_or_default());
+            if *remaining > 0 {
+                *remaining -= 1;
                 continue;
             }
             new.push((key, entry));
         }
         for (key, _) in &new {
-            self.remember(*key);
+            self.insert(*key);
         }
         new.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    fn remember(&mut self, key: (Timestamp, u128)) {
+    fn insert(&mut self, key: (Timestamp, u128)) {
         self.newest = Some(self.newest.map_or(key.0, |newest| newest.max(key.0)));
         self.order.push_back(key);
         *self.counts.entry(key).or_default() += 1;
-        while self.order.len() > self.limit.unwrap_or(ENTRIES_MAX) {
+        while self.order.len() > self.capacity.unwrap_or(MAX_ENTRIES) {
             let Some(oldest) = self.order.pop_front() else { break };
-            self.from = self.from.max(oldest.0.saturating_add(1));
+            self.complete_since = self.complete_since.max(oldest.0.saturating_add(1));
             if let Some(count) = self.counts.get_mut(&oldest) {
                 *count -= 1;
                 if *count == 0 {
@@ -76,7 +79,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::answer::Pairs;
+    use crate::response::LabelMap;
 
     fn entries(entries: &[(i64, &str)]) -> Vec<Entry> {
         entries
@@ -84,43 +87,43 @@ mod tests {
             .map(|(timestamp, line)| Entry {
                 timestamp: *timestamp,
                 line: (*line).into(),
-                labels: Arc::new(Pairs::new()),
-                metadata: Pairs::new(),
-                parsed: Pairs::new(),
+                labels: Arc::new(LabelMap::new()),
+                metadata: LabelMap::new(),
+                parsed: LabelMap::new(),
             })
             .collect()
     }
 
-    fn new(recent: &mut RecentEntries, given: &[(i64, &str)]) -> Vec<String> {
-        recent.take_new(entries(given)).into_iter().map(|entry| entry.line).collect()
+    fn new_lines(recent: &mut RecentEntries, input: &[(i64, &str)]) -> Vec<String> {
+        recent.deduplicate(entries(input)).into_iter().map(|entry| entry.line).collect()
     }
 
     #[test]
-    fn what_was_shown_is_not_shown_again() {
+    fn deduplicates_replayed_entries() {
         let mut recent = RecentEntries::default();
         assert_eq!(recent.resume_from(), None);
-        assert_eq!(new(&mut recent, &[(94 * SECOND, "a"), (100 * SECOND, "b")]), ["a", "b"]);
-        assert_eq!(recent.resume_from(), Some(94 * SECOND), "what was left out at first is not asked for");
-        assert_eq!(new(&mut recent, &[(106 * SECOND, "c")]), ["c"]);
+        assert_eq!(new_lines(&mut recent, &[(94 * SECOND, "a"), (100 * SECOND, "b")]), ["a", "b"]);
+        assert_eq!(recent.resume_from(), Some(94 * SECOND), "must not resume before the first entry");
+        assert_eq!(new_lines(&mut recent, &[(106 * SECOND, "c")]), ["c"]);
         assert_eq!(recent.resume_from(), Some(96 * SECOND));
-        let again = [(97 * SECOND, "late"), (106 * SECOND, "c"), (100 * SECOND, "b"), (107 * SECOND, "d")];
-        assert_eq!(new(&mut recent, &again), ["late", "d"]);
+        let replayed = [(97 * SECOND, "late"), (106 * SECOND, "c"), (100 * SECOND, "b"), (107 * SECOND, "d")];
+        assert_eq!(new_lines(&mut recent, &replayed), ["late", "d"]);
     }
 
     #[test]
-    fn entries_that_look_the_same_in_one_answer_are_shown_all() {
+    fn keeps_identical_entries_within_one_response() {
         let mut recent = RecentEntries::default();
-        assert_eq!(new(&mut recent, &[(1, "a"), (1, "a")]).len(), 2);
-        assert_eq!(new(&mut recent, &[(1, "a"), (1, "a"), (1, "a")]).len(), 1);
+        assert_eq!(new_lines(&mut recent, &[(1, "a"), (1, "a")]).len(), 2);
+        assert_eq!(new_lines(&mut recent, &[(1, "a"), (1, "a"), (1, "a")]).len(), 1);
     }
 
     #[test]
-    fn memory_is_bounded_and_nothing_forgotten_is_asked_for_again() {
-        let mut recent = RecentEntries { limit: Some(2), ..RecentEntries::default() };
+    fn eviction_advances_resume_point() {
+        let mut recent = RecentEntries { capacity: Some(2), ..RecentEntries::default() };
         let now = 1000 * SECOND;
-        assert_eq!(new(&mut recent, &[(now, "a"), (now + 1, "b"), (now + 2, "c")]).len(), 3);
+        assert_eq!(new_lines(&mut recent, &[(now, "a"), (now + 1, "b"), (now + 2, "c")]).len(), 3);
         assert_eq!((recent.order.len(), recent.counts.len()), (2, 2));
         assert_eq!(recent.resume_from(), Some(now + 1));
-        assert!(new(&mut recent, &[(now + 1, "b"), (now + 2, "c")]).is_empty());
+        assert!(new_lines(&mut recent, &[(now + 1, "b"), (now + 2, "c")]).is_empty());
     }
 }

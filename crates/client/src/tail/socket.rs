@@ -1,4 +1,4 @@
-//! A WebSocket to the server.
+//! WebSocket client for the tail endpoint, with keepalive pings.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use http::HeaderValue;
 use http::header;
 use rustls::pki_types::ServerName;
-use skald_push::{CONNECT_TIMEOUT, USER_AGENT, error_text, is_temporary, retry_after};
+use skald_push::{CONNECT_TIMEOUT, USER_AGENT, is_retryable_status, parse_error_body, retry_after};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -23,23 +23,22 @@ use url::Url;
 
 use crate::http::Client;
 
-/// If the server is silent for this long, it is pinged; after twice as long the connection is given up.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The client sends a ping after this much idle time, and disconnects after twice as much.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The reason why a connection ended or could not be opened. Another try may succeed.
+/// A retryable failure: the connection closed or could not be established.
 #[derive(Debug)]
 pub(super) struct Disconnect {
     reason: String,
-    /// The pause that the server asks for.
+    /// The delay from the server's `Retry-After` header.
     pub(super) retry_after: Option<Duration>,
-    /// The server closed a healthy connection, so the next try need not wait.
-    pub(super) at_once: bool,
+    /// The server closed the connection normally, so the client can reconnect without backoff.
+    pub(super) is_graceful: bool,
 }
 
 impl Disconnect {
-    /// Creates one for this reason.
     pub(super) fn new(reason: String) -> Self {
-        Self { reason, retry_after: None, at_once: false }
+        Self { reason, retry_after: None, is_graceful: false }
     }
 }
 
@@ -49,16 +48,17 @@ impl fmt::Display for Disconnect {
     }
 }
 
-trait Bytestream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Bytestream for T {}
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
-/// An open connection.
+/// An open WebSocket connection.
 pub(super) struct Socket {
-    stream: WebSocketStream<Box<dyn Bytestream>>,
+    stream: WebSocketStream<Box<dyn Transport>>,
 }
 
 impl Socket {
-    /// Connects. After the outer error another try is useless: the server refuses the request.
+    /// Connects and performs the WebSocket handshake. The outer error is permanent, such as a rejected
+    /// request. The inner error is retryable.
     pub(super) async fn open(
         client: &Client,
         path: &str,
@@ -66,28 +66,31 @@ impl Socket {
     ) -> Result<Result<Self, Disconnect>> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
-        let end = |reason: String| Ok(Err(Disconnect::new(reason)));
-        let bytes = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
-            Ok(Ok(bytes)) => bytes,
-            Ok(Err(error)) => return end(format!("failed to connect to {}: {error:#}", origin(&url))),
+        let disconnect = |reason: String| Ok(Err(Disconnect::new(reason)));
+        let transport = match timeout(CONNECT_TIMEOUT, connect(client, &url)).await {
+            Ok(Ok(transport)) => transport,
+            Ok(Err(error)) => return disconnect(format!("failed to connect to {}: {error:#}", origin(&url))),
             Err(_) => {
-                return end(format!("failed to connect to {} within {CONNECT_TIMEOUT:?}", origin(&url)));
+                return disconnect(format!(
+                    "failed to connect to {} within {CONNECT_TIMEOUT:?}",
+                    origin(&url)
+                ));
             }
         };
         let scheme = if url.scheme() == "https" { "wss" } else { "ws" };
         let address = url.as_str().replacen(url.scheme(), scheme, 1);
-        let mut request = address.into_client_request().context("no request can be made of the address")?;
+        let mut request = address.into_client_request().context("invalid WebSocket URL")?;
         request.headers_mut().extend(client.headers().clone());
         let agent = HeaderValue::from_static(USER_AGENT);
         request.headers_mut().insert(header::USER_AGENT, agent);
-        let handshake = tokio_tungstenite::client_async(request, bytes);
+        let handshake = tokio_tungstenite::client_async(request, transport);
         match timeout(CONNECT_TIMEOUT, handshake).await {
             Ok(Ok((stream, _))) => Ok(Ok(Self { stream })),
             Ok(Err(tungstenite::Error::Http(response))) => {
                 let status = response.status();
-                let text = error_text(response.body().as_deref().unwrap_or_default());
-                let reason = format!("{path}: the server answered {status}: {text}");
-                if !is_temporary(status) {
+                let text = parse_error_body(response.body().as_deref().unwrap_or_default());
+                let reason = format!("{path}: server returned {status}: {text}");
+                if !is_retryable_status(status) {
                     anyhow::bail!(reason);
                 }
                 Ok(Err(Disconnect {
@@ -95,26 +98,31 @@ impl Socket {
                     ..Disconnect::new(reason)
                 }))
             }
-            Ok(Err(error)) => end(format!("{}: no WebSocket: {error}", origin(&url))),
-            Err(_) => end(format!("{} did not open the WebSocket within {CONNECT_TIMEOUT:?}", origin(&url))),
+            Ok(Err(error)) => {
+                disconnect(format!("WebSocket handshake with {} failed: {error}", origin(&url)))
+            }
+            Err(_) => disconnect(format!(
+                "WebSocket handshake with {} timed out after {CONNECT_TIMEOUT:?}",
+                origin(&url)
+            )),
         }
     }
 
-    /// Returns the next message.
-    pub(super) async fn next(&mut self) -> Result<Bytes, Disconnect> {
-        let mut asked = false;
+    /// Returns the payload of the next text or binary message.
+    pub(super) async fn next_message(&mut self) -> Result<Bytes, Disconnect> {
+        let mut ping_sent = false;
         loop {
-            let message = match timeout(SILENCE_MAX, self.stream.next()).await {
+            let message = match timeout(IDLE_TIMEOUT, self.stream.next()).await {
                 Ok(Some(Ok(message))) => message,
                 Ok(Some(Err(error))) => {
-                    return Err(Disconnect::new(format!("the connection broke: {error}")));
+                    return Err(Disconnect::new(format!("connection error: {error}")));
                 }
-                Ok(None) => return Err(Disconnect::new("the connection ended".into())),
-                Err(_) if asked => return Err(Disconnect::new("the server is silent".into())),
+                Ok(None) => return Err(Disconnect::new("connection closed".into())),
+                Err(_) if ping_sent => return Err(Disconnect::new("keepalive ping timed out".into())),
                 Err(_) => {
-                    asked = true;
+                    ping_sent = true;
                     if let Err(error) = self.stream.send(Message::Ping(Bytes::new())).await {
-                        return Err(Disconnect::new(format!("the connection broke: {error}")));
+                        return Err(Disconnect::new(format!("connection error: {error}")));
                     }
                     continue;
                 }
@@ -122,36 +130,39 @@ impl Socket {
             match message {
                 Message::Text(text) => return Ok(text.into()),
                 Message::Binary(bytes) => return Ok(bytes),
-                Message::Close(frame) => return Err(closed(frame)),
-                Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => asked = false,
+                Message::Close(frame) => return Err(close_frame_to_disconnect(frame)),
+                Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => ping_sent = false,
             }
         }
     }
 }
 
-fn closed(frame: Option<CloseFrame>) -> Disconnect {
+fn close_frame_to_disconnect(frame: Option<CloseFrame>) -> Disconnect {
     match frame {
         Some(CloseFrame { code: CloseCode::Normal | CloseCode::Away, reason }) => {
-            let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-            Disconnect { at_once: true, ..Disconnect::new(format!("the server closed the connection{why}")) }
+            let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            Disconnect {
+                is_graceful: true,
+                ..Disconnect::new(format!("server closed the connection{suffix}"))
+            }
         }
         Some(CloseFrame { code, reason }) => {
-            Disconnect::new(format!("the server closed the connection with code {code}: {reason}"))
+            Disconnect::new(format!("server closed the connection with code {code}: {reason}"))
         }
-        None => Disconnect::new("the server closed the connection".into()),
+        None => Disconnect::new("server closed the connection".into()),
     }
 }
 
-async fn connect(client: &Client, url: &Url) -> Result<Box<dyn Bytestream>> {
-    let host = url.host_str().context("the address has no host")?;
-    let port = url.port_or_known_default().context("the address has no port")?;
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let tcp = TcpStream::connect((bare, port)).await?;
+async fn connect(client: &Client, url: &Url) -> Result<Box<dyn Transport>> {
+    let host = url.host_str().context("server URL has no host")?;
+    let port = url.port_or_known_default().context("server URL has no port")?;
+    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
+    let tcp = TcpStream::connect((unbracketed, port)).await?;
     tcp.set_nodelay(true)?;
     if url.scheme() != "https" {
         return Ok(Box::new(tcp));
     }
-    let name = ServerName::try_from(bare.to_owned()).context("the host cannot be in a certificate")?;
+    let name = ServerName::try_from(unbracketed.to_owned()).context("invalid TLS server name")?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client.tls().clone()));
     Ok(Box::new(connector.connect(name, tcp).await?))
 }

@@ -1,4 +1,4 @@
-//! A tail against a server that breaks its connections.
+//! Reconnect tests against a mock server that drops its connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,35 +15,39 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::http::Client;
-use crate::notes::Notes;
+use crate::reporter::Reporter;
 
-/// The requests that the server got, in order: the path and the parameter `start`.
 #[derive(Clone)]
-struct Asked(mpsc::UnboundedSender<(&'static str, i64)>, Arc<AtomicUsize>);
+struct ServerState {
+    /// Records the endpoint and `start` parameter of each request.
+    requests: mpsc::UnboundedSender<(&'static str, i64)>,
+    /// Number of tail connections so far.
+    connections: Arc<AtomicUsize>,
+}
 
-const SECONDS: i64 = 1_700_000_000;
+const BASE_SECONDS: i64 = 1_700_000_000;
 
 fn streams(entries: &[(i64, &str)]) -> serde_json::Value {
     let values: Vec<_> = entries
         .iter()
-        .map(|(second, line)| json!([((SECONDS + second) * SECOND).to_string(), line]))
+        .map(|(second, line)| json!([((BASE_SECONDS + second) * SECOND).to_string(), line]))
         .collect();
     json!([{"stream": {"app": "x"}, "values": values}])
 }
 
-fn start_of(uri: &Uri) -> i64 {
+fn start_parameter(uri: &Uri) -> i64 {
     let parameters = url::form_urlencoded::parse(uri.query().unwrap().as_bytes());
     let start = parameters.into_iter().find(|(name, _)| name == "start").unwrap().1;
     start.parse().unwrap()
 }
 
-async fn tail(State(asked): State<Asked>, uri: Uri, upgrade: WebSocketUpgrade) -> Response {
-    asked.0.send(("tail", start_of(&uri))).unwrap();
-    let turn = asked.1.fetch_add(1, Ordering::SeqCst);
+async fn tail(State(state): State<ServerState>, uri: Uri, upgrade: WebSocketUpgrade) -> Response {
+    state.requests.send(("tail", start_parameter(&uri))).unwrap();
+    let connection = state.connections.fetch_add(1, Ordering::SeqCst);
     upgrade.on_upgrade(move |mut socket: WebSocket| async move {
-        let frames = match turn {
+        let frames = match connection {
             0 => vec![json!({"streams": streams(&[(0, "a"), (20, "b")])})],
-            // This frame repeats entries that were shown already, as the connection begins at an earlier time.
+            // The reconnect overlaps the previous connection, so this frame contains duplicates.
             1 => vec![json!({
                 "streams": streams(&[(20, "b"), (21, "c"), (22, "d")]),
                 "dropped_entries": [{"timestamp": "1", "labels": {"app": "x"}}]
@@ -53,32 +57,32 @@ async fn tail(State(asked): State<Asked>, uri: Uri, upgrade: WebSocketUpgrade) -
         for frame in frames {
             socket.send(Message::Text(frame.to_string().into())).await.unwrap();
         }
-        if turn == 1 {
-            // The server closes the connection, as Loki does after an hour.
+        if connection == 1 {
+            // Close gracefully, as Loki does after one hour.
             let frame = CloseFrame { code: 1000, reason: "reached tail max duration limit".into() };
             socket.send(Message::Close(Some(frame))).await.unwrap();
         }
     })
 }
 
-async fn query_range(State(asked): State<Asked>, uri: Uri) -> String {
-    asked.0.send(("query_range", start_of(&uri))).unwrap();
-    // The entry that came while nobody listened.
-    let result =
-        if asked.1.load(Ordering::SeqCst) == 1 { streams(&[(20, "b"), (21, "c")]) } else { json!([]) };
+async fn query_range(State(state): State<ServerState>, uri: Uri) -> String {
+    state.requests.send(("query_range", start_parameter(&uri))).unwrap();
+    // Entry "c" arrived while the client was disconnected.
+    let is_first_reconnect = state.connections.load(Ordering::SeqCst) == 1;
+    let result = if is_first_reconnect { streams(&[(20, "b"), (21, "c")]) } else { json!([]) };
     json!({"data": {"resultType": "streams", "result": result}}).to_string()
 }
 
 async fn serve() -> (String, mpsc::UnboundedReceiver<(&'static str, i64)>) {
-    let (sender, asked) = mpsc::unbounded_channel();
+    let (sender, requests) = mpsc::unbounded_channel();
     let router = Router::new()
         .route("/loki/api/v1/tail", get(tail))
         .route("/loki/api/v1/query_range", get(query_range))
-        .with_state(Asked(sender, Arc::new(AtomicUsize::new(0))));
+        .with_state(ServerState { requests: sender, connections: Arc::new(AtomicUsize::new(0)) });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, router).await });
-    (address, asked)
+    (address, requests)
 }
 
 fn client(address: String) -> Client {
@@ -88,31 +92,31 @@ fn client(address: String) -> Client {
         retries: 5,
         ..Connection::default()
     };
-    Client::new(connection.settings(|_| None).unwrap(), Notes::new(true)).unwrap()
+    Client::new(connection.resolve(|_| None).unwrap(), Reporter::new(true)).unwrap()
 }
 
-fn follower(address: String) -> Follower {
-    Follower {
+fn tailer(address: String) -> Tailer {
+    Tailer {
         client: client(address),
-        notes: Notes::new(true),
+        reporter: Reporter::new(true),
         query: r#"{app="x"}"#.into(),
         limit: 100,
         delay_for: 0,
-        start: SECONDS * SECOND,
+        start: BASE_SECONDS * SECOND,
         recent: RecentEntries::default(),
         failures: 0,
     }
 }
 
 #[tokio::test]
-async fn a_broken_connection_loses_nothing_and_shows_nothing_twice() {
-    let (address, mut asked) = serve().await;
-    let mut shown = Vec::new();
-    let result = follower(address)
+async fn reconnects_without_loss_or_duplicates() {
+    let (address, mut requests) = serve().await;
+    let mut emitted = Vec::new();
+    let result = tailer(address)
         .run(|entries: &[Entry]| {
-            shown.extend(entries.iter().map(|entry| entry.line.clone()));
-            // Ends the test: as if standard output had gone away.
-            if shown.iter().any(|line| line == "e") {
+            emitted.extend(entries.iter().map(|entry| entry.line.clone()));
+            // End the test by simulating a closed stdout.
+            if emitted.iter().any(|line| line == "e") {
                 Err(std::io::ErrorKind::BrokenPipe.into())
             } else {
                 Ok(())
@@ -120,15 +124,15 @@ async fn a_broken_connection_loses_nothing_and_shows_nothing_twice() {
         })
         .await;
     assert!(crate::session::is_broken_pipe(&result.unwrap_err()));
-    assert_eq!(shown, ["a", "b", "c", "d", "e"]);
-    let second = |s: i64| (SECONDS + s) * SECOND;
+    assert_eq!(emitted, ["a", "b", "c", "d", "e"]);
+    let second = |s: i64| (BASE_SECONDS + s) * SECOND;
     let mut calls = Vec::new();
-    while let Ok(call) = asked.try_recv() {
+    while let Ok(call) = requests.try_recv() {
         calls.push(call);
     }
     let expected = [
         ("tail", second(0)),
-        // Ten seconds before the newest, in case that something came late.
+        // The backfill starts 10 s before the newest entry, to pick up late arrivals.
         ("query_range", second(10)),
         ("tail", second(11)),
         ("query_range", second(12)),
@@ -138,16 +142,16 @@ async fn a_broken_connection_loses_nothing_and_shows_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_refusal_for_good_ends_the_tail_with_the_servers_words() {
-    let refuse = get(|| async { (StatusCode::BAD_REQUEST, "parse error at line 1\n") });
+async fn fails_on_permanent_rejection() {
+    let reject = get(|| async { (StatusCode::BAD_REQUEST, "parse error at line 1\n") });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(
-        async move { axum::serve(listener, Router::new().route("/loki/api/v1/tail", refuse)).await },
+        async move { axum::serve(listener, Router::new().route("/loki/api/v1/tail", reject)).await },
     );
-    let error = follower(address).run(|_: &[Entry]| Ok(())).await.unwrap_err();
+    let error = tailer(address).run(|_: &[Entry]| Ok(())).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "/loki/api/v1/tail: the server answered 400 Bad Request: parse error at line 1"
+        "/loki/api/v1/tail: server returned 400 Bad Request: parse error at line 1"
     );
 }

@@ -1,8 +1,8 @@
-//! Decides which packets of gossip are worth decoding.
+//! Admission control for gossip packets, against decompression bombs and traffic amplification.
 //!
-//! A packet can be 64 KB long and inflate to 200 MB, and a greeting of 70 bytes draws everything that is known about the
-//! cluster. So packets are measured before they are decoded, and strangers, whom this process has not greeted itself, are
-//! heard only now and then.
+//! A 64 KB packet can decompress to 200 MB, and a 70-byte SYN is answered with the entire cluster state. The
+//! decompressed size is therefore checked before decoding, and unknown peers (those that this process has not
+//! sent a SYN to) are rate-limited.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -10,124 +10,124 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The kinds of messages, as the fourth byte of a packet says.
-const GREETING: u8 = 0;
-const ANSWER: u8 = 1;
-const LAST_ANSWER: u8 = 2;
+/// Message types, stored in the fourth byte of a packet.
+const SYN: u8 = 0;
+const SYN_ACK: u8 = 1;
+const ACK: u8 = 2;
 pub(super) const BAD_CLUSTER: u8 = 3;
 
 /// The first bytes of each packet.
 const MAGIC: [u8; 2] = [0x53, 0xb0];
-/// The version in which packets are compressed; the only one that Skald speaks.
+/// The chitchat protocol version with compressed packets, the only one that Skald supports.
 const VERSION: u8 = 1;
 
-/// Largest content of a packet after decompression, in bytes. That is enough for some ten thousand members.
-const INFLATED_BYTES_MAX: u64 = 1 << 20;
-/// The same for a greeting of a stranger: some five hundred members.
-const STRANGER_BYTES_MAX: u64 = 32 << 10;
-/// The greetings of strangers that are heard in a second, and at once.
-const STRANGERS_PER_SECOND: f64 = 20.0;
-const STRANGERS_MAX: f64 = 100.0;
-/// Strangers are not heard while gossip knows more members than this.
-const MEMBERS_MAX: usize = 5_000;
-/// A process that was greeted is no stranger for this long.
-const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+/// The maximum decompressed size of a packet, in bytes. Enough for on the order of 10,000 members.
+const MAX_DECOMPRESSED_BYTES: u64 = 1 << 20;
+/// The maximum decompressed size of a SYN from an unknown peer, in bytes. Enough for about 500 members.
+const MAX_UNKNOWN_PEER_BYTES: u64 = 32 << 10;
+/// Token bucket for SYNs from unknown peers: refill rate per second, and burst size.
+const UNKNOWN_PEER_RATE: f64 = 20.0;
+const UNKNOWN_PEER_BURST: f64 = 100.0;
+/// Unknown peers are rejected while the gossip state has more members than this.
+const MAX_MEMBERS: usize = 5_000;
+/// How long a peer stays known after this process sends it a SYN.
+const KNOWN_PEER_TTL: Duration = Duration::from_secs(600);
 
-/// The reason why a packet was refused.
+/// Why a packet was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum RejectReason {
     NotSigned,
     Malformed,
     TooLarge,
-    Stranger,
+    UnknownPeer,
 }
 
-impl Refusal {
-    /// Returns the label in metrics.
+impl RejectReason {
+    /// Returns the value of the `reason` metric label.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::NotSigned => "not signed",
             Self::Malformed => "malformed",
             Self::TooLarge => "too large",
-            Self::Stranger => "stranger",
+            Self::UnknownPeer => "stranger",
         }
     }
 }
 
-/// Remembers whom this process greeted, and how many strangers it has heard.
+/// Tracks known peers and rate-limits unknown ones.
 pub(super) struct Admission {
-    greeted: HashMap<SocketAddr, Instant>,
-    /// The greetings of strangers that may be heard now, as of `counted`.
-    allowance: f64,
-    counted: Instant,
+    known_peers: HashMap<SocketAddr, Instant>,
+    /// Tokens available to unknown peers, as of `last_refill`.
+    tokens: f64,
+    last_refill: Instant,
 }
 
 impl Admission {
     pub(super) fn new() -> Self {
-        Self { greeted: HashMap::new(), allowance: STRANGERS_MAX, counted: Instant::now() }
+        Self { known_peers: HashMap::new(), tokens: UNKNOWN_PEER_BURST, last_refill: Instant::now() }
     }
 
-    /// Notes that this process greets `address`.
-    pub(super) fn greeted(&mut self, address: SocketAddr, now: Instant) {
-        if self.greeted.len() >= self.greeted.capacity() {
-            self.greeted.retain(|_, at| now.duration_since(*at) < REMEMBERED_FOR);
+    /// Records that this process sent a SYN to `address`, which makes it a known peer.
+    pub(super) fn record_syn(&mut self, address: SocketAddr, now: Instant) {
+        if self.known_peers.len() >= self.known_peers.capacity() {
+            self.known_peers.retain(|_, at| now.duration_since(*at) < KNOWN_PEER_TTL);
         }
-        self.greeted.insert(address, now);
+        self.known_peers.insert(address, now);
     }
 
-    /// Fails if a packet is not to be decoded. `known` is the number of members that gossip knows.
+    /// Checks whether a packet may be decoded. `member_count` is the number of nodes in the gossip state.
     pub(super) fn check(
         &mut self,
         packet: &[u8],
         from: SocketAddr,
-        known: usize,
+        member_count: usize,
         now: Instant,
-    ) -> Result<(), Refusal> {
-        let inflated = inflated_bytes(packet).ok_or(Refusal::Malformed)?;
-        if inflated > INFLATED_BYTES_MAX {
-            return Err(Refusal::TooLarge);
+    ) -> Result<(), RejectReason> {
+        let decompressed = decompressed_size(packet).ok_or(RejectReason::Malformed)?;
+        if decompressed > MAX_DECOMPRESSED_BYTES {
+            return Err(RejectReason::TooLarge);
         }
-        if self.greeted.get(&from).is_some_and(|at| now.duration_since(*at) < REMEMBERED_FOR) {
+        if self.known_peers.get(&from).is_some_and(|at| now.duration_since(*at) < KNOWN_PEER_TTL) {
             return Ok(());
         }
-        let elapsed = now.duration_since(self.counted).as_secs_f64();
-        self.allowance = (self.allowance + elapsed * STRANGERS_PER_SECOND).min(STRANGERS_MAX);
-        self.counted = now;
-        if packet[3] != GREETING
-            || inflated > STRANGER_BYTES_MAX
-            || known > MEMBERS_MAX
-            || self.allowance < 1.0
+        let elapsed = now.duration_since(self.last_refill).as_secs_f64();
+        self.tokens = (self.tokens + elapsed * UNKNOWN_PEER_RATE).min(UNKNOWN_PEER_BURST);
+        self.last_refill = now;
+        if packet[3] != SYN
+            || decompressed > MAX_UNKNOWN_PEER_BYTES
+            || member_count > MAX_MEMBERS
+            || self.tokens < 1.0
         {
-            return Err(Refusal::Stranger);
+            return Err(RejectReason::UnknownPeer);
         }
-        self.allowance -= 1.0;
+        self.tokens -= 1.0;
         Ok(())
     }
 }
 
-/// Returns how long the content of a packet is after decompression, or `None` if the packet is not of gossip or does not
-/// tell it. The content stands in one or two streams of blocks.
-fn inflated_bytes(packet: &[u8]) -> Option<u64> {
+/// Returns the packet's length plus the decompressed size of its one or two block streams. Returns `None` if
+/// the packet is malformed or does not declare the size.
+fn decompressed_size(packet: &[u8]) -> Option<u64> {
     let rest = packet.strip_prefix(&MAGIC)?.strip_prefix(&[VERSION])?;
     let (kind, mut rest) = rest.split_first()?;
     let streams = match *kind {
-        GREETING | LAST_ANSWER => 1,
-        ANSWER => 2,
+        SYN | ACK => 1,
+        SYN_ACK => 2,
         _ => return None,
     };
     let mut sum = packet.len() as u64;
     for _ in 0..streams {
-        sum += stream_bytes(&mut rest)?;
+        sum += read_stream_size(&mut rest)?;
     }
     Some(sum)
 }
 
-/// Reads a stream of blocks: each has its type, its length in two bytes, and its content. A block of type 0 has nothing
-/// else and ends the stream.
-fn stream_bytes(rest: &mut &[u8]) -> Option<u64> {
+/// Consumes one block stream and returns its decompressed size. A block is a type byte, a little-endian `u16`
+/// length and the payload. A lone type byte of 0 ends the stream.
+fn read_stream_size(rest: &mut &[u8]) -> Option<u64> {
     const END: u8 = 0;
     const COMPRESSED: u8 = 1;
-    const PLAIN: u8 = 2;
+    const UNCOMPRESSED: u8 = 2;
     let mut sum = 0;
     loop {
         let kind = *rest.split_off_first()?;
@@ -138,7 +138,7 @@ fn stream_bytes(rest: &mut &[u8]) -> Option<u64> {
         let block = rest.split_off(..usize::from(len))?;
         sum += match kind {
             COMPRESSED => zstd_safe::get_frame_content_size(block).ok()??,
-            PLAIN => u64::from(len),
+            UNCOMPRESSED => u64::from(len),
             _ => return None,
         };
     }
@@ -148,11 +148,11 @@ fn stream_bytes(rest: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Returns a greeting with `count` blocks, each of which inflates to `len` bytes.
-    fn greeting(count: usize, len: usize) -> Vec<u8> {
+    /// Builds a SYN with `count` blocks, each of which decompresses to `len` bytes.
+    fn syn_packet(count: usize, len: usize) -> Vec<u8> {
         let mut block = vec![0; 1000];
         let written = zstd_safe::compress(&mut block[..], &vec![0; len], 1).unwrap();
-        let mut packet = vec![MAGIC[0], MAGIC[1], VERSION, GREETING];
+        let mut packet = vec![MAGIC[0], MAGIC[1], VERSION, SYN];
         for _ in 0..count {
             packet.push(1);
             packet.extend_from_slice(&(written as u16).to_le_bytes());
@@ -163,27 +163,28 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_inflates_too_much_is_not_decoded() {
+    fn rejects_decompression_bomb() {
         let (mut admission, now) = (Admission::new(), Instant::now());
         let member: SocketAddr = ([10, 0, 0, 1], 1).into();
-        admission.greeted(member, now);
-        assert_eq!(admission.check(&greeting(10, 60_000), member, 0, now), Ok(()));
-        assert_eq!(admission.check(&greeting(1000, 60_000), member, 0, now), Err(Refusal::TooLarge));
-        let cut = &greeting(1, 60_000)[..10];
-        assert_eq!(admission.check(cut, member, 0, now), Err(Refusal::Malformed));
+        admission.record_syn(member, now);
+        assert_eq!(admission.check(&syn_packet(10, 60_000), member, 0, now), Ok(()));
+        assert_eq!(admission.check(&syn_packet(1000, 60_000), member, 0, now), Err(RejectReason::TooLarge));
+        let truncated = &syn_packet(1, 60_000)[..10];
+        assert_eq!(admission.check(truncated, member, 0, now), Err(RejectReason::Malformed));
     }
 
     #[test]
-    fn strangers_are_heard_now_and_then() {
+    fn rate_limits_unknown_peers() {
         let (mut admission, start) = (Admission::new(), Instant::now());
-        let (stranger, small) = (SocketAddr::from(([10, 0, 0, 2], 1)), greeting(1, 100));
-        let mut heard = |now| (0..1000).filter(|_| admission.check(&small, stranger, 3, now).is_ok()).count();
-        assert_eq!(heard(start), 100);
-        assert_eq!(heard(start + Duration::from_secs(1)), 20);
+        let (peer, small) = (SocketAddr::from(([10, 0, 0, 2], 1)), syn_packet(1, 100));
+        let mut count_admitted =
+            |now| (0..1000).filter(|_| admission.check(&small, peer, 3, now).is_ok()).count();
+        assert_eq!(count_admitted(start), 100);
+        assert_eq!(count_admitted(start + Duration::from_secs(1)), 20);
         let later = start + Duration::from_secs(60);
-        assert_eq!(admission.check(&greeting(1, 60_000), stranger, 3, later), Err(Refusal::Stranger));
-        assert_eq!(admission.check(&small, stranger, MEMBERS_MAX + 1, later), Err(Refusal::Stranger));
-        admission.greeted(stranger, later);
-        assert_eq!(admission.check(&greeting(1, 60_000), stranger, 3, later), Ok(()));
+        assert_eq!(admission.check(&syn_packet(1, 60_000), peer, 3, later), Err(RejectReason::UnknownPeer));
+        assert_eq!(admission.check(&small, peer, MAX_MEMBERS + 1, later), Err(RejectReason::UnknownPeer));
+        admission.record_syn(peer, later);
+        assert_eq!(admission.check(&syn_packet(1, 60_000), peer, 3, later), Ok(()));
     }
 }

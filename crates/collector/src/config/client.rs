@@ -1,4 +1,4 @@
-//! The settings of the servers that entries are pushed to.
+//! Configuration of the clients that push entries to Skald or Loki.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use super::http::with_http;
 use super::values::Period;
 
 with_http! {
-    /// A server that entries are pushed to.
+    /// One element of `clients`: a push endpoint and its batching and retry settings.
     pub(crate) struct ClientConfig {
         #[serde(skip_serializing_if = "String::is_empty")]
         name: String = String::new(),
         url: String = String::new(),
         #[serde(skip_serializing_if = "String::is_empty")]
         tenant_id: String = String::new(),
-        /// The longest time that an entry waits for others.
+        /// The maximum time to wait before sending a batch that is not full.
         batchwait: Period = Period::seconds(1),
-        /// Bytes of lines and metadata at which a batch is sent.
+        /// The batch size that triggers a send, in bytes of lines and structured metadata.
         batchsize: u64 = 1 << 20,
         timeout: Period = Period::seconds(10),
         backoff_config: BackoffConfig = BackoffConfig::default(),
@@ -29,13 +29,14 @@ with_http! {
     }
 }
 
-/// The pauses between tries.
+/// Exponential backoff between retries of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct BackoffConfig {
     pub(crate) min_period: Period,
     pub(crate) max_period: Period,
-    /// Most tries of one batch. 0, the default, tries as long as it takes: files wait meanwhile.
+    /// The maximum number of attempts per batch. The default, 0, retries indefinitely while backpressure
+    /// pauses reading.
     pub(crate) max_retries: u32,
 }
 

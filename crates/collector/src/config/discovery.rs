@@ -1,4 +1,4 @@
-//! The settings of discoveries.
+//! Service discovery configuration (`*_sd_configs`) and the Kubernetes events source.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,11 @@ use super::http::{Secret, with_http};
 use super::values::Period;
 
 with_http! {
-    /// Discovery of what runs in Kubernetes.
+    /// Kubernetes service discovery (`kubernetes_sd_configs`).
     pub(crate) struct KubernetesDiscovery {
         role: KubernetesRole = KubernetesRole::Unset,
-        /// The address of the API server. Without one, the collector runs in a pod and asks the server of its cluster.
+        /// The address of the API server. If this and `kubeconfig_file` are empty, the in-cluster
+        /// configuration is used.
         #[serde(skip_serializing_if = "String::is_empty")]
         api_server: String = String::new(),
         #[serde(skip_serializing_if = "String::is_empty")]
@@ -24,43 +25,43 @@ with_http! {
 }
 
 with_http! {
-    /// A source that tells what Kubernetes knows about pods: events, and how containers ended.
+    /// A source that emits Kubernetes events and container terminations as log lines (`kubernetes_events`).
     pub(crate) struct KubernetesEvents {
         #[serde(skip_serializing_if = "String::is_empty")]
         api_server: String = String::new(),
         #[serde(skip_serializing_if = "String::is_empty")]
         kubeconfig_file: String = String::new(),
-        /// The namespaces whose events are told; all, if none is named.
+        /// The namespaces to watch. Empty means all.
         namespaces: Vec<String> = vec![],
-        /// Labels for all lines, besides `stream="events"`.
+        /// Labels to add to every line, in addition to `stream="events"`.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         labels: BTreeMap<String, String> = BTreeMap::new(),
-        /// The lease by which one collector is chosen.
+        /// The name of the Lease used for leader election among collectors.
         lease_name: String = "skald-collector-events".into(),
-        /// The namespace of the lease; that of the collector, if none is named.
+        /// The namespace of the Lease. Defaults to the collector's own namespace.
         #[serde(skip_serializing_if = "String::is_empty")]
         lease_namespace: String = String::new(),
     }
 }
 
 with_http! {
-    /// Discovery of Docker's containers, whose logs are read from Docker itself.
+    /// Docker container discovery (`docker_sd_configs`). Logs are read through the Docker API.
     pub(crate) struct DockerDiscovery {
-        /// The address of the daemon: `unix:///var/run/docker.sock`, or `tcp://HOST:PORT`.
+        /// The address of the Docker daemon: `unix:///var/run/docker.sock` or `tcp://HOST:PORT`.
         host: String = String::new(),
-        /// The port of targets that have none.
+        /// The target port for containers that expose none.
         port: u16 = 80,
-        /// Restrictions as Docker knows them.
+        /// Filters for the Docker API's container list.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         filters: Vec<DockerFilter> = vec![],
-        /// The address of containers in the network of the host.
+        /// The target host for containers that use host networking.
         host_networking_host: String = "localhost".into(),
         match_first_network: bool = true,
         refresh_interval: Period = Period::seconds(60),
     }
 }
 
-/// A restriction of containers: `name: [a, b]`.
+/// A Docker API filter: a name and the values that it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct DockerFilter {
@@ -69,7 +70,7 @@ pub(crate) struct DockerFilter {
 }
 
 with_http! {
-    /// Discovery of the services that Consul knows.
+    /// Consul service discovery (`consul_sd_configs`).
     pub(crate) struct ConsulDiscovery {
         server: String = "localhost:8500".into(),
         #[serde(skip_serializing_if = "String::is_empty")]
@@ -83,9 +84,9 @@ with_http! {
         username: String = String::new(),
         #[serde(skip_serializing_if = "Secret::is_empty")]
         password: Secret = Secret::default(),
-        /// The services that are wanted; all, if none is named.
+        /// The services to discover. Empty means all.
         services: Vec<String> = vec![],
-        /// Tags that services must have.
+        /// Tags that a service must have.
         tags: Vec<String> = vec![],
         node_meta: BTreeMap<String, String> = BTreeMap::new(),
         filter: String = String::new(),
@@ -95,15 +96,15 @@ with_http! {
     }
 }
 
-/// Discovery of targets by names.
+/// DNS service discovery (`dns_sd_configs`).
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct DnsDiscovery {
     pub(crate) names: Vec<String>,
-    /// `SRV`, `A` or `AAAA`.
+    /// The record type: `SRV`, `A` or `AAAA`.
     #[serde(rename = "type")]
     pub(crate) kind: String,
-    /// The port of targets that are found by address.
+    /// The target port for `A` and `AAAA` records.
     pub(crate) port: u16,
     pub(crate) refresh_interval: Period,
 }
@@ -115,8 +116,8 @@ impl Default for DnsDiscovery {
 }
 
 impl DnsDiscovery {
-    /// Checks the type of records.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Validates the names, the record type and the port.
+    pub(crate) fn validate(&self) -> Result<(), String> {
         match self.kind.as_str() {
             _ if self.names.is_empty() => Err("must contain at least one SRV record name".into()),
             "SRV" => Ok(()),
@@ -127,7 +128,7 @@ impl DnsDiscovery {
     }
 }
 
-/// The kind of objects that targets are made of.
+/// The kind of Kubernetes object to discover targets from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KubernetesRole {
@@ -142,16 +143,16 @@ pub(crate) enum KubernetesRole {
     EndpointSlice,
 }
 
-/// The namespaces that are looked at; all, if none is named.
+/// The namespaces to watch. Empty means all.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Namespaces {
-    /// Adds the namespace that the collector runs in.
+    /// Whether to include the namespace that the collector runs in.
     pub(crate) own_namespace: bool,
     pub(crate) names: Vec<String>,
 }
 
-/// Restricts the objects of one kind.
+/// Label and field selectors for the objects of one role.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct KubernetesSelector {
@@ -160,7 +161,7 @@ pub(crate) struct KubernetesSelector {
     pub(crate) field: String,
 }
 
-/// Labels of other objects that targets get, too.
+/// Selects the related objects whose metadata is attached to targets as labels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct AttachedMetadata {
@@ -169,8 +170,8 @@ pub(crate) struct AttachedMetadata {
 }
 
 impl KubernetesDiscovery {
-    /// Checks what can be checked without the API server.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Validates the settings without contacting the API server.
+    pub(crate) fn validate(&self) -> Result<(), String> {
         if self.role == KubernetesRole::Unset {
             return Err("role missing (one of: pod, service, endpoints, endpointslice, node, ingress)".into());
         }
@@ -183,9 +184,9 @@ impl KubernetesDiscovery {
                     .into(),
             );
         }
-        for (at, selector) in self.selectors.iter().enumerate() {
-            if self.selectors[..at].iter().any(|other| other.role == selector.role) {
-                return Err("selectors: there may be one for each role".into());
+        for (index, selector) in self.selectors.iter().enumerate() {
+            if self.selectors[..index].iter().any(|other| other.role == selector.role) {
+                return Err("selectors: at most one selector per role is allowed".into());
             }
         }
         Ok(())

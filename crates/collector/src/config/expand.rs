@@ -1,42 +1,44 @@
-//! Variables of the environment in the text of a configuration, as Promtail replaces them.
+//! Environment variable expansion in the configuration file, compatible with Promtail's `-config.expand-env`.
 
-/// Replaces `${NAME}` and its forms in a text. `$NAME` without braces stays, and so does `$${NAME}`, with one `$`.
-pub(crate) fn expand(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+/// Expands `${NAME}` and its shell-style variants, such as `${NAME:-default}`.
+///
+/// `$NAME` without braces is left unchanged. `$${NAME}` is an escape that yields the literal `${NAME}`.
+pub(crate) fn expand_env(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find(['$', '\\']) {
-        out.push_str(&rest[..at]);
-        let from = &rest[at..];
-        if let Some(after) = from.strip_prefix("\\\\") {
+    while let Some(offset) = rest.find(['$', '\\']) {
+        out.push_str(&rest[..offset]);
+        let tail = &rest[offset..];
+        if let Some(after) = tail.strip_prefix("\\\\") {
             out.push('\\');
             rest = after;
-        } else if let Some(after) = from.strip_prefix("$$") {
+        } else if let Some(after) = tail.strip_prefix("$$") {
             out.push('$');
-            // What follows in braces stays as it is.
+            // The braces after `$$` are literal.
             rest = after;
             if let Some(inside) = after.strip_prefix('{') {
                 out.push('{');
                 rest = inside;
             }
-        } else if let Some(after) = from.strip_prefix("${") {
-            let end = closing_brace(after).ok_or("missing closing brace")?;
-            out.push_str(&value(&after[..end], variable)?);
+        } else if let Some(after) = tail.strip_prefix("${") {
+            let end = find_closing_brace(after).ok_or("missing closing brace")?;
+            out.push_str(&evaluate(&after[..end], lookup)?);
             rest = &after[end + 1..];
         } else {
-            out.push_str(&from[..1]);
-            rest = &from[1..];
+            out.push_str(&tail[..1]);
+            rest = &tail[1..];
         }
     }
     out.push_str(rest);
     Ok(out)
 }
 
-fn closing_brace(text: &str) -> Option<usize> {
+fn find_closing_brace(text: &str) -> Option<usize> {
     let mut depth = 0usize;
-    for (at, byte) in text.bytes().enumerate() {
+    for (offset, byte) in text.bytes().enumerate() {
         match byte {
             b'{' => depth += 1,
-            b'}' if depth == 0 => return Some(at),
+            b'}' if depth == 0 => return Some(offset),
             b'}' => depth -= 1,
             _ => {}
         }
@@ -44,57 +46,57 @@ fn closing_brace(text: &str) -> Option<usize> {
     None
 }
 
-/// Returns the value of what stands between the braces.
-fn value(inside: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
-    if let Some(name) = inside.strip_prefix('#') {
-        return Ok(variable(name).unwrap_or_default().chars().count().to_string());
+/// Evaluates the expression between `${` and `}`.
+fn evaluate(expression: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+    if let Some(name) = expression.strip_prefix('#') {
+        return Ok(lookup(name).unwrap_or_default().chars().count().to_string());
     }
-    let len = inside.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count();
-    let (name, form) = inside.split_at(len);
+    let len = expression.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count();
+    let (name, modifier) = expression.split_at(len);
     if name.is_empty() {
         return Err("missing closing brace".into());
     }
-    let value = variable(name).unwrap_or_default();
-    let or_default = |default: &str| match value.is_empty() {
-        true => expand(default, variable),
-        false => Ok(value.clone()),
+    let value = lookup(name).unwrap_or_default();
+    let or_default = |default: &str| {
+        if value.is_empty() { expand_env(default, lookup) } else { Ok(value.clone()) }
     };
-    let patterns = |text: &str| {
+    let split_replacement = |text: &str| {
         text.split_once('/').map_or((text.to_owned(), String::new()), |(a, b)| (a.into(), b.into()))
     };
-    Ok(match form.as_bytes() {
+    Ok(match modifier.as_bytes() {
         [] => value,
-        [b':', b'-' | b'=' | b'?', ..] => return or_default(&form[2..]),
-        [b'=', ..] => return or_default(&form[1..]),
+        [b':', b'-' | b'=' | b'?', ..] => return or_default(&modifier[2..]),
+        [b'=', ..] => return or_default(&modifier[1..]),
         [b':', b'+', ..] => value,
         [b'^', b'^', ..] => value.to_uppercase(),
-        [b'^', ..] => first_letter(&value, |c| c.to_uppercase().collect()),
+        [b'^', ..] => map_first_char(&value, |c| c.to_uppercase().collect()),
         [b',', b',', ..] => value.to_lowercase(),
-        [b',', ..] => first_letter(&value, |c| c.to_lowercase().collect()),
-        [b':', ..] => part(&value, &form[1..]),
-        [b'#', b'#', ..] => value.strip_prefix(&form[2..]).unwrap_or(&value).to_owned(),
-        [b'#', ..] => value.strip_prefix(&form[1..]).unwrap_or(&value).to_owned(),
-        [b'%', b'%', ..] => value.strip_suffix(&form[2..]).unwrap_or(&value).to_owned(),
-        [b'%', ..] => value.strip_suffix(&form[1..]).unwrap_or(&value).to_owned(),
+        [b',', ..] => map_first_char(&value, |c| c.to_lowercase().collect()),
+        [b':', ..] => substring(&value, &modifier[1..]),
+        [b'#', b'#', ..] => value.strip_prefix(&modifier[2..]).unwrap_or(&value).to_owned(),
+        [b'#', ..] => value.strip_prefix(&modifier[1..]).unwrap_or(&value).to_owned(),
+        [b'%', b'%', ..] => value.strip_suffix(&modifier[2..]).unwrap_or(&value).to_owned(),
+        [b'%', ..] => value.strip_suffix(&modifier[1..]).unwrap_or(&value).to_owned(),
         [b'/', b'/', ..] => {
-            let (from, to) = patterns(&form[2..]);
+            let (from, to) = split_replacement(&modifier[2..]);
             if from.is_empty() { value } else { value.replace(&from, &to) }
         }
         [b'/', ..] => {
-            let (from, to) = patterns(&form[1..]);
+            let (from, to) = split_replacement(&modifier[1..]);
             value.replacen(&from, &to, 1)
         }
         _ => return Err("missing closing brace".into()),
     })
 }
 
-fn first_letter(text: &str, change: impl Fn(char) -> String) -> String {
+fn map_first_char(text: &str, map: impl Fn(char) -> String) -> String {
     let mut chars = text.chars();
-    chars.next().map(|c| change(c) + chars.as_str()).unwrap_or_default()
+    chars.next().map(|c| map(c) + chars.as_str()).unwrap_or_default()
 }
 
-/// Returns the part of a text that `OFFSET` or `OFFSET:LENGTH` names, and the whole text if they are no numbers.
-fn part(text: &str, range: &str) -> String {
+/// Returns the characters selected by `OFFSET` or `OFFSET:LENGTH`, or the entire string if `OFFSET` is not a
+/// number.
+fn substring(text: &str, range: &str) -> String {
     let (from, length) = range.split_once(':').unwrap_or((range, ""));
     let Ok(from) = from.trim().parse::<i64>() else { return text.to_owned() };
     let chars: Vec<char> = text.chars().collect();
@@ -113,16 +115,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_of_variables_are_those_of_promtail() {
-        let variable = |name: &str| (name == "A").then(|| "staging".to_owned());
+    fn expands_like_promtail() {
+        let lookup = |name: &str| (name == "A").then(|| "staging".to_owned());
         for (text, expected) in [
             ("${A} ${B:-x} ${B=y} ${A:-x}", "staging x y staging"),
             ("$A $${A} ${A^^} ${B:x}|${A:x}", "$A ${A} STAGING |staging"),
             ("${A:1:2} ${A#sta} ${A/g/G}", "ta ging staGing"),
             (r"a\\b \d ${B:?z} ${A:+x}", r"a\b \d z staging"),
         ] {
-            assert_eq!(expand(text, &variable).unwrap(), expected, "{text}");
+            assert_eq!(expand_env(text, &lookup).unwrap(), expected, "{text}");
         }
-        assert!(expand("${A-x}", &variable).unwrap_err().contains("missing closing brace"));
+        assert!(expand_env("${A-x}", &lookup).unwrap_err().contains("missing closing brace"));
     }
 }

@@ -1,10 +1,10 @@
-//! The settings of HTTP requests, which clients and discoveries share: credentials, TLS and proxies.
+//! HTTP client settings shared by push clients and service discovery: credentials, TLS and proxies.
 
 use std::path::PathBuf;
 
 pub(crate) use skald_push::settings::{Authorization, BasicAuth, OAuth2, Secret, TlsConfig};
 
-/// The way in which requests are made.
+/// Authentication, TLS and proxy settings of an HTTP client.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct HttpConfig {
     pub(crate) basic_auth: Option<BasicAuth>,
@@ -16,15 +16,15 @@ pub(crate) struct HttpConfig {
     pub(crate) proxy_url: String,
 }
 
-/// Declares settings that have those of [`HttpConfig`] beside their own, as Promtail writes them. Own fields bear their
-/// defaults.
+/// Declares a config struct that has the [`HttpConfig`] fields inlined next to its own, as in Promtail's
+/// schema. Each of its own fields is written as `name: Type = default`.
 macro_rules! with_http {
-    ($(#[$about:meta])* pub(crate) struct $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty = $default:expr,)* }) => {
-        $(#[$about])*
+    ($(#[$attr:meta])* pub(crate) struct $name:ident { $($(#[$meta:meta])* $field:ident: $ty:ty = $default:expr,)* }) => {
+        $(#[$attr])*
         #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub(crate) struct $name {
-            $($(#[$meta])* pub(crate) $field: $kind,)*
+            $($(#[$meta])* pub(crate) $field: $ty,)*
             #[serde(skip_serializing_if = "Option::is_none")]
             basic_auth: Option<$crate::config::http::BasicAuth>,
             #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,7 +72,7 @@ macro_rules! with_http {
         }
 
         impl $name {
-            /// Returns the way in which requests are made.
+            /// Returns the HTTP client settings.
             pub(crate) fn http(&self) -> $crate::config::HttpConfig {
                 $crate::config::HttpConfig {
                     basic_auth: self.basic_auth.clone(),

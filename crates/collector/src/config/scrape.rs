@@ -1,4 +1,4 @@
-//! The settings of sources and of what is done to their lines.
+//! Scrape configs: log sources, relabeling and pipeline stages.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,14 +13,14 @@ use super::server::ServerConfig;
 use super::values::{Period, Size};
 use crate::relabel::RelabelConfig;
 
-/// A scrape configuration: the targets, and what is done to their lines.
+/// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ScrapeConfig {
     pub(crate) job_name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) encoding: String,
-    /// The stages as written; they are read when the collector starts.
+    /// The stages as raw YAML. They are compiled when the job is created.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) pipeline_stages: Vec<Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -37,7 +37,7 @@ pub(crate) struct ScrapeConfig {
     pub(crate) syslog: Option<Syslog>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes_events: Option<KubernetesEvents>,
-    // Sources and discoveries that the collector knows by name only.
+    // Fields of type `Value` below are parsed only so that `unsupported` can report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<Journal>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +87,7 @@ pub(crate) struct ScrapeConfig {
 }
 
 impl ScrapeConfig {
-    /// Returns true if the configuration names something to read from.
+    /// Returns `true` if any source or service discovery is configured.
     pub(crate) fn has_source(&self) -> bool {
         !self.static_configs.is_empty()
             || !self.file_sd_configs.is_empty()
@@ -98,7 +98,7 @@ impl ScrapeConfig {
             || self.unsupported().next().is_some()
     }
 
-    /// Returns true if the configuration names a source that reads no files.
+    /// Returns `true` if a source other than files is configured.
     pub(crate) fn has_receivers(&self) -> bool {
         !self.docker_sd_configs.is_empty()
             || self.loki_push_api.is_some()
@@ -108,46 +108,48 @@ impl ScrapeConfig {
             || self.gelf.is_some()
     }
 
-    /// Returns true if all sources of the job get lines from senders that keep none.
-    pub(crate) fn has_hasty_senders(&self) -> bool {
-        let others =
+    /// Returns `true` if the job has a push-based receiver (push API, syslog or GELF) and no pull-based one.
+    /// Pushed lines cannot be read again, so such a job needs a spool.
+    pub(crate) fn has_only_push_sources(&self) -> bool {
+        let has_pull_source =
             !self.docker_sd_configs.is_empty() || self.kubernetes_events.is_some() || self.journal.is_some();
-        !others && (self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some())
+        !has_pull_source && (self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some())
     }
 
-    /// Returns the sources and discoveries that are configured and that the collector does not have, each with another way.
+    /// Returns the configured sources and service discoveries that are not supported, each with a suggested
+    /// alternative.
     pub(crate) fn unsupported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        const OTEL: &str =
+        const USE_OTEL: &str =
             "the OpenTelemetry Collector, which sends to Skald over OTLP, has a receiver for it";
-        const WINDOWS: &str = "Grafana Alloy or Fluent Bit can send Windows events to Skald";
-        const TARGETS: &str = "write its targets to files and use file_sd_configs";
-        let some = |value: &Option<Value>| value.is_some();
-        let any = |values: &Vec<Value>| !values.is_empty();
+        const USE_WINDOWS_AGENT: &str = "Grafana Alloy or Fluent Bit can send Windows events to Skald";
+        const USE_FILE_SD: &str = "write its targets to files and use file_sd_configs";
+        let is_set = |value: &Option<Value>| value.is_some();
+        let is_nonempty = |values: &Vec<Value>| !values.is_empty();
         [
-            ("kafka", some(&self.kafka), OTEL),
-            ("gcplog", some(&self.gcplog), OTEL),
-            ("azure_event_hubs", some(&self.azure_event_hubs), OTEL),
-            ("cloudflare", some(&self.cloudflare), OTEL),
-            ("heroku_drain", some(&self.heroku_drain), OTEL),
-            ("windows_events", some(&self.windows_events), WINDOWS),
-            ("consulagent_sd_configs", any(&self.consulagent_sd_configs), TARGETS),
-            ("dockerswarm_sd_configs", any(&self.dockerswarm_sd_configs), TARGETS),
-            ("marathon_sd_configs", any(&self.marathon_sd_configs), TARGETS),
-            ("ec2_sd_configs", any(&self.ec2_sd_configs), TARGETS),
-            ("gce_sd_configs", any(&self.gce_sd_configs), TARGETS),
-            ("azure_sd_configs", any(&self.azure_sd_configs), TARGETS),
-            ("openstack_sd_configs", any(&self.openstack_sd_configs), TARGETS),
-            ("digitalocean_sd_configs", any(&self.digitalocean_sd_configs), TARGETS),
-            ("triton_sd_configs", any(&self.triton_sd_configs), TARGETS),
-            ("nerve_sd_configs", any(&self.nerve_sd_configs), TARGETS),
-            ("serverset_sd_configs", any(&self.serverset_sd_configs), TARGETS),
+            ("kafka", is_set(&self.kafka), USE_OTEL),
+            ("gcplog", is_set(&self.gcplog), USE_OTEL),
+            ("azure_event_hubs", is_set(&self.azure_event_hubs), USE_OTEL),
+            ("cloudflare", is_set(&self.cloudflare), USE_OTEL),
+            ("heroku_drain", is_set(&self.heroku_drain), USE_OTEL),
+            ("windows_events", is_set(&self.windows_events), USE_WINDOWS_AGENT),
+            ("consulagent_sd_configs", is_nonempty(&self.consulagent_sd_configs), USE_FILE_SD),
+            ("dockerswarm_sd_configs", is_nonempty(&self.dockerswarm_sd_configs), USE_FILE_SD),
+            ("marathon_sd_configs", is_nonempty(&self.marathon_sd_configs), USE_FILE_SD),
+            ("ec2_sd_configs", is_nonempty(&self.ec2_sd_configs), USE_FILE_SD),
+            ("gce_sd_configs", is_nonempty(&self.gce_sd_configs), USE_FILE_SD),
+            ("azure_sd_configs", is_nonempty(&self.azure_sd_configs), USE_FILE_SD),
+            ("openstack_sd_configs", is_nonempty(&self.openstack_sd_configs), USE_FILE_SD),
+            ("digitalocean_sd_configs", is_nonempty(&self.digitalocean_sd_configs), USE_FILE_SD),
+            ("triton_sd_configs", is_nonempty(&self.triton_sd_configs), USE_FILE_SD),
+            ("nerve_sd_configs", is_nonempty(&self.nerve_sd_configs), USE_FILE_SD),
+            ("serverset_sd_configs", is_nonempty(&self.serverset_sd_configs), USE_FILE_SD),
         ]
         .into_iter()
-        .filter_map(|(name, used, other)| used.then_some((name, other)))
+        .filter_map(|(name, is_configured, alternative)| is_configured.then_some((name, alternative)))
     }
 }
 
-/// Targets that share labels. Files of `file_sd_configs` hold them, too.
+/// Targets with common labels, from `static_configs` or from a `file_sd_configs` file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TargetGroup {
@@ -155,7 +157,7 @@ pub(crate) struct TargetGroup {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// Files with target groups.
+/// File-based service discovery (`file_sd_configs`).
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FileDiscovery {
@@ -169,7 +171,7 @@ impl Default for FileDiscovery {
     }
 }
 
-/// Says that the files of a scrape configuration are compressed.
+/// Settings for reading compressed files.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Decompression {
@@ -178,7 +180,7 @@ pub(crate) struct Decompression {
     pub(crate) format: String,
 }
 
-/// A server that takes pushes.
+/// A receiver for the Loki push API (`loki_push_api`).
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PushApi {
@@ -187,7 +189,7 @@ pub(crate) struct PushApi {
     pub(crate) use_incoming_timestamp: bool,
 }
 
-/// A server that takes syslog messages.
+/// A syslog receiver.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Syslog {
@@ -220,30 +222,30 @@ impl Default for Syslog {
     }
 }
 
-/// The certificates of a server for syslog messages.
+/// TLS settings of the syslog receiver.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SyslogTls {
     pub(crate) cert_file: PathBuf,
     pub(crate) key_file: PathBuf,
-    /// The authorities that sign the certificates of senders. Without them, senders need no certificate.
+    /// The CA certificates used to verify client certificates. If empty, clients need no certificate.
     pub(crate) ca_file: PathBuf,
     server_name: String,
     insecure_skip_verify: bool,
     min_version: String,
 }
 
-/// The journal of systemd.
+/// A systemd journal source.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Journal {
-    /// Older entries are left out.
+    /// Entries older than this are skipped.
     pub(crate) max_age: Period,
     pub(crate) json: bool,
     pub(crate) labels: BTreeMap<String, String>,
-    /// The folder of the files; those of the system, if it is empty.
+    /// The journal directory. Defaults to the system's journal directories if empty.
     pub(crate) path: String,
-    /// Pairs of fields and values that entries must have.
+    /// `FIELD=value` filters that entries must match.
     pub(crate) matches: String,
 }
 
@@ -259,7 +261,7 @@ impl Default for Journal {
     }
 }
 
-/// A server that takes GELF messages over UDP.
+/// A receiver for GELF messages over UDP.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Gelf {

@@ -1,4 +1,4 @@
-//! The settings of HTTP servers.
+//! HTTP server configuration.
 
 use serde::{Deserialize, Serialize};
 use serde_yaml_ng::Value;
@@ -8,7 +8,8 @@ use super::values::Period;
 
 macro_rules! server_config {
     ($($unused:ident)*) => {
-        /// An HTTP server. The settings at the end are known, and have no effect here.
+        /// Settings of an HTTP server. The private fields are accepted for Promtail compatibility and
+        /// ignored.
         #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub(crate) struct ServerConfig {
@@ -16,14 +17,14 @@ macro_rules! server_config {
             pub(crate) http_listen_address: String,
             pub(crate) http_listen_port: u16,
             pub(crate) http_path_prefix: String,
-            /// Serves `/metrics`.
+            /// Enables the `/metrics` endpoint.
             pub(crate) register_instrumentation: bool,
             pub(crate) graceful_shutdown_timeout: Period,
             pub(crate) log_level: String,
             pub(crate) log_format: String,
-            /// Makes `/ready` say if something is read.
+            /// Whether `/ready` requires at least one active target.
             pub(crate) health_check_target: Option<bool>,
-            /// Serves `/reload`.
+            /// Enables the `/reload` endpoint.
             pub(crate) enable_runtime_reload: bool,
             #[serde(skip_serializing_if = "Option::is_none")]
             pub(crate) http_tls_config: Option<ServerTlsConfig>,

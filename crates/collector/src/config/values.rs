@@ -1,4 +1,4 @@
-//! Values of settings as Go reads and shows them.
+//! Durations and byte sizes, parsed and formatted as in Promtail.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_gotext::units;
 
-/// A length of time: `200ms`, `1h30m`, `5d`.
+/// A duration, such as `200ms`, `1h30m` or `5d`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Period(pub(crate) Duration);
 
@@ -20,11 +20,12 @@ impl Period {
         Self(Duration::from_millis(millis))
     }
 
-    /// Reads a length of time.
+    /// Parses a non-negative duration in Go or Prometheus syntax.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let nanos = units::parse_go_duration(text)
             .or_else(|error| units::parse_prometheus_duration(text).map_err(|_| error))?;
-        let nanos = u64::try_from(nanos).map_err(|_| format!("the duration {text} is negative"))?;
+        let nanos =
+            u64::try_from(nanos).map_err(|_| format!("invalid duration {text}: must not be negative"))?;
         Ok(Self(Duration::from_nanos(nanos)))
     }
 }
@@ -46,13 +47,13 @@ impl Serialize for Period {
     }
 }
 
-/// A number of bytes: `20`, `256kb`. Units count by 1024.
+/// A size in bytes, such as `20` or `256kb`. Units are powers of 1024.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Size(pub(crate) usize);
 
 impl Size {
-    /// Reads a number of bytes.
+    /// Parses a size with an optional unit.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         skald_runtime::units::parse_bytes(text).map(|bytes| Self(bytes as usize))
     }
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn periods_and_sizes_are_read_as_go_does() {
+    fn parses_periods_and_sizes_like_go() {
         assert_eq!(Period::parse("1h30m").unwrap(), Period::seconds(5400));
         assert_eq!(Period::parse("1d").unwrap(), Period::seconds(86_400));
         assert!(Period::parse("soon").unwrap_err().contains("soon"));

@@ -1,9 +1,8 @@
-//! Finds the services that Consul knows.
-
-use std::time::Duration;
+//! Consul service discovery (`consul_sd_configs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
@@ -13,15 +12,14 @@ use skald_kubernetes::or_default;
 use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use url::Url;
 
-use super::Findings;
+use super::{GroupSink, sanitize_label_name};
 use crate::config::{ConsulDiscovery, TargetGroup};
 use crate::relabel::TargetLabels;
 
-/// The longest wait for an answer.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks Consul for its services from time to time.
-pub(super) struct ConsulServices {
+/// Polls the Consul catalog for services.
+pub(super) struct ConsulDiscoverer {
     config: ConsulDiscovery,
     http: HttpClient,
     server: Url,
@@ -30,10 +28,10 @@ pub(super) struct ConsulServices {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Entry {
+struct ServiceEntry {
     node: Node,
     service: Service,
-    checks: Vec<Check>,
+    checks: Vec<HealthCheck>,
 }
 
 #[derive(Default, Deserialize)]
@@ -66,58 +64,61 @@ struct Service {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Check {
+struct HealthCheck {
     status: String,
 }
 
-impl ConsulServices {
+impl ConsulDiscoverer {
     pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, String> {
-        let wrong = |e: String| format!("consul_sd_configs: {e}");
+        let config_error = |e: String| format!("consul_sd_configs: {e}");
         let address = format!("{}://{}", config.scheme, config.server);
-        let server: Url = address.parse().map_err(|e| wrong(format!("{address}: {e}")))?;
+        let server: Url = address.parse().map_err(|e| config_error(format!("{address}: {e}")))?;
         let mut headers = HeaderMap::new();
         if !config.token.is_empty() {
-            let token = HeaderValue::from_str(&config.token.0).map_err(|e| wrong(format!("token: {e}")))?;
+            let token =
+                HeaderValue::from_str(&config.token.0).map_err(|e| config_error(format!("token: {e}")))?;
             headers.insert("x-consul-token", token);
         }
         let http = config.http();
-        let in_config = (!config.username.is_empty()).then(|| Authorization::Basic {
-            username: SecretSource::Text(config.username.clone()),
-            password: SecretSource::Text(config.password.0.clone()),
+        let basic_auth = (!config.username.is_empty()).then(|| Authorization::Basic {
+            username: SecretSource::Inline(config.username.clone()),
+            password: SecretSource::Inline(config.password.0.clone()),
         });
-        let authorization = http.authorization(&server, TIMEOUT).map_err(wrong)?.or(in_config);
-        let http = http.client(headers, TIMEOUT).map_err(wrong)?;
+        let authorization =
+            http.authorization(&server, REQUEST_TIMEOUT).map_err(config_error)?.or(basic_auth);
+        let http = http.client(headers, REQUEST_TIMEOUT).map_err(config_error)?;
         Ok(Self { config: config.clone(), http, server, authorization })
     }
 
-    /// Asks again and again until the future is dropped. While Consul does not answer, the last targets count.
-    pub(super) async fn run(self, findings: Findings) {
+    /// Refreshes the targets periodically until the future is dropped. A failed refresh keeps the previous
+    /// targets.
+    pub(super) async fn run(self, sink: GroupSink) {
         loop {
-            match self.find().await {
-                Ok(groups) => findings.set(groups),
-                Err(error) => tracing::warn!(%error, "failed to ask Consul for its services"),
+            match self.refresh().await {
+                Ok(groups) => sink.update(groups),
+                Err(error) => tracing::warn!(%error, "failed to refresh Consul services"),
             }
             tokio::time::sleep(self.config.refresh_interval.0.max(Duration::from_secs(1))).await;
         }
     }
 
-    async fn find(&self) -> Result<Vec<Arc<TargetGroup>>, Error> {
+    async fn refresh(&self) -> Result<Vec<Arc<TargetGroup>>, Error> {
         let services: BTreeMap<String, Vec<String>> = self.get("/v1/catalog/services", &[]).await?;
         let mut groups = vec![];
         for (name, tags) in services {
-            let is_named = self.config.services.is_empty() || self.config.services.contains(&name);
-            if !is_named || !self.config.tags.iter().all(|tag| tags.contains(tag)) {
+            let is_selected = self.config.services.is_empty() || self.config.services.contains(&name);
+            if !is_selected || !self.config.tags.iter().all(|tag| tags.contains(tag)) {
                 continue;
             }
             let tags: Vec<_> = self.config.tags.iter().map(|tag| ("tag", tag.as_str())).collect();
-            let entries: Vec<Entry> = self.get(&format!("/v1/health/service/{name}"), &tags).await?;
-            groups.extend(entries.iter().map(|entry| Arc::new(self.group(entry))));
+            let entries: Vec<ServiceEntry> = self.get(&format!("/v1/health/service/{name}"), &tags).await?;
+            groups.extend(entries.iter().map(|entry| Arc::new(self.target_group(entry))));
         }
         Ok(groups)
     }
 
-    fn group(&self, entry: &Entry) -> TargetGroup {
-        let Entry { node, service, checks } = entry;
+    fn target_group(&self, entry: &ServiceEntry) -> TargetGroup {
+        let ServiceEntry { node, service, checks } = entry;
         let separator = &self.config.tag_separator;
         let states = ["maintenance", "critical", "warning"];
         let health = states.iter().find(|state| checks.iter().any(|check| check.status == **state));
@@ -142,27 +143,26 @@ impl ConsulServices {
             ("service_metadata", &service.meta),
         ] {
             for (name, value) in pairs {
-                let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-                set(&format!("{kind}_{name}"), value);
+                set(&format!("{kind}_{}", sanitize_label_name(name)), value);
             }
         }
         let host = if service.address.is_empty() { &node.address } else { &service.address };
-        TargetGroup { targets: vec![super::address(host, service.port)], labels }
+        TargetGroup { targets: vec![super::join_host_port(host, service.port)], labels }
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T, Error> {
-        let wrong = |reason: String| Error::Answer { path: path.to_owned(), reason };
+        let invalid_response = |reason: String| Error::InvalidResponse { path: path.to_owned(), reason };
         let config = &self.config;
         let mut url = self.server.clone();
         url.set_path(&format!("{}{path}", config.path_prefix.trim_end_matches('/')));
-        let own = [
+        let config_parameters = [
             ("dc", config.datacenter.as_str()),
             ("ns", &config.namespace),
             ("partition", &config.partition),
             ("filter", &config.filter),
         ];
-        let own = own.into_iter().filter(|(_, value)| !value.is_empty());
-        url.query_pairs_mut().extend_pairs(own.chain(parameters.iter().copied()));
+        let config_parameters = config_parameters.into_iter().filter(|(_, value)| !value.is_empty());
+        url.query_pairs_mut().extend_pairs(config_parameters.chain(parameters.iter().copied()));
         for (name, value) in &config.node_meta {
             url.query_pairs_mut().append_pair("node-meta", &format!("{name}:{value}"));
         }
@@ -171,12 +171,12 @@ impl ConsulServices {
         }
         let mut headers = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
-            let header = authorization.header().await.map_err(|e| wrong(e.to_string()))?;
+            let header = authorization.header().await.map_err(|e| invalid_response(e.to_string()))?;
             headers.insert(http::header::AUTHORIZATION, header);
         }
         let request = Request { method: Method::GET, url, headers, body: Bytes::new() };
-        let body = self.http.fetch(&request, &RetryPolicy::ONCE, |_, _| {}).await?;
-        serde_json::from_slice(&body).map_err(|e| wrong(e.to_string()))
+        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        serde_json::from_slice(&body).map_err(|e| invalid_response(e.to_string()))
     }
 }
 
@@ -187,14 +187,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_has_the_labels_of_its_node() {
-        let entry: Entry = serde_json::from_value(json!({
+    fn builds_labels_from_service_and_node() {
+        let entry: ServiceEntry = serde_json::from_value(json!({
             "Node": {"Node": "n1", "Address": "10.0.0.1", "Datacenter": "dc1", "Meta": {"a.b": "c"}},
             "Service": {"ID": "web-1", "Service": "web", "Port": 80, "Tags": ["x", "y"]},
             "Checks": [{"Status": "passing"}, {"Status": "warning"}],
         }))
         .unwrap();
-        let group = ConsulServices::new(&ConsulDiscovery::default()).unwrap().group(&entry);
+        let group = ConsulDiscoverer::new(&ConsulDiscovery::default()).unwrap().target_group(&entry);
         assert_eq!(group.targets, ["10.0.0.1:80"]);
         for (name, value) in
             [("tags", ",x,y,"), ("health", "warning"), ("metadata_a_b", "c"), ("service", "web")]

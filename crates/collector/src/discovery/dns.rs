@@ -1,54 +1,54 @@
-//! Finds targets by names: addresses, and the records of services (SRV).
+//! DNS service discovery (`dns_sd_configs`) with A, AAAA and SRV records.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_push::{Service, services};
+use skald_push::{SrvRecord, lookup_srv};
 
-use super::Findings;
+use super::GroupSink;
 use crate::config::{DnsDiscovery, TargetGroup};
 use crate::relabel::TargetLabels;
 
-/// Asks for names from time to time.
-pub(super) struct DnsNames(pub(super) DnsDiscovery);
+/// Resolves the configured names periodically.
+pub(super) struct DnsDiscoverer(pub(super) DnsDiscovery);
 
-impl DnsNames {
-    /// Asks again and again until the future is dropped. If a name gets no answer, its last targets count.
-    pub(super) async fn run(self, findings: Findings) {
-        let mut known: Vec<Vec<Arc<TargetGroup>>> = vec![vec![]; self.0.names.len()];
+impl DnsDiscoverer {
+    /// Refreshes the targets until the future is dropped. A name that fails to resolve keeps its previous
+    /// targets.
+    pub(super) async fn run(self, sink: GroupSink) {
+        let mut groups_per_name: Vec<Vec<Arc<TargetGroup>>> = vec![vec![]; self.0.names.len()];
         loop {
-            for (name, groups) in self.0.names.iter().zip(&mut known) {
-                match self.find(name).await {
-                    Ok(found) => *groups = found,
-                    Err(error) => tracing::warn!(name, %error, "failed to find a name"),
+            for (name, groups) in self.0.names.iter().zip(&mut groups_per_name) {
+                match self.resolve(name).await {
+                    Ok(resolved) => *groups = resolved,
+                    Err(error) => tracing::warn!(name, %error, "failed to resolve DNS name"),
                 }
             }
-            findings.set(known.iter().flatten().cloned().collect());
+            sink.update(groups_per_name.iter().flatten().cloned().collect());
             tokio::time::sleep(self.0.refresh_interval.0.max(Duration::from_secs(1))).await;
         }
     }
 
-    async fn find(&self, name: &str) -> io::Result<Vec<Arc<TargetGroup>>> {
-        let group = |address: String, labels: TargetLabels| {
-            let mut labels = labels;
+    async fn resolve(&self, name: &str) -> io::Result<Vec<Arc<TargetGroup>>> {
+        let group = |address: String, mut labels: TargetLabels| {
             labels.insert("__meta_dns_name".into(), name.to_owned());
             Arc::new(TargetGroup { targets: vec![address], labels })
         };
         if self.0.kind == "SRV" {
-            let service = |service: Service| {
-                let host = service.host.trim_end_matches('.');
+            let srv_group = |record: SrvRecord| {
+                let host = record.host.trim_end_matches('.');
                 let labels = [
-                    ("__meta_dns_srv_record_target".to_owned(), service.host.clone()),
-                    ("__meta_dns_srv_record_port".to_owned(), service.port.to_string()),
+                    ("__meta_dns_srv_record_target".to_owned(), record.host.clone()),
+                    ("__meta_dns_srv_record_port".to_owned(), record.port.to_string()),
                 ];
-                group(super::address(host, service.port), labels.into())
+                group(super::join_host_port(host, record.port), labels.into())
             };
-            return Ok(services(name).await?.into_iter().map(service).collect());
+            return Ok(lookup_srv(name).await?.into_iter().map(srv_group).collect());
         }
-        let wants_v6 = self.0.kind == "AAAA";
+        let is_ipv6 = self.0.kind == "AAAA";
         let addresses = tokio::net::lookup_host((name, self.0.port)).await?;
-        let addresses = addresses.filter(|address| address.is_ipv6() == wants_v6);
+        let addresses = addresses.filter(|address| address.is_ipv6() == is_ipv6);
         Ok(addresses.map(|address| group(address.to_string(), TargetLabels::new())).collect())
     }
 }

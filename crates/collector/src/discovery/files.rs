@@ -1,4 +1,4 @@
-//! Finds targets in files that others write.
+//! File-based service discovery (`file_sd_configs`).
 
 use std::fs;
 use std::path::Path;
@@ -8,100 +8,104 @@ use std::time::Duration;
 use serde::Deserialize as _;
 use skald_runtime::blocking;
 
-use super::Findings;
+use super::GroupSink;
 use crate::config::{FileDiscovery, TargetGroup};
-use crate::files::{Folders, Pattern};
+use crate::files::{DirCache, GlobPattern};
 use crate::yaml::Node;
 
-/// Files with targets are looked at this often, or more often if the configuration says so.
-const FILES_LOOKED_AT: Duration = Duration::from_secs(2);
+/// Upper bound on `refresh_interval`: files are polled at least this often.
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The groups in the files of `file_sd_configs`.
-pub(super) struct FileGroups {
-    files: Vec<FileDiscovery>,
-    /// The last good groups of each file.
-    known: Vec<KnownFile>,
+/// Polls YAML or JSON files that contain target groups.
+pub(super) struct FileDiscoverer {
+    configs: Vec<FileDiscovery>,
+    /// The content and the last valid target groups of each file.
+    cache: Vec<CachedFile>,
 }
 
 #[derive(Clone, PartialEq)]
-struct KnownFile {
+struct CachedFile {
     name: String,
-    text: String,
+    content: String,
     groups: Vec<Arc<TargetGroup>>,
 }
 
-impl FileGroups {
-    pub(super) fn new(files: Vec<FileDiscovery>) -> Self {
-        Self { files, known: vec![] }
+impl FileDiscoverer {
+    pub(super) fn new(configs: Vec<FileDiscovery>) -> Self {
+        Self { configs, cache: vec![] }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.files.is_empty()
+        self.configs.is_empty()
     }
 
-    /// Looks at the files until the future is dropped.
-    pub(super) async fn run(mut self, findings: Findings) {
-        let intervals = self.files.iter().map(|files| files.refresh_interval.0);
-        let pause =
-            intervals.min().unwrap_or(FILES_LOOKED_AT).clamp(Duration::from_millis(100), FILES_LOOKED_AT);
+    /// Polls the files until the future is dropped.
+    pub(super) async fn run(mut self, sink: GroupSink) {
+        let intervals = self.configs.iter().map(|config| config.refresh_interval.0);
+        let interval = intervals
+            .min()
+            .unwrap_or(MAX_REFRESH_INTERVAL)
+            .clamp(Duration::from_millis(100), MAX_REFRESH_INTERVAL);
         loop {
-            let looked = blocking(move || {
-                let changed = self.look();
+            let refreshed = blocking(move || {
+                let changed = self.refresh();
                 (self, changed)
             });
-            let Ok((groups, changed)) = looked.await else { return };
-            self = groups;
+            let Ok((discoverer, changed)) = refreshed.await else { return };
+            self = discoverer;
             if changed {
-                findings.set(self.groups());
+                sink.update(self.groups());
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(interval).await;
         }
     }
 
     fn groups(&self) -> Vec<Arc<TargetGroup>> {
-        self.known.iter().flat_map(|file| file.groups.clone()).collect()
+        self.cache.iter().flat_map(|file| file.groups.clone()).collect()
     }
 
-    /// Reads the files. Returns true if something has changed.
-    fn look(&mut self) -> bool {
-        let mut seen = vec![];
-        for pattern in self.files.iter().flat_map(|files| &files.files) {
-            let Ok(files) = Pattern::new(pattern) else { continue };
-            let found = files.files(Path::new(pattern).is_absolute(), &mut Folders::default());
-            for file in found {
+    /// Rereads the files. Returns `true` if any file was added, changed or removed.
+    fn refresh(&mut self) -> bool {
+        let mut current = vec![];
+        for pattern in self.configs.iter().flat_map(|config| &config.files) {
+            let Ok(glob) = GlobPattern::new(pattern) else { continue };
+            let paths = glob.find_files(Path::new(pattern).is_absolute(), &mut DirCache::default());
+            for file in paths {
                 let name = file.to_string_lossy().into_owned();
-                let before = self.known.iter().find(|known| known.name == name);
-                let Ok(text) = fs::read_to_string(&file) else { continue };
-                if let Some(before) = before.filter(|known| known.text == text) {
-                    seen.push(before.clone());
+                let previous = self.cache.iter().find(|cached| cached.name == name);
+                let Ok(content) = fs::read_to_string(&file) else { continue };
+                if let Some(previous) = previous.filter(|cached| cached.content == content) {
+                    current.push(previous.clone());
                     continue;
                 }
-                let groups = match read(&text) {
-                    Ok(groups) => groups.into_iter().map(|group| Arc::new(with_file(group, &name))).collect(),
+                let groups = match parse_groups(&content) {
+                    Ok(groups) => {
+                        groups.into_iter().map(|group| Arc::new(with_filepath_label(group, &name))).collect()
+                    }
                     Err(error) => {
                         tracing::error!(
                             file = name,
                             error,
-                            "a file with targets is not valid, the last good one counts"
+                            "invalid target file, keeping its previous targets"
                         );
-                        before.map(|known| known.groups.clone()).unwrap_or_default()
+                        previous.map(|cached| cached.groups.clone()).unwrap_or_default()
                     }
                 };
-                seen.push(KnownFile { name, text, groups });
+                current.push(CachedFile { name, content, groups });
             }
         }
-        let changed = seen != self.known;
-        self.known = seen;
+        let changed = current != self.cache;
+        self.cache = current;
         changed
     }
 }
 
-fn read(text: &str) -> Result<Vec<TargetGroup>, String> {
-    let node = Node::parse(text).map_err(|e| e.to_string())?;
+fn parse_groups(content: &str) -> Result<Vec<TargetGroup>, String> {
+    let node = Node::parse(content).map_err(|e| e.to_string())?;
     Vec::deserialize(&node).map_err(|e| e.to_string())
 }
 
-fn with_file(mut group: TargetGroup, file: &str) -> TargetGroup {
+fn with_filepath_label(mut group: TargetGroup, file: &str) -> TargetGroup {
     group.labels.insert("__meta_filepath".into(), file.to_owned());
     group
 }
@@ -111,20 +115,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_come_change_and_vanish_with_their_files() {
+    fn tracks_file_changes_and_keeps_last_valid_groups() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a.json");
-        let mut groups = FileGroups::new(vec![FileDiscovery {
+        let mut discoverer = FileDiscoverer::new(vec![FileDiscovery {
             files: vec![format!("{}/*.json", dir.path().display())],
             ..FileDiscovery::default()
         }]);
-        let mut count = |text: &str| {
-            fs::write(&file, text).unwrap();
-            (groups.look(), groups.groups().len())
+        let mut write_and_refresh = |content: &str| {
+            fs::write(&file, content).unwrap();
+            (discoverer.refresh(), discoverer.groups().len())
         };
-        let one = r#"[{"targets": ["x"], "labels": {"__path__": "/a"}}]"#;
+        let one_group = r#"[{"targets": ["x"], "labels": {"__path__": "/a"}}]"#;
         assert_eq!(
-            [count(one), count(one), count("[{"), count("[]")],
+            [
+                write_and_refresh(one_group),
+                write_and_refresh(one_group),
+                write_and_refresh("[{"),
+                write_and_refresh("[]")
+            ],
             [(true, 1), (false, 1), (true, 1), (true, 0)]
         );
     }

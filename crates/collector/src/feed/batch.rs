@@ -1,4 +1,4 @@
-//! Gathers entries by stream, as they travel.
+//! Batching: groups entries by stream and encodes them in the wire format as they arrive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,116 +10,119 @@ use skald_push::{Compressor, EncodedEntries};
 
 use super::Push;
 use crate::metrics::ClientMetrics;
-use crate::pipeline::{Entry, Names, TENANT_LABEL};
+use crate::pipeline::{Entry, NameInterner, TENANT_LABEL};
 
-/// The labels of so many streams may always be kept from batch to batch; of more only if one in eight is used.
-const STREAMS_KEPT_MIN: usize = 1_000;
+/// The stream cache is cleared when a batch is sealed if it exceeds this size and less than an eighth of it
+/// was used.
+const MIN_CACHED_STREAMS: usize = 1_000;
 
-/// A stream keeps at most this many bytes of memory from batch to batch.
-const STREAM_KEPT_BYTES: usize = 64 << 10;
+/// Maximum buffer capacity that a stream retains between batches.
+const MAX_RETAINED_STREAM_BYTES: usize = 64 << 10;
 
 /// The labels and the tenant that a client adds to entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientLabels {
-    /// The client as metrics name it.
+    /// The client's `host` label in metrics.
     pub(crate) host: String,
     pub(crate) tenant: String,
-    /// Labels that entries get if they have none of that name.
+    /// External labels. An entry's own label of the same name takes precedence.
     pub(crate) external: BTreeMap<String, String>,
 }
 
-/// The bounds of batches, and the clients that they are made for.
+/// Batch limits, and the clients that batches are encoded for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BatchRules {
+pub(crate) struct BatchConfig {
     pub(crate) clients: Vec<ClientLabels>,
-    /// Bytes of lines and metadata after which a batch ends.
-    pub(crate) bytes_max: u64,
-    /// Nanoseconds after which a batch ends.
-    pub(crate) wait_max: i64,
-    /// Most streams; 0 is no limit.
-    pub(crate) streams_max: usize,
-    /// The longest line in bytes; 0 is no limit.
-    pub(crate) line_bytes_max: usize,
-    pub(crate) truncates_lines: bool,
-    /// Labels that begin with `__` are sent, too.
-    pub(crate) keeps_internal_labels: bool,
+    /// Size of lines and metadata at which a batch is sealed.
+    pub(crate) max_bytes: u64,
+    /// Age in nanoseconds at which a batch is sealed.
+    pub(crate) max_wait: i64,
+    /// Maximum number of streams; 0 means unlimited.
+    pub(crate) max_streams: usize,
+    /// Maximum line length; 0 means unlimited.
+    pub(crate) max_line_bytes: usize,
+    pub(crate) truncate_lines: bool,
+    /// Whether labels that start with `__` are sent.
+    pub(crate) keep_internal_labels: bool,
 }
 
-/// The entries of a job that wait to be sent.
+/// The open batch of a job.
 pub(super) struct Batch {
-    rules: Arc<BatchRules>,
-    names: Names,
+    config: Arc<BatchConfig>,
+    names: NameInterner,
     metrics: ClientMetrics,
     streams: Vec<Stream>,
-    /// The numbers of streams by what [`Entry::write_label_key`] writes. Several keys may mean the same labels.
+    /// Stream indexes by the key from [`Entry::write_label_key`]; `None` if the stream limit rejected the
+    /// stream. Several keys may map to the same labels.
     by_key: FxHashMap<Box<[u8]>, Option<usize>>,
     by_labels: HashMap<Vec<(String, String)>, usize>,
-    /// The stream of the last entry: the next one is mostly of the same.
-    last: Option<usize>,
+    /// Fast path: the stream of the previous entry, which the next entry usually shares.
+    last_stream: Option<usize>,
     last_key: Vec<u8>,
     key: Vec<u8>,
-    /// The streams that have entries.
-    used: Vec<usize>,
+    /// Indexes of the streams that have entries in this batch.
+    active_streams: Vec<usize>,
     bytes: u64,
     label_bytes: u64,
-    opened: Option<Timestamp>,
-    has_made_up_times: bool,
+    opened_at: Option<Timestamp>,
+    has_generated_timestamps: bool,
     compressor: Compressor,
 }
 
 struct Stream {
-    /// For each client, the tenant and the labels as text.
-    forms: Vec<(Arc<str>, String)>,
+    /// The tenant and the formatted labels for each client.
+    client_labels: Vec<(Arc<str>, String)>,
     entries: EncodedEntries,
-    count: u64,
+    entry_count: u64,
     bytes: u64,
 }
 
 impl Batch {
-    pub(super) fn new(rules: Arc<BatchRules>, names: Names, metrics: ClientMetrics) -> Self {
+    pub(super) fn new(config: Arc<BatchConfig>, names: NameInterner, metrics: ClientMetrics) -> Self {
         Self {
-            rules,
+            config,
             names,
             metrics,
             streams: vec![],
             by_key: FxHashMap::default(),
             by_labels: HashMap::new(),
-            last: None,
+            last_stream: None,
             last_key: vec![],
             key: vec![],
-            used: vec![],
+            active_streams: vec![],
             bytes: 0,
             label_bytes: 0,
-            opened: None,
-            has_made_up_times: false,
+            opened_at: None,
+            has_generated_timestamps: false,
             compressor: Compressor::default(),
         }
     }
 
-    /// Notes that there is something to acknowledge, be it a line that was dropped.
-    pub(super) fn touch(&mut self, now: Timestamp) {
-        self.opened.get_or_insert(now);
+    /// Starts the `max_wait` timer unless it is running. Dropped lines start it too, because they must be
+    /// acknowledged.
+    pub(super) fn start_timer(&mut self, now: Timestamp) {
+        self.opened_at.get_or_insert(now);
     }
 
-    /// Returns the time at which the batch ends.
+    /// Returns the time at which the batch must be sealed.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.opened.map(|opened| opened.saturating_add(self.rules.wait_max))
+        self.opened_at.map(|opened_at| opened_at.saturating_add(self.config.max_wait))
     }
 
-    /// Returns true if the batch should end.
+    /// Returns `true` if the batch has reached its size limit.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= self.rules.bytes_max
-            || self.label_bytes >= self.rules.bytes_max.saturating_mul(4).max(1 << 20)
+        self.bytes >= self.config.max_bytes
+            || self.label_bytes >= self.config.max_bytes.saturating_mul(4).max(1 << 20)
     }
 
-    /// Adds an entry.
+    /// Adds an entry, enforcing the line length and stream limits.
     pub(super) fn add(&mut self, entry: &Entry<'_>, now: Timestamp) {
-        self.touch(now);
+        self.start_timer(now);
         let mut line = entry.line();
-        let line_max = self.rules.line_bytes_max;
-        if line_max > 0 && line.len() > line_max {
-            if !self.rules.truncates_lines {
-                self.count(
+        let max_line = self.config.max_line_bytes;
+        if max_line > 0 && line.len() > max_line {
+            if !self.config.truncate_lines {
+                self.increment_counters(
                     &self.metrics.dropped_entries,
                     &self.metrics.dropped_bytes,
                     "line_too_long",
@@ -127,16 +130,16 @@ impl Batch {
                 );
                 return;
             }
-            self.count(
+            self.increment_counters(
                 &self.metrics.mutated_entries,
                 &self.metrics.mutated_bytes,
                 "line_too_long",
-                line.len() - line_max,
+                line.len() - max_line,
             );
-            line = &line[..line_max];
+            line = &line[..max_line];
         }
-        let Some(number) = self.stream(entry) else {
-            self.count(
+        let Some(index) = self.stream_index(entry) else {
+            self.increment_counters(
                 &self.metrics.dropped_entries,
                 &self.metrics.dropped_bytes,
                 "stream_limited",
@@ -144,19 +147,20 @@ impl Batch {
             );
             return;
         };
-        let stream = &mut self.streams[number];
-        if stream.count == 0 {
-            self.used.push(number);
-            self.label_bytes += stream.forms.iter().map(|(_, text)| text.len() as u64).sum::<u64>();
+        let stream = &mut self.streams[index];
+        if stream.entry_count == 0 {
+            self.active_streams.push(index);
+            self.label_bytes +=
+                stream.client_labels.iter().map(|(_, formatted)| formatted.len() as u64).sum::<u64>();
         }
         let mut bytes = line.len();
         if entry.metadata().len() == 0 {
             stream.entries.add::<&[u8]>(entry.timestamp, line, &[]);
         } else {
-            let texts: Vec<_> =
-                entry.metadata().map(|(name, value)| (self.names.text(name), value)).collect();
+            let metadata: Vec<_> =
+                entry.metadata().map(|(name, value)| (self.names.resolve(name), value)).collect();
             let mut pairs: Vec<(&[u8], &[u8])> = vec![];
-            for (name, value) in &texts {
+            for (name, value) in &metadata {
                 if !pairs.iter().any(|(other, _)| *other == name.as_bytes()) {
                     pairs.push((name.as_bytes(), value));
                 }
@@ -164,111 +168,116 @@ impl Batch {
             bytes += pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
             stream.entries.add(entry.timestamp, line, &pairs);
         }
-        stream.count += 1;
+        stream.entry_count += 1;
         stream.bytes += bytes as u64;
         self.bytes += bytes as u64;
-        self.has_made_up_times |= entry.time_is_made_up;
+        self.has_generated_timestamps |= entry.has_generated_timestamp;
     }
 
-    fn count(
+    fn increment_counters(
         &self,
         entries: &prometheus::IntCounterVec,
         bytes: &prometheus::IntCounterVec,
         reason: &str,
         size: usize,
     ) {
-        for client in &self.rules.clients {
+        for client in &self.config.clients {
             let labels = [client.host.as_str(), reason, client.tenant.as_str()];
             entries.with_label_values(&labels).inc();
             bytes.with_label_values(&labels).inc_by(size as u64);
         }
     }
 
-    /// Returns the number of the stream of an entry; `None` if there would be too many.
-    fn stream(&mut self, entry: &Entry<'_>) -> Option<usize> {
+    /// Returns the index of the entry's stream, or `None` if a new stream would exceed `max_streams`.
+    fn stream_index(&mut self, entry: &Entry<'_>) -> Option<usize> {
         entry.write_label_key(&mut self.key);
-        if self.last.is_some() && self.key == self.last_key {
-            return self.last;
+        if self.last_stream.is_some() && self.key == self.last_key {
+            return self.last_stream;
         }
-        let number = match self.by_key.get(self.key.as_slice()) {
-            Some(number) => *number,
+        let index = match self.by_key.get(self.key.as_slice()) {
+            Some(index) => *index,
             None => {
-                let number = self.new_stream(entry);
-                self.by_key.insert(self.key.as_slice().into(), number);
-                number
+                let index = self.find_or_create_stream(entry);
+                self.by_key.insert(self.key.as_slice().into(), index);
+                index
             }
         };
         std::mem::swap(&mut self.key, &mut self.last_key);
-        self.last = number;
-        number
+        self.last_stream = index;
+        index
     }
 
-    fn new_stream(&mut self, entry: &Entry<'_>) -> Option<usize> {
+    fn find_or_create_stream(&mut self, entry: &Entry<'_>) -> Option<usize> {
         let mut labels: Vec<(String, String)> = entry
             .labels()
             .map(|(name, value)| {
-                (self.names.text(name).to_string(), String::from_utf8_lossy(value).into_owned())
+                (self.names.resolve(name).to_string(), String::from_utf8_lossy(value).into_owned())
             })
             .collect();
         labels.sort();
-        if let Some(number) = self.by_labels.get(&labels) {
-            return Some(*number);
+        if let Some(index) = self.by_labels.get(&labels) {
+            return Some(*index);
         }
-        if self.rules.streams_max > 0 && self.by_labels.len() >= self.rules.streams_max {
+        if self.config.max_streams > 0 && self.by_labels.len() >= self.config.max_streams {
             return None;
         }
-        let forms =
-            self.rules.clients.iter().map(|client| form(client, &labels, self.rules.keeps_internal_labels));
+        let client_labels = self
+            .config
+            .clients
+            .iter()
+            .map(|client| format_for_client(client, &labels, self.config.keep_internal_labels));
         self.streams.push(Stream {
-            forms: forms.collect(),
+            client_labels: client_labels.collect(),
             entries: EncodedEntries::default(),
-            count: 0,
+            entry_count: 0,
             bytes: 0,
         });
         self.by_labels.insert(labels, self.streams.len() - 1);
         Some(self.streams.len() - 1)
     }
 
-    /// Ends the batch. Returns the pushes for each client, and whether an entry has a time that was made up.
-    pub(super) fn end(&mut self) -> (Vec<Vec<Push>>, bool) {
-        let clients = 0..self.rules.clients.len();
-        let pushes = clients.map(|client| self.pushes(client)).collect();
-        let kept_max = STREAMS_KEPT_MIN.max(8 * self.used.len());
-        for number in self.used.drain(..) {
-            let stream = &mut self.streams[number];
-            stream.entries.clear(STREAM_KEPT_BYTES);
-            (stream.count, stream.bytes) = (0, 0);
+    /// Seals and resets the batch. Returns the pushes of each client, and whether any entry has a generated
+    /// timestamp.
+    pub(super) fn seal(&mut self) -> (Vec<Vec<Push>>, bool) {
+        let clients = 0..self.config.clients.len();
+        let pushes = clients.map(|client| self.encode_pushes(client)).collect();
+        let max_cached = MIN_CACHED_STREAMS.max(8 * self.active_streams.len());
+        for index in self.active_streams.drain(..) {
+            let stream = &mut self.streams[index];
+            stream.entries.clear(MAX_RETAINED_STREAM_BYTES);
+            (stream.entry_count, stream.bytes) = (0, 0);
         }
-        // A limit on streams counts all that there ever were.
-        if self.by_key.len() > kept_max {
-            // A large map with few streams would be slow.
-            (self.by_key, self.last) = (FxHashMap::default(), None);
-            if self.rules.streams_max == 0 {
+        if self.by_key.len() > max_cached {
+            // A large map with few active streams would be slow.
+            (self.by_key, self.last_stream) = (FxHashMap::default(), None);
+            // `max_streams` counts every stream ever seen, so streams can be evicted only if it is disabled.
+            if self.config.max_streams == 0 {
                 (self.by_labels, self.streams) = (HashMap::new(), vec![]);
             }
         }
-        (self.bytes, self.label_bytes, self.opened) = (0, 0, None);
-        (pushes, std::mem::take(&mut self.has_made_up_times))
+        (self.bytes, self.label_bytes, self.opened_at) = (0, 0, None);
+        (pushes, std::mem::take(&mut self.has_generated_timestamps))
     }
 
-    /// Returns the pushes for a client, one for each tenant.
-    fn pushes(&mut self, client: usize) -> Vec<Push> {
-        let Self { streams, used, compressor, .. } = self;
+    /// Encodes one push per tenant for a client.
+    fn encode_pushes(&mut self, client: usize) -> Vec<Push> {
+        let Self { streams, active_streams, compressor, .. } = self;
         let mut tenants: BTreeMap<&str, Vec<&Stream>> = BTreeMap::new();
-        for number in used.iter() {
-            let stream = &streams[*number];
-            tenants.entry(&stream.forms[client].0).or_default().push(stream);
+        for index in active_streams.iter() {
+            let stream = &streams[*index];
+            tenants.entry(&stream.client_labels[client].0).or_default().push(stream);
         }
         let push = |(tenant, streams): (&str, Vec<&Stream>)| {
-            let texts: Vec<_> = streams.iter().map(|s| (s.forms[client].1.as_str(), &s.entries)).collect();
-            let entries = streams.iter().map(|stream| stream.count).sum();
-            match compressor.encode(entries, &texts) {
+            let encoded_streams: Vec<_> =
+                streams.iter().map(|s| (s.client_labels[client].1.as_str(), &s.entries)).collect();
+            let entries = streams.iter().map(|stream| stream.entry_count).sum();
+            match compressor.encode(entries, &encoded_streams) {
                 Ok(batch) => {
                     let bytes = streams.iter().map(|stream| stream.bytes).sum();
                     Some(Push { tenant: tenant.to_owned(), batch, bytes })
                 }
                 Err(error) => {
-                    tracing::error!(%error, entries, "entries are dropped");
+                    tracing::error!(%error, entries, "failed to encode batch, dropping its entries");
                     None
                 }
             }
@@ -277,22 +286,26 @@ impl Batch {
     }
 }
 
-/// Returns the tenant and the labels that a client sends for a stream.
-fn form(client: &ClientLabels, labels: &[(String, String)], keeps_internal: bool) -> (Arc<str>, String) {
-    let mut all: BTreeMap<&str, &str> =
+/// Returns the tenant and the formatted labels that `client` sends for a stream.
+fn format_for_client(
+    client: &ClientLabels,
+    labels: &[(String, String)],
+    keep_internal: bool,
+) -> (Arc<str>, String) {
+    let mut merged: BTreeMap<&str, &str> =
         client.external.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-    all.extend(labels.iter().map(|(n, v)| (n.as_str(), v.as_str())));
-    let tenant = all.remove(TENANT_LABEL).unwrap_or(&client.tenant).into();
-    let mut text = "{".to_owned();
-    for (name, value) in all.iter().filter(|(name, _)| keeps_internal || !name.starts_with("__")) {
-        if text.len() > 1 {
-            text.push_str(", ");
+    merged.extend(labels.iter().map(|(n, v)| (n.as_str(), v.as_str())));
+    let tenant = merged.remove(TENANT_LABEL).unwrap_or(&client.tenant).into();
+    let mut formatted = "{".to_owned();
+    for (name, value) in merged.iter().filter(|(name, _)| keep_internal || !name.starts_with("__")) {
+        if formatted.len() > 1 {
+            formatted.push_str(", ");
         }
-        text.push_str(name);
-        text.push('=');
-        // Writing to memory does not fail.
-        let _ = write_go_quoted(&mut text, value);
+        formatted.push_str(name);
+        formatted.push('=');
+        // Writing to a `String` cannot fail.
+        let _ = write_go_quoted(&mut formatted, value);
     }
-    text.push('}');
-    (tenant, text)
+    formatted.push('}');
+    (tenant, formatted)
 }

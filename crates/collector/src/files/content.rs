@@ -1,11 +1,11 @@
-//! The bytes of a file, plain or compressed.
+//! Positioned reads from plain and compressed files.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// A way to compress files.
+/// A supported compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
     Gzip,
@@ -15,8 +15,8 @@ pub(crate) enum Compression {
 }
 
 impl Compression {
-    /// Returns the compression that a configuration names.
-    pub(crate) fn named(name: &str) -> Result<Self, String> {
+    /// Parses the `decompression.format` setting.
+    pub(crate) fn from_name(name: &str) -> Result<Self, String> {
         match name {
             "gz" => Ok(Self::Gzip),
             "z" => Ok(Self::Zlib),
@@ -26,8 +26,8 @@ impl Compression {
         }
     }
 
-    /// Returns the compression that the end of a file's name tells.
-    pub(crate) fn of_path(path: &Path) -> Option<Self> {
+    /// Detects the format from the extension of `path`.
+    pub(crate) fn from_extension(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()? {
             "gz" => Some(Self::Gzip),
             "bz2" => Some(Self::Bzip2),
@@ -36,7 +36,7 @@ impl Compression {
         }
     }
 
-    fn reader(self, file: File) -> io::Result<Box<dyn Read + Send>> {
+    fn decoder(self, file: File) -> io::Result<Box<dyn Read + Send>> {
         let file = BufReader::with_capacity(64 << 10, file);
         Ok(match self {
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
@@ -47,14 +47,14 @@ impl Compression {
     }
 }
 
-/// Opens a file to follow it. Where that is allowed, the system does not note when it was read, which costs as much as reading
-/// a line.
-pub(crate) fn open_quietly(path: &Path) -> io::Result<File> {
+/// Opens a file with `O_NOATIME` where permitted, because updating the access time costs as much as reading a
+/// line.
+pub(crate) fn open_noatime(path: &Path) -> io::Result<File> {
     #[cfg(target_os = "linux")]
     {
         let flags = rustix::fs::OFlags::NOATIME.bits().cast_signed();
         let opened = fs::OpenOptions::new().read(true).custom_flags(flags).open(path);
-        // Only the owner of the file and root may do this.
+        // `O_NOATIME` is restricted to the file's owner and root.
         if !opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
             return opened;
         }
@@ -62,49 +62,50 @@ pub(crate) fn open_quietly(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// The content of a file from some position on.
+/// A handle for reading a file's uncompressed content.
 pub(crate) enum Content {
-    /// It can be read anywhere.
+    /// Supports random access.
     Plain(File),
-    /// It can be read forwards only.
-    Packed(Packed),
-    /// It is not open for now, since it is quiet and there are many others.
+    /// Supports only forward reads.
+    Compressed(DecompressingReader),
+    /// An idle file that was closed temporarily to save file descriptors.
     Closed,
 }
 
-/// A compressed file that is read forwards. It keeps what was read and not taken.
-pub(crate) struct Packed {
-    reader: Box<dyn Read + Send>,
-    /// The position of the first byte that is kept.
+/// A buffered, forward-only reader of a compressed file.
+pub(crate) struct DecompressingReader {
+    decoder: Box<dyn Read + Send>,
+    /// Offset of the start of `buffer` in the decompressed content.
     position: u64,
-    kept: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Packed {
+impl DecompressingReader {
     pub(crate) fn open(file: File, compression: Compression) -> io::Result<Self> {
-        Ok(Self { reader: compression.reader(file)?, position: 0, kept: vec![] })
+        Ok(Self { decoder: compression.decoder(file)?, position: 0, buffer: vec![] })
     }
 
-    /// Returns the bytes from `position` on, and reads more until there are so many, or the file ends.
-    pub(crate) fn fill(&mut self, position: u64, bytes: usize) -> io::Result<&[u8]> {
-        while self.position + (self.kept.len() as u64) < position {
-            self.position += self.kept.len() as u64;
-            self.kept.clear();
+    /// Returns at least `min_len` bytes from `position`, or fewer at EOF. `position` must not decrease
+    /// between calls.
+    pub(crate) fn fill(&mut self, position: u64, min_len: usize) -> io::Result<&[u8]> {
+        while self.position + (self.buffer.len() as u64) < position {
+            self.position += self.buffer.len() as u64;
+            self.buffer.clear();
             let skip = (position - self.position).min(64 << 10);
-            if (&mut self.reader).take(skip).read_to_end(&mut self.kept)? == 0 {
+            if (&mut self.decoder).take(skip).read_to_end(&mut self.buffer)? == 0 {
                 return Ok(&[]);
             }
         }
-        self.kept.drain(..(position - self.position) as usize);
+        self.buffer.drain(..(position - self.position) as usize);
         self.position = position;
-        let missing = bytes.saturating_sub(self.kept.len());
-        (&mut self.reader).take(missing as u64).read_to_end(&mut self.kept)?;
-        Ok(&self.kept)
+        let missing = min_len.saturating_sub(self.buffer.len());
+        (&mut self.decoder).take(missing as u64).read_to_end(&mut self.buffer)?;
+        Ok(&self.buffer)
     }
 }
 
 impl Content {
-    /// Reads from `position` on until the buffer is full or the file ends. Returns the number of bytes.
+    /// Reads from `position` until `buffer` is full or the file ends. Returns the number of bytes read.
     pub(crate) fn read(&mut self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(file) => loop {
@@ -113,8 +114,8 @@ impl Content {
                     result => return result,
                 }
             },
-            Self::Packed(packed) => {
-                let bytes = packed.fill(position, buffer.len())?;
+            Self::Compressed(reader) => {
+                let bytes = reader.fill(position, buffer.len())?;
                 buffer[..bytes.len()].copy_from_slice(bytes);
                 Ok(bytes.len())
             }
@@ -130,22 +131,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compressed_file_is_read_from_any_later_position() {
+    fn seeks_forward_in_compressed_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.gz");
-        let text: Vec<u8> = (0..200_000u32).flat_map(|i| format!("{i}\n").into_bytes()).collect();
-        let mut zip =
+        let data: Vec<u8> = (0..200_000u32).flat_map(|i| format!("{i}\n").into_bytes()).collect();
+        let mut encoder =
             flate2::write::GzEncoder::new(File::create(&path).unwrap(), flate2::Compression::fast());
-        zip.write_all(&text).unwrap();
-        zip.finish().unwrap();
-        let mut content = Content::Packed(
-            Packed::open(File::open(&path).unwrap(), Compression::of_path(&path).unwrap()).unwrap(),
+        encoder.write_all(&data).unwrap();
+        encoder.finish().unwrap();
+        let mut content = Content::Compressed(
+            DecompressingReader::open(
+                File::open(&path).unwrap(),
+                Compression::from_extension(&path).unwrap(),
+            )
+            .unwrap(),
         );
         let mut buffer = [0; 1000];
         for position in [0, 10, 900, 500_000, 500_500] {
             assert_eq!(content.read(position as u64, &mut buffer).unwrap(), 1000);
-            assert!(buffer[..] == text[position..position + 1000], "{position}");
+            assert!(buffer[..] == data[position..position + 1000], "{position}");
         }
-        assert_eq!(content.read(text.len() as u64 - 3, &mut buffer).unwrap(), 3);
+        assert_eq!(content.read(data.len() as u64 - 3, &mut buffer).unwrap(), 3);
     }
 }

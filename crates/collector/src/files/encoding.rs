@@ -1,22 +1,22 @@
-//! Files that are not in UTF-8.
+//! Line splitting and decoding for files in encodings other than UTF-8.
 
 use std::borrow::Cow;
 
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
-/// The encoding of the lines of a file.
+/// The character encoding of a tailed file.
 #[derive(Clone, Debug)]
 pub(crate) struct LineEncoding {
     encoding: &'static Encoding,
-    /// A newline as it is encoded.
+    /// The encoded form of `\n`.
     newline: &'static [u8],
 }
 
 impl LineEncoding {
-    /// Returns the encoding of that name. UTF-8 needs no decoding.
-    pub(crate) fn named(name: &str) -> Result<Option<Self>, String> {
-        let known = Encoding::for_label(name.to_lowercase().as_bytes());
-        let encoding = known.ok_or_else(|| format!("failed to get encoding {name:?}: unknown encoding"))?;
+    /// Looks up an encoding by its WHATWG label. Returns `None` for UTF-8, which needs no decoding.
+    pub(crate) fn from_name(name: &str) -> Result<Option<Self>, String> {
+        let found = Encoding::for_label(name.to_lowercase().as_bytes());
+        let encoding = found.ok_or_else(|| format!("failed to get encoding {name:?}: unknown encoding"))?;
         let newline: &[u8] = match encoding {
             e if e == UTF_16BE => b"\0\n",
             e if e == UTF_16LE => b"\n\0",
@@ -25,23 +25,23 @@ impl LineEncoding {
         Ok((encoding != encoding_rs::UTF_8).then_some(Self { encoding, newline }))
     }
 
-    /// Returns the place behind the last newline.
+    /// Returns the offset just past the last newline.
     pub(super) fn last_line_end(&self, bytes: &[u8]) -> Option<usize> {
-        self.ends(bytes).last().copied()
+        self.line_ends(bytes).last().copied()
     }
 
-    /// Returns the places behind the newlines. A newline begins where a character can.
-    fn ends(&self, bytes: &[u8]) -> Vec<usize> {
+    /// Returns the offset just past each newline. Ignores matches that are not aligned to a code unit.
+    fn line_ends(&self, bytes: &[u8]) -> Vec<usize> {
         let width = self.newline.len();
-        let places = memchr::memmem::find_iter(bytes, self.newline);
-        places.filter(|at| at % width == 0).map(|at| at + width).collect()
+        let offsets = memchr::memmem::find_iter(bytes, self.newline);
+        offsets.filter(|offset| offset % width == 0).map(|offset| offset + width).collect()
     }
 
-    /// Returns the start and end of each line, and the start of the next one.
-    pub(super) fn lines(&self, bytes: &[u8]) -> Vec<(usize, usize, usize)> {
+    /// Returns the start offset, the end offset and the next line's start offset for each line.
+    pub(super) fn split_lines(&self, bytes: &[u8]) -> Vec<(usize, usize, usize)> {
         let mut from = 0;
         let mut lines: Vec<_> = self
-            .ends(bytes)
+            .line_ends(bytes)
             .into_iter()
             .map(|next| {
                 let line = (from, next - self.newline.len(), next);
@@ -65,14 +65,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_two_byte_encodings_are_split_at_whole_characters() {
-        let encoding = LineEncoding::named("utf-16be").unwrap().unwrap();
-        // The first character is U+0A00, which has the byte of a newline in it.
-        let text: Vec<u8> = "\u{a00}a\nü\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let lines: Vec<_> =
-            encoding.lines(&text).iter().map(|(from, to, _)| encoding.decode(&text[*from..*to])).collect();
+    fn splits_utf16_at_code_unit_boundaries() {
+        let encoding = LineEncoding::from_name("utf-16be").unwrap().unwrap();
+        // The encoding of the first character, U+0A00, contains the byte 0x0A (`\n`).
+        let bytes: Vec<u8> = "\u{a00}a\nü\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let lines: Vec<_> = encoding
+            .split_lines(&bytes)
+            .iter()
+            .map(|(from, to, _)| encoding.decode(&bytes[*from..*to]))
+            .collect();
         assert_eq!(lines, ["\u{a00}a", "ü"]);
-        assert!(LineEncoding::named("utf-8").unwrap().is_none());
-        assert!(LineEncoding::named("klingon").is_err());
+        assert!(LineEncoding::from_name("utf-8").unwrap().is_none());
+        assert!(LineEncoding::from_name("klingon").is_err());
     }
 }

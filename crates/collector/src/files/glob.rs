@@ -1,4 +1,4 @@
-//! Finds files by patterns: `*`, `?`, `[a-c]`, `{a,b}`, and `**` for any depth, none included.
+//! Glob matching for file paths: `*`, `?`, `[a-c]`, `{a,b}`, and `**` for zero or more directories.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,45 +8,61 @@ use std::sync::Arc;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-use super::folders::Folders;
+use super::dir_cache::DirCache;
 
-/// The deepest folder that `**` looks into.
-const DEPTH_MAX: usize = 100;
+/// Maximum directory depth that `**` descends to.
+const MAX_DEPTH: usize = 100;
 
-/// A pattern for paths.
+/// A compiled glob pattern: one list of path segments per brace alternative.
 #[derive(Clone, Debug)]
-pub(crate) struct Pattern(Vec<Vec<Part>>);
+pub(crate) struct GlobPattern(Vec<Vec<Segment>>);
 
 #[derive(Clone, Debug)]
-enum Part {
+enum Segment {
     Literal(String),
-    Any(GlobMatcher),
-    AnyDepth,
+    Wildcard(GlobMatcher),
+    Recursive,
 }
 
-impl Pattern {
-    /// Reads a pattern.
-    pub(crate) fn new(text: &str) -> Result<Self, String> {
-        let parts = |text: &String| text.split('/').filter(|part| !part.is_empty()).map(part).collect();
-        alternatives(text).iter().map(parts).collect::<Result<_, _>>().map(Self)
+impl GlobPattern {
+    /// Parses a pattern.
+    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+        let parse = |alternative: &String| {
+            alternative.split('/').filter(|segment| !segment.is_empty()).map(parse_segment).collect()
+        };
+        expand_braces(pattern).iter().map(parse).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Returns the files that match, sorted. Folders do not count.
-    pub(crate) fn files(&self, is_absolute: bool, folders: &mut Folders) -> Vec<PathBuf> {
-        self.files_from(is_absolute, &[], folders)
+    /// Returns the matching files, sorted. Directories never match.
+    pub(crate) fn find_files(&self, is_absolute: bool, dir_cache: &mut DirCache) -> Vec<PathBuf> {
+        self.find_along(is_absolute, &[], dir_cache)
     }
 
-    /// Returns those of the files that lie at a place or below it. No folder above the place is looked into.
-    pub(crate) fn files_at(&self, place: &Path, folders: &mut Folders) -> Vec<PathBuf> {
-        let is_name = |part: &Component<'_>| !matches!(part, Component::RootDir | Component::CurDir);
-        let names: Vec<&OsStr> = place.components().filter(is_name).map(Component::as_os_str).collect();
-        self.files_from(place.is_absolute(), &names, folders)
+    /// Returns the matching files at or below `prefix`, without listing its ancestors.
+    pub(crate) fn find_files_under(&self, prefix: &Path, dir_cache: &mut DirCache) -> Vec<PathBuf> {
+        let is_name =
+            |component: &Component<'_>| !matches!(component, Component::RootDir | Component::CurDir);
+        let prefix_names: Vec<&OsStr> =
+            prefix.components().filter(is_name).map(Component::as_os_str).collect();
+        self.find_along(prefix.is_absolute(), &prefix_names, dir_cache)
     }
 
-    fn files_from(&self, is_absolute: bool, names: &[&OsStr], folders: &mut Folders) -> Vec<PathBuf> {
+    fn find_along(
+        &self,
+        is_absolute: bool,
+        prefix_names: &[&OsStr],
+        dir_cache: &mut DirCache,
+    ) -> Vec<PathBuf> {
         let mut found = vec![];
-        for parts in &self.0 {
-            find(Path::new(if is_absolute { "/" } else { "" }), parts, 0, names, folders, &mut found);
+        for segments in &self.0 {
+            walk(
+                Path::new(if is_absolute { "/" } else { "" }),
+                segments,
+                0,
+                prefix_names,
+                dir_cache,
+                &mut found,
+            );
         }
         found.sort();
         found.dedup();
@@ -54,115 +70,122 @@ impl Pattern {
     }
 }
 
-fn part(text: &str) -> Result<Part, String> {
-    if text == "**" {
-        return Ok(Part::AnyDepth);
+fn parse_segment(pattern: &str) -> Result<Segment, String> {
+    if pattern == "**" {
+        return Ok(Segment::Recursive);
     }
-    if !text.contains(['*', '?', '[', '\\']) {
-        return Ok(Part::Literal(text.into()));
+    if !pattern.contains(['*', '?', '[', '\\']) {
+        return Ok(Segment::Literal(pattern.into()));
     }
-    let glob = GlobBuilder::new(text).literal_separator(true).build().map_err(|e| e.to_string())?;
-    Ok(Part::Any(glob.compile_matcher()))
+    let glob = GlobBuilder::new(pattern).literal_separator(true).build().map_err(|e| e.to_string())?;
+    Ok(Segment::Wildcard(glob.compile_matcher()))
 }
 
-/// Writes the alternatives in braces out.
-fn alternatives(text: &str) -> Vec<String> {
-    let Some(open) = text.find('{') else { return vec![text.into()] };
-    let (mut depth, mut ends) = (0, vec![open]);
-    for (at, byte) in text.bytes().enumerate().skip(open) {
+/// Expands braces, including nested ones: `a{b,c}` becomes `ab` and `ac`.
+fn expand_braces(pattern: &str) -> Vec<String> {
+    let Some(open) = pattern.find('{') else { return vec![pattern.into()] };
+    let (mut depth, mut delimiters) = (0, vec![open]);
+    for (index, byte) in pattern.bytes().enumerate().skip(open) {
         match byte {
             b'{' => depth += 1,
-            b',' if depth == 1 => ends.push(at),
+            b',' if depth == 1 => delimiters.push(index),
             b'}' if depth == 1 => {
-                ends.push(at);
-                let choices = ends.windows(2).map(|pair| &text[pair[0] + 1..pair[1]]);
-                let whole = choices.map(|choice| format!("{}{choice}{}", &text[..open], &text[at + 1..]));
-                return whole.flat_map(|text| alternatives(&text)).collect();
+                delimiters.push(index);
+                let choices = delimiters.windows(2).map(|pair| &pattern[pair[0] + 1..pair[1]]);
+                let expanded =
+                    choices.map(|choice| format!("{}{choice}{}", &pattern[..open], &pattern[index + 1..]));
+                return expanded.flat_map(|pattern| expand_braces(&pattern)).collect();
             }
             b'}' => depth -= 1,
             _ => {}
         }
     }
-    vec![text.into()]
+    vec![pattern.into()]
 }
 
-/// Finds files in a folder. If there are `names`, it only goes that way, down to the last of them.
-fn find(
-    folder: &Path,
-    parts: &[Part],
+/// Collects the files below `dir` that match `segments`. Follows only the path `prefix_names` until that is
+/// exhausted.
+fn walk(
+    dir: &Path,
+    segments: &[Segment],
     depth: usize,
-    names: &[&OsStr],
-    folders: &mut Folders,
+    prefix_names: &[&OsStr],
+    dir_cache: &mut DirCache,
     found: &mut Vec<PathBuf>,
 ) {
-    let Some((part, rest)) = parts.split_first() else { return };
-    let (next, names_below) = names.split_first().map_or((None, names), |(next, below)| (Some(*next), below));
-    if let (Part::Literal(name), false) = (part, rest.is_empty()) {
-        // The names do not tell that this is the same folder.
-        let names_below = if name == "." { names } else { names_below };
-        let path = folder.join(name);
+    let Some((segment, rest)) = segments.split_first() else { return };
+    let (next, remaining_names) =
+        prefix_names.split_first().map_or((None, prefix_names), |(next, below)| (Some(*next), below));
+    if let Segment::Literal(name) = segment
+        && !rest.is_empty()
+    {
+        // `prefix_names` contains no `.` components, so `.` consumes none of them.
+        let remaining_names = if name == "." { prefix_names } else { remaining_names };
+        let path = dir.join(name);
         if name != "." && next.is_some_and(|next| next != name.as_str()) {
             return;
         }
         if fs::symlink_metadata(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-            // Somebody has to notice when it is made.
-            folders.entries(listed(folder));
+            // List the parent so that it gets watched and the creation of `path` is detected.
+            dir_cache.list(or_current_dir(dir));
             return;
         }
-        return find(&path, rest, depth, names_below, folders, found);
+        return walk(&path, rest, depth, remaining_names, dir_cache, found);
     }
     let entries = match next {
         Some(name) => {
-            let metadata = fs::symlink_metadata(folder.join(name));
+            let metadata = fs::symlink_metadata(dir.join(name));
             Arc::new(metadata.iter().map(|metadata| (name.to_owned(), metadata.file_type())).collect())
         }
-        // The folder of a single file is looked into, too, so that somebody notices when the file is made.
-        None => folders.entries(listed(folder)),
+        // The parent of a literal file name is listed too, so that it gets watched for the file's creation.
+        None => dir_cache.list(or_current_dir(dir)),
     };
-    let is_wanted = |name: &OsStr| match part {
-        Part::Literal(_) => false,
-        Part::Any(glob) => glob.is_match(Path::new(name)),
-        Part::AnyDepth => true,
+    let is_match = |name: &OsStr| match segment {
+        Segment::Literal(_) => false,
+        Segment::Wildcard(glob) => glob.is_match(Path::new(name)),
+        Segment::Recursive => true,
     };
-    if let Part::Literal(name) = part
+    if let Segment::Literal(name) = segment
         && next.is_none_or(|next| next == name.as_str())
     {
-        let path = folder.join(name);
+        let path = dir.join(name);
         found.extend(path.is_file().then_some(path));
     }
-    if matches!(part, Part::AnyDepth) {
-        find(folder, rest, depth, names, folders, found);
+    if matches!(segment, Segment::Recursive) {
+        walk(dir, rest, depth, prefix_names, dir_cache, found);
     }
-    for (name, kind) in entries.iter().filter(|(name, _)| is_wanted(name)) {
-        let path = folder.join(name);
-        match part {
-            // Links are not followed down, so that a circle of them has an end.
-            Part::AnyDepth if kind.is_dir() && depth < DEPTH_MAX => {
-                find(&path, parts, depth + 1, names_below, folders, found);
+    for (name, file_type) in entries.iter().filter(|(name, _)| is_match(name)) {
+        let path = dir.join(name);
+        match segment {
+            // `**` does not follow symlinks, which could form a cycle.
+            Segment::Recursive if file_type.is_dir() && depth < MAX_DEPTH => {
+                walk(&path, segments, depth + 1, remaining_names, dir_cache, found);
             }
-            Part::AnyDepth if !rest.is_empty() => {}
-            _ if !rest.is_empty() => find(&path, rest, depth, names_below, folders, found),
-            _ if kind.is_file() || kind.is_symlink() && path.is_file() => found.push(path),
-            _ if kind.is_symlink() && !path.exists() => folders.await_target(path),
+            Segment::Recursive if !rest.is_empty() => {}
+            _ if !rest.is_empty() => walk(&path, rest, depth, remaining_names, dir_cache, found),
+            _ if file_type.is_file() || file_type.is_symlink() && path.is_file() => found.push(path),
+            _ if file_type.is_symlink() && !path.exists() => dir_cache.add_dangling_link(path),
             _ => {}
         }
     }
 }
 
-/// Returns the path by which a folder is listed.
-fn listed(folder: &Path) -> &Path {
-    if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
+/// Returns `.` for the empty path, which `read_dir` does not accept.
+fn or_current_dir(dir: &Path) -> &Path {
+    if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
-/// A pattern for paths that are left out.
+/// A glob pattern for paths to exclude.
 #[derive(Clone, Debug)]
-pub(crate) struct Exclusion(Vec<GlobMatcher>);
+pub(crate) struct ExcludePattern(Vec<GlobMatcher>);
 
-impl Exclusion {
-    pub(crate) fn new(text: &str) -> Result<Self, String> {
-        let glob = |text: &String| GlobBuilder::new(text).literal_separator(true).build();
-        let globs: Result<_, globset::Error> =
-            alternatives(text).iter().map(|text| glob(text).map(|glob| glob.compile_matcher())).collect();
+impl ExcludePattern {
+    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+        let glob = |pattern: &String| GlobBuilder::new(pattern).literal_separator(true).build();
+        let globs: Result<_, globset::Error> = expand_braces(pattern)
+            .iter()
+            .map(|pattern| glob(pattern).map(|glob| glob.compile_matcher()))
+            .collect();
         globs.map(Self).map_err(|e| e.to_string())
     }
 
@@ -176,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_find_files_at_any_depth() {
+    fn matches_files_at_any_depth() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["app1.log", "x/app2.log", "x/y/z/app3.log", "x/app10.log", "other.txt"] {
             let path = dir.path().join(name);
@@ -185,8 +208,8 @@ mod tests {
         }
         fs::create_dir(dir.path().join("app4.log")).unwrap();
         let find = |pattern: &str| -> Vec<String> {
-            let files = Pattern::new(&format!("{}/{pattern}", dir.path().display())).unwrap();
-            let files = files.files(true, &mut Folders::default());
+            let glob = GlobPattern::new(&format!("{}/{pattern}", dir.path().display())).unwrap();
+            let files = glob.find_files(true, &mut DirCache::default());
             files.iter().map(|path| path.strip_prefix(dir.path()).unwrap().display().to_string()).collect()
         };
         assert_eq!(find("**/app?.log"), ["app1.log", "x/app2.log", "x/y/z/app3.log"]);
@@ -194,16 +217,16 @@ mod tests {
         assert_eq!(find("*.log"), ["app1.log"]);
         assert_eq!(find("{other,x/app2}.{txt,log}"), ["other.txt", "x/app2.log"]);
         assert_eq!(find("x/app[0-9][0-9].log"), ["x/app10.log"]);
-        let at = |place: &str| -> usize {
-            let files = Pattern::new(&format!("{}/**/app?.log", dir.path().display())).unwrap();
-            let mut folders = Folders::default();
-            let found = files.files_at(&dir.path().join(place), &mut folders);
-            assert!(found.iter().all(|path| path.starts_with(dir.path().join(place))));
-            assert!(folders.paths().all(|path| path.starts_with(dir.path().join(place))));
+        let count_under = |prefix: &str| -> usize {
+            let glob = GlobPattern::new(&format!("{}/**/app?.log", dir.path().display())).unwrap();
+            let mut dir_cache = DirCache::default();
+            let found = glob.find_files_under(&dir.path().join(prefix), &mut dir_cache);
+            assert!(found.iter().all(|path| path.starts_with(dir.path().join(prefix))));
+            assert!(dir_cache.visited_dirs().all(|path| path.starts_with(dir.path().join(prefix))));
             found.len()
         };
-        assert_eq!(["", "x", "x/y", "x/app2.log", "other.txt", "none"].map(at), [3, 2, 1, 1, 0, 0]);
-        assert!(Exclusion::new("/a/*-skip.log").unwrap().matches(Path::new("/a/b-skip.log")));
-        assert!(!Exclusion::new("/a/*.log").unwrap().matches(Path::new("/a/b/c.log")));
+        assert_eq!(["", "x", "x/y", "x/app2.log", "other.txt", "none"].map(count_under), [3, 2, 1, 1, 0, 0]);
+        assert!(ExcludePattern::new("/a/*-skip.log").unwrap().matches(Path::new("/a/b-skip.log")));
+        assert!(!ExcludePattern::new("/a/*.log").unwrap().matches(Path::new("/a/b/c.log")));
     }
 }

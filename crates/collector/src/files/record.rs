@@ -1,4 +1,5 @@
-//! Records of files. A record tells how far a file was read. It also tells enough to find the file again after it was renamed.
+//! Persistent per-file state: the checkpointed position, and the inode and fingerprint that identify a file
+//! after rotation.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::rotation::Identity;
-use crate::changes::ChangeFlag;
-use crate::feed::Mark;
+use super::rotation::FileIdentity;
+use crate::dirty::DirtyFlag;
+use crate::feed::Checkpoint;
 
-/// The number of a file in its file system. A file keeps it when it is renamed.
+/// The device and inode number of a file, which do not change when it is renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileId {
     device: u64,
@@ -22,48 +23,51 @@ pub(crate) struct FileId {
 }
 
 impl FileId {
-    pub(crate) fn of(metadata: &fs::Metadata) -> Self {
+    pub(crate) fn from_metadata(metadata: &fs::Metadata) -> Self {
         Self { device: metadata.dev(), inode: metadata.ino() }
     }
 }
 
-/// The hash of the first bytes of a file. Numbers of files are used again; this tells a new file from the old one, and finds
-/// a file that was compressed.
+/// A hash of the first bytes of a file. It detects inode reuse, and identifies a file that was copied or
+/// compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct Fingerprint {
+    /// Number of bytes hashed.
     pub(crate) bytes: usize,
     hash: u64,
 }
 
-/// The longest head in bytes.
-pub(crate) const HEAD_BYTES_MAX: usize = 1024;
+/// Maximum number of bytes that a [`Fingerprint`] covers.
+pub(crate) const MAX_FINGERPRINT_BYTES: usize = 1024;
 
-impl Head {
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+impl Fingerprint {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         Self { bytes: bytes.len(), hash: xxh3_64(bytes) }
     }
 
-    /// Returns true if a file begins with these bytes.
-    pub(crate) fn begins(self, file: &File) -> bool {
-        self.bytes == 0 || Self::read(file, self.bytes).is_ok_and(|head| head == self)
+    /// Returns `true` if `file` starts with the fingerprinted bytes. An empty fingerprint matches any file.
+    pub(crate) fn matches(self, file: &File) -> bool {
+        self.bytes == 0 || Self::read(file, self.bytes).is_ok_and(|actual| actual == self)
     }
 
-    /// Reads the head of a file, of at most so many bytes.
-    pub(crate) fn read(file: &File, bytes: usize) -> io::Result<Self> {
-        let mut head = vec![0; bytes.min(HEAD_BYTES_MAX)];
+    /// Fingerprints up to `max_bytes` bytes from the start of `file`.
+    pub(crate) fn read(file: &File, max_bytes: usize) -> io::Result<Self> {
+        let mut buffer = vec![0; max_bytes.min(MAX_FINGERPRINT_BYTES)];
         let mut len = 0;
-        while len < head.len() {
-            match file.read_at(&mut head[len..], len as u64)? {
+        while len < buffer.len() {
+            match file.read_at(&mut buffer[len..], len as u64)? {
                 0 => break,
                 read => len += read,
             }
         }
-        Ok(Self::of(&head[..len]))
+        Ok(Self::from_bytes(&buffer[..len]))
     }
 }
 
-/// The time that the lines of a part of a file got, because they tell none. A line's time is this one and a nanosecond for
-/// each byte between the start of the part and the line.
+/// The time at which the byte range `start..end` of a file was first read.
+///
+/// A line without its own timestamp gets `time` plus one nanosecond per byte of its offset from `start`. This
+/// keeps lines in order and makes their timestamps reproducible after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReadTime {
     pub(crate) start: u64,
@@ -71,26 +75,28 @@ pub(crate) struct ReadTime {
     pub(crate) time: Timestamp,
 }
 
-/// A file that was read, and how far.
+/// The persisted state of one file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FileRecord {
     pub(crate) path: Arc<str>,
-    /// The hash of the target, since several targets may read one file.
+    /// The target's hash. Several targets may tail the same file.
     pub(crate) target: u64,
     pub(crate) id: FileId,
-    pub(crate) head: Head,
+    #[serde(rename = "head")]
+    pub(crate) fingerprint: Fingerprint,
     pub(crate) position: u64,
-    /// True if the file is no longer at its path.
+    /// Whether the file has been rotated away from `path`.
     pub(crate) is_rotated: bool,
     pub(crate) read_times: Vec<ReadTime>,
-    /// The newest file that was rotated before reading began here.
-    pub(crate) after: Option<Identity>,
-    /// True if the file was read in this run.
+    /// The newest file that had already been rotated when reading of this file started.
+    #[serde(rename = "after")]
+    pub(crate) predecessor: Option<FileIdentity>,
+    /// Whether the record was created in this run rather than loaded from disk.
     #[serde(skip)]
-    pub(crate) is_of_this_run: bool,
+    pub(crate) is_from_this_run: bool,
 }
 
-/// Tells records apart.
+/// Uniquely identifies a [`FileRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecordKey {
     pub(crate) path: Arc<str>,
@@ -104,71 +110,72 @@ impl FileRecord {
     }
 }
 
-/// A file that is being read. All changes raise the flag of its mark, and so does its end.
+/// The live state of a file that is being read. Updating or dropping it sets its checkpoint's change flag.
 #[derive(Debug)]
 pub(crate) struct TrackedFile {
     pub(crate) path: Arc<str>,
     pub(crate) target: u64,
     pub(crate) id: FileId,
-    pub(crate) mark: Arc<Mark>,
-    details: Mutex<Details>,
+    pub(crate) checkpoint: Arc<Checkpoint>,
+    details: Mutex<FileDetails>,
 }
 
-/// The details of a file that may change, besides its position.
+/// The mutable state of a [`TrackedFile`], apart from its position.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Details {
-    /// The head of what was read, acknowledged or not.
-    pub(crate) head: Head,
+pub(crate) struct FileDetails {
+    /// Covers the bytes read so far, whether acknowledged or not.
+    pub(crate) fingerprint: Fingerprint,
     pub(crate) is_rotated: bool,
     pub(crate) read_times: Vec<ReadTime>,
-    /// The newest file that was rotated before reading began here. Each one after it is read, too.
-    pub(crate) after: Option<Identity>,
+    /// The newest file that had already been rotated when reading of this file started. All newer ones must
+    /// be read.
+    pub(crate) predecessor: Option<FileIdentity>,
 }
 
 impl TrackedFile {
-    pub(crate) fn new(key: RecordKey, mark: Arc<Mark>, details: Details) -> Self {
+    pub(crate) fn new(key: RecordKey, checkpoint: Arc<Checkpoint>, details: FileDetails) -> Self {
         let RecordKey { path, target, id } = key;
-        Self { path, target, id, mark, details: Mutex::new(details) }
+        Self { path, target, id, checkpoint, details: Mutex::new(details) }
     }
 
-    pub(crate) fn head(&self) -> Head {
-        self.details.lock().head
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        self.details.lock().fingerprint
     }
 
-    pub(crate) fn after(&self) -> Option<Identity> {
-        self.details.lock().after
+    pub(crate) fn predecessor(&self) -> Option<FileIdentity> {
+        self.details.lock().predecessor
     }
 
-    pub(crate) fn details(&self) -> Details {
+    pub(crate) fn details(&self) -> FileDetails {
         self.details.lock().clone()
     }
 
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Details) -> T) -> T {
-        let result = change(&mut self.details.lock());
-        self.mark.flag().into_iter().for_each(ChangeFlag::raise);
+    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut FileDetails) -> T) -> T {
+        let result = update(&mut self.details.lock());
+        self.checkpoint.flag().into_iter().for_each(DirtyFlag::set);
         result
     }
 
-    pub(crate) fn record(&self) -> FileRecord {
-        let position = self.mark.position();
+    pub(crate) fn to_record(&self) -> FileRecord {
+        let position = self.checkpoint.position();
         let mut details = self.details.lock();
-        details.read_times.retain(|part| part.end > position);
+        details.read_times.retain(|range| range.end > position);
         FileRecord {
             path: self.path.clone(),
             target: self.target,
             id: self.id,
-            head: details.head,
+            fingerprint: details.fingerprint,
             position,
             is_rotated: details.is_rotated,
             read_times: details.read_times.clone(),
-            after: details.after,
-            is_of_this_run: true,
+            predecessor: details.predecessor,
+            is_from_this_run: true,
         }
     }
 }
 
 impl Drop for TrackedFile {
     fn drop(&mut self) {
-        self.mark.flag().into_iter().for_each(ChangeFlag::raise);
+        self.checkpoint.flag().into_iter().for_each(DirtyFlag::set);
     }
 }

@@ -1,7 +1,7 @@
-//! Finds the files that stood at a path before.
+//! Log rotation: finds and identifies the files that were rotated away from a path.
 //!
-//! A file that is rotated gets a name that begins with its old one: `app.log.1`, `app.log-20240101`, `0.log.20240101-120000`,
-//! and later perhaps an ending for its compression.
+//! A rotated file's name is the original name plus a suffix, such as `app.log.1`, `app.log-20240101` or
+//! `0.log.20240101-120000`, optionally followed by a compression extension.
 
 use std::cmp::Reverse;
 use std::ffi::OsStr;
@@ -13,155 +13,166 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::content::{Compression, Content, Packed};
-use super::folders::Folders;
-use super::record::{FileId, HEAD_BYTES_MAX, Head};
+use super::content::{Compression, Content, DecompressingReader};
+use super::dir_cache::DirCache;
+use super::record::{FileId, Fingerprint, MAX_FINGERPRINT_BYTES};
 
-/// A file that was rotated.
+/// A rotated file found on disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Rotated {
+pub(crate) struct RotatedFile {
     pub(crate) path: PathBuf,
     pub(crate) id: FileId,
     pub(crate) compression: Option<Compression>,
     pub(crate) modified: SystemTime,
 }
 
-/// The identity of a rotated file. It stays the same when the file is renamed or compressed.
+/// Identifies a rotated file, even after it is renamed again or compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct FileIdentity {
     pub(crate) id: FileId,
-    pub(crate) head: Head,
+    #[serde(rename = "head")]
+    pub(crate) fingerprint: Fingerprint,
     pub(crate) modified: SystemTime,
 }
 
-/// Returns the files that were rotated away from a path, oldest first.
-pub(crate) fn rotated_from(path: &Path, folders: &mut Folders) -> Vec<Rotated> {
-    // Links of containers point to the folder in which the runtime rotates.
+/// Returns the rotated files of `path`, oldest first.
+pub(crate) fn list_rotated(path: &Path, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
+    // Container log paths are symlinks into the directory where the container runtime rotates the files.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return vec![];
     };
-    let entries = folders.entries(folder);
+    let entries = dir_cache.list(dir);
     let first = entries.partition_point(|(other, _)| other.as_os_str() < OsStr::new(name));
     let mut found = vec![];
     for (file_name, _) in &entries[first..] {
-        let Some(ending) = file_name.to_str().and_then(|file| file.strip_prefix(name)) else { break };
-        let path = folder.join(file_name);
-        let compression = Compression::of_path(&path);
-        // Files that are being compressed, and those whose original is still there, would be read twice.
-        let is_copy = compression.is_some() && path.with_extension("").exists();
-        if !is_of_rotation(ending) || is_copy {
+        let Some(suffix) = file_name.to_str().and_then(|file| file.strip_prefix(name)) else { break };
+        let path = dir.join(file_name);
+        let compression = Compression::from_extension(&path);
+        // While the uncompressed original still exists, the compressed file is incomplete or a duplicate.
+        let is_duplicate = compression.is_some() && path.with_extension("").exists();
+        if !is_rotation_suffix(suffix) || is_duplicate {
             continue;
         }
         let Some(metadata) = fs::metadata(&path).ok().filter(fs::Metadata::is_file) else { continue };
-        let modified = modified(&metadata);
-        found.push((age(ending), Rotated { path, id: FileId::of(&metadata), compression, modified }));
+        let modified = mtime(&metadata);
+        found.push((
+            sort_key(suffix),
+            RotatedFile { path, id: FileId::from_metadata(&metadata), compression, modified },
+        ));
     }
     found.sort_by(|a, b| a.0.cmp(&b.0));
     found.into_iter().map(|(_, rotated)| rotated).collect()
 }
 
-/// Returns the time of the last change. Earlier ones than 1970 cannot be written down.
-pub(crate) fn modified(metadata: &fs::Metadata) -> SystemTime {
+/// Returns the mtime, clamped to the Unix epoch because earlier times cannot be serialized.
+pub(crate) fn mtime(metadata: &fs::Metadata) -> SystemTime {
     metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH).max(SystemTime::UNIX_EPOCH)
 }
 
-/// Returns the files that were rotated away before the present content of the path began, oldest first.
-pub(crate) fn rotated_before(path: &Path, present: &File, folders: &mut Folders) -> Vec<Rotated> {
-    let mut rotated = rotated_from(path, folders);
-    while rotated.pop_if(|file| file.is_copy_of(present)).is_some() {}
+/// Like [`list_rotated`], but omits copies of `current` from a `copytruncate` rotation that has not truncated
+/// it yet.
+pub(crate) fn list_rotated_before(path: &Path, current: &File, dir_cache: &mut DirCache) -> Vec<RotatedFile> {
+    let mut rotated = list_rotated(path, dir_cache);
+    while rotated.pop_if(|file| file.is_copy_of(current)).is_some() {}
     rotated
 }
 
-/// Returns true if a rotated file has such an ending: a number, a time or `.old`. Others, as in `app.log.lock`, mean files that
-/// have nothing to do with it.
-fn is_of_rotation(ending: &str) -> bool {
-    let plain = without_compression(ending);
-    ending.starts_with(['.', '-', '_'])
-        && !ending.ends_with(".tmp")
-        && (plain == ".old" || plain.contains(|c: char| c.is_ascii_digit()))
+/// Returns `true` for suffixes that rotation produces: a number, a date or `.old`. Others, as in
+/// `app.log.lock`, belong to unrelated files.
+fn is_rotation_suffix(suffix: &str) -> bool {
+    let stem = strip_compression_extension(suffix);
+    suffix.starts_with(['.', '-', '_'])
+        && !suffix.ends_with(".tmp")
+        && (stem == ".old" || stem.contains(|c: char| c.is_ascii_digit()))
 }
 
-fn without_compression(ending: &str) -> &str {
-    [".gz", ".bz2", ".zst"].iter().find_map(|end| ending.strip_suffix(end)).unwrap_or(ending)
+fn strip_compression_extension(suffix: &str) -> &str {
+    [".gz", ".bz2", ".zst"].iter().find_map(|extension| suffix.strip_suffix(extension)).unwrap_or(suffix)
 }
 
-/// Returns what sorts endings by age, oldest first: short numbers count backwards, and all else is a time.
-fn age(ending: &str) -> (Reverse<u32>, String) {
-    let plain = without_compression(ending);
-    match plain[1..].parse::<u32>() {
-        Ok(number) if plain.len() <= 5 => (Reverse(number), String::new()),
-        _ => (Reverse(0), plain.to_owned()),
+/// Returns a key that sorts suffixes oldest first. Numbers of up to four digits sort in descending order; any
+/// other suffix is treated as a date.
+fn sort_key(suffix: &str) -> (Reverse<u32>, String) {
+    let stem = strip_compression_extension(suffix);
+    match stem[1..].parse::<u32>() {
+        Ok(number) if stem.len() <= 5 => (Reverse(number), String::new()),
+        _ => (Reverse(0), stem.to_owned()),
     }
 }
 
-/// Returns the place of the first file that was rotated later than `last`. If `last` is absent, all were.
-pub(crate) fn first_after(rotated: &[Rotated], last: Option<Identity>) -> usize {
+/// Returns the index of the first file that was rotated after `last`, or 0 if `last` is `None`.
+pub(crate) fn first_index_after(rotated: &[RotatedFile], last: Option<FileIdentity>) -> usize {
     let Some(last) = last else { return 0 };
-    let same_file = |file: &Rotated| file.id == last.id && file.has_head(last.head);
-    let same_text = |file: &Rotated| last.head.bytes > 0 && file.has_head(last.head);
-    let at = rotated.iter().rposition(same_file).or_else(|| rotated.iter().rposition(same_text));
-    // It may have been deleted.
-    let is_later = |file: &Rotated| file.modified > last.modified;
-    at.map_or_else(|| rotated.iter().position(is_later).unwrap_or(rotated.len()), |at| at + 1)
+    let same_file = |file: &RotatedFile| file.id == last.id && file.matches_fingerprint(last.fingerprint);
+    let same_content =
+        |file: &RotatedFile| last.fingerprint.bytes > 0 && file.matches_fingerprint(last.fingerprint);
+    let index = rotated.iter().rposition(same_file).or_else(|| rotated.iter().rposition(same_content));
+    // Fall back to the mtime if `last` has been deleted.
+    let is_newer = |file: &RotatedFile| file.modified > last.modified;
+    index.map_or_else(|| rotated.iter().position(is_newer).unwrap_or(rotated.len()), |index| index + 1)
 }
 
-impl Rotated {
-    /// Opens the file to read its text.
+impl RotatedFile {
+    /// Opens the file for reading, decompressing it if necessary.
     pub(crate) fn open(&self) -> io::Result<Content> {
         let file = File::open(&self.path)?;
         Ok(match self.compression {
-            Some(compression) => Content::Packed(Packed::open(file, compression)?),
+            Some(compression) => Content::Compressed(DecompressingReader::open(file, compression)?),
             None => Content::Plain(file),
         })
     }
 
-    /// Returns what the file is known by later.
-    pub(crate) fn identity(&self) -> Identity {
-        let mut head = vec![0; HEAD_BYTES_MAX];
-        // What cannot be read is known by its number and its time.
-        let len = self.open().and_then(|mut content| content.read(0, &mut head)).unwrap_or(0);
-        Identity { id: self.id, head: Head::of(&head[..len]), modified: self.modified }
+    /// Fingerprints the file and returns its identity.
+    pub(crate) fn identity(&self) -> FileIdentity {
+        let mut buffer = vec![0; MAX_FINGERPRINT_BYTES];
+        // An unreadable file is identified by its inode and mtime only.
+        let len = self.open().and_then(|mut content| content.read(0, &mut buffer)).unwrap_or(0);
+        FileIdentity {
+            id: self.id,
+            fingerprint: Fingerprint::from_bytes(&buffer[..len]),
+            modified: self.modified,
+        }
     }
 
-    /// Returns true if it is a copy of a file that goes on: the file will be emptied, but was not yet.
-    pub(crate) fn is_copy_of(&self, present: &File) -> bool {
+    /// Returns `true` if this is a copy of `current`, which `copytruncate` has not truncated yet. Compares
+    /// the first and last KiB of the copy.
+    pub(crate) fn is_copy_of(&self, current: &File) -> bool {
         if self.compression.is_some() {
             return false;
         }
-        let is_copy = || -> io::Result<bool> {
+        let compare = || -> io::Result<bool> {
             let copy = File::open(&self.path)?;
             let len = copy.metadata()?.len();
-            let mut blocks = [[0; HEAD_BYTES_MAX]; 2];
-            let size = len.min(HEAD_BYTES_MAX as u64);
+            let mut blocks = [[0; MAX_FINGERPRINT_BYTES]; 2];
+            let size = len.min(MAX_FINGERPRINT_BYTES as u64);
             for start in [0, len - size] {
-                let [ours, theirs] = &mut blocks;
-                let (ours, theirs) = (&mut ours[..size as usize], &mut theirs[..size as usize]);
-                copy.read_exact_at(ours, start)?;
-                present.read_exact_at(theirs, start)?;
-                if ours != theirs {
+                let [copy_block, current_block] = &mut blocks;
+                let (copy_block, current_block) =
+                    (&mut copy_block[..size as usize], &mut current_block[..size as usize]);
+                copy.read_exact_at(copy_block, start)?;
+                current.read_exact_at(current_block, start)?;
+                if copy_block != current_block {
                     return Ok(false);
                 }
             }
             Ok(true)
         };
-        is_copy().unwrap_or(false)
+        compare().unwrap_or(false)
     }
 
-    /// Returns true if the file begins with the bytes that `head` was made of.
-    pub(crate) fn has_head(&self, head: Head) -> bool {
+    /// Returns `true` if the file's decompressed content starts with the fingerprinted bytes.
+    pub(crate) fn matches_fingerprint(&self, fingerprint: Fingerprint) -> bool {
         let Ok(file) = File::open(&self.path) else { return false };
         match self.compression {
-            None => head.begins(&file),
+            None => fingerprint.matches(&file),
             Some(compression) => {
-                let packed = Packed::open(file, compression);
-                let mut packed = match packed {
-                    Ok(packed) => packed,
-                    Err(_) => return false,
-                };
-                packed
-                    .fill(0, head.bytes)
-                    .is_ok_and(|bytes| bytes.get(..head.bytes).is_some_and(|b| Head::of(b) == head))
+                let Ok(mut reader) = DecompressingReader::open(file, compression) else { return false };
+                reader.fill(0, fingerprint.bytes).is_ok_and(|bytes| {
+                    bytes
+                        .get(..fingerprint.bytes)
+                        .is_some_and(|prefix| Fingerprint::from_bytes(prefix) == fingerprint)
+                })
             }
         }
     }
@@ -172,11 +183,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotated_files_are_sorted_by_age() {
+    fn sorts_rotated_files_by_age() {
         let dir = tempfile::tempdir().unwrap();
         let order = |names: &[&str]| -> Vec<String> {
             names.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
-            let found = rotated_from(&dir.path().join(names[0]), &mut Folders::default());
+            let found = list_rotated(&dir.path().join(names[0]), &mut DirCache::default());
             found.iter().map(|file| file.path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
         };
         assert_eq!(

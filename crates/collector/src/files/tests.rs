@@ -1,4 +1,4 @@
-//! Tests of reading files, without a clock and without threads: each look is a call.
+//! Deterministic tests of the file source. They poll it directly, with a simulated clock and no threads.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -9,81 +9,81 @@ use prometheus::IntGauge;
 
 use super::*;
 use crate::config::TargetGroup;
-use crate::feed::{BatchRules, ClientLabels, Delivery};
+use crate::feed::{BatchConfig, ClientLabels, Delivery};
 use crate::metrics::Metrics;
-use crate::pipeline::{Names, Pipeline};
+use crate::pipeline::{NameInterner, Pipeline};
 use crate::relabel::Relabeling;
 use crate::sources::PushRequest;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A collector of `*.log` in a folder, whose entries are taken by hand.
+/// Tails `*.log` in a directory. The test pops and acknowledges the deliveries itself.
 struct Collector {
-    source: FilesSource,
+    source: FileSource,
     feed: Feed,
     positions: Arc<Positions>,
     now: Timestamp,
 }
 
 impl Collector {
-    fn start(folder: &Path, now: Timestamp) -> Self {
+    fn start(dir: &Path, now: Timestamp) -> Self {
         let mut config = Config::default();
-        config.positions.filename = folder.join("positions.yaml").display().to_string();
+        config.positions.filename = dir.join("positions.yaml").display().to_string();
         let positions = Positions::load(&config.positions, false).unwrap();
-        let (board, metrics) = (Arc::new(TargetBoard::default()), Metrics::new().unwrap());
-        let path = ("__path__".to_owned(), folder.join("*.log").display().to_string());
+        let (registry, metrics) = (Arc::new(TargetRegistry::default()), Metrics::new().unwrap());
+        let path = ("__path__".to_owned(), dir.join("*.log").display().to_string());
         let group = TargetGroup { targets: vec![], labels: [path].into() };
-        board.discover(&[Arc::new(group)], &Relabeling::default(), "", &IntGauge::new("a", "a").unwrap());
+        registry.sync(&[Arc::new(group)], &Relabeling::default(), "", &IntGauge::new("a", "a").unwrap());
         let scrape = ScrapeConfig::default();
-        let source = FilesSource::new(
+        let source = FileSource::new(
             &scrape,
             &config,
-            board,
+            registry,
             positions.clone(),
             metrics.files.clone(),
             Arc::default(),
         )
         .unwrap();
-        let rules =
-            BatchRules { clients: vec![ClientLabels::default()], bytes_max: 1000, ..BatchRules::default() };
-        let names = Names::default();
+        let batch_config =
+            BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1000, ..BatchConfig::default() };
+        let names = NameInterner::default();
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
-        let feed = Feed::new(pipeline, names, Arc::new(rules), None, metrics);
+        let feed = Feed::new(pipeline, names, Arc::new(batch_config), None, metrics);
         Self { source, feed, positions, now }
     }
 
-    /// Lets time pass and returns what was read. Nothing is acknowledged yet.
+    /// Polls for `nanos` of simulated time and returns the deliveries without acknowledging them.
     fn read(&mut self, nanos: i64) -> Vec<Delivery> {
-        let mut all = vec![];
+        let mut deliveries = vec![];
         let end = self.now + nanos;
         while self.now < end {
             self.now += SECOND / 4;
-            while self.source.turn(&mut self.feed, self.now) == Turn::More {
+            while self.source.poll(&mut self.feed, self.now) == PollResult::More {
                 self.feed.tick(self.now);
-                all.extend(std::iter::from_fn(|| self.feed.take()));
+                deliveries.extend(std::iter::from_fn(|| self.feed.pop_delivery()));
             }
             self.feed.tick(self.now);
-            all.extend(std::iter::from_fn(|| self.feed.take()));
+            deliveries.extend(std::iter::from_fn(|| self.feed.pop_delivery()));
         }
-        all
+        deliveries
     }
 
-    /// Lets time pass while nothing can be sent.
-    fn wait(&mut self, nanos: i64) {
+    /// Polls for `nanos` of simulated time without popping deliveries, as during an outage.
+    fn run_with_backpressure(&mut self, nanos: i64) {
         let end = self.now + nanos;
         while self.now < end {
             self.now += SECOND / 4;
-            self.source.turn(&mut self.feed, self.now);
+            self.source.poll(&mut self.feed, self.now);
         }
         assert!(self.feed.is_full());
     }
 
-    /// Lets a second pass and returns the lines that were read. They are acknowledged.
+    /// Polls for one second, acknowledges the deliveries and returns their lines.
     fn lines(&mut self) -> Vec<String> {
-        self.lines_of(SECOND)
+        self.lines_within(SECOND)
     }
 
-    fn lines_of(&mut self, nanos: i64) -> Vec<String> {
+    fn lines_within(&mut self, nanos: i64) -> Vec<String> {
         let deliveries = self.read(nanos);
         deliveries.iter().for_each(Delivery::acknowledge);
         entries(&deliveries).into_iter().map(|(_, line)| line).collect()
@@ -102,7 +102,7 @@ fn append(path: &Path, text: &str) {
 }
 
 #[test]
-fn a_torn_line_waits_for_its_end() {
+fn waits_for_end_of_partial_line() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "one\nha");
@@ -113,40 +113,40 @@ fn a_torn_line_waits_for_its_end() {
 }
 
 #[test]
-fn of_many_files_the_one_that_was_written_last_is_taken_up_first() {
+fn starts_most_recently_modified_file_first() {
     let dir = tempfile::tempdir().unwrap();
-    for number in 0..=TAKEN_UP_MAX {
+    for number in 0..=MAX_NEW_TAILERS_PER_POLL {
         let path = dir.path().join(format!("{number:03}.log"));
         append(&path, "one\n");
-        let is_last = number == TAKEN_UP_MAX;
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(if is_last { 2 } else { 1 });
-        fs::File::open(path).unwrap().set_modified(changed).unwrap();
+        let is_last = number == MAX_NEW_TAILERS_PER_POLL;
+        let mtime = SystemTime::UNIX_EPOCH + Duration::from_secs(if is_last { 2 } else { 1 });
+        fs::File::open(path).unwrap().set_modified(mtime).unwrap();
     }
     let mut collector = Collector::start(dir.path(), 0);
-    collector.source.turn(&mut collector.feed, SECOND);
-    let last = dir.path().join(format!("{TAKEN_UP_MAX:03}.log"));
-    assert!(collector.source.tails.keys().any(|(path, _)| **path == *last));
-    assert_eq!(collector.source.tails.len(), TAKEN_UP_MAX);
-    assert_eq!(collector.lines().len(), TAKEN_UP_MAX + 1);
+    collector.source.poll(&mut collector.feed, SECOND);
+    let last = dir.path().join(format!("{MAX_NEW_TAILERS_PER_POLL:03}.log"));
+    assert!(collector.source.tailers.keys().any(|(path, _)| **path == *last));
+    assert_eq!(collector.source.tailers.len(), MAX_NEW_TAILERS_PER_POLL);
+    assert_eq!(collector.lines().len(), MAX_NEW_TAILERS_PER_POLL + 1);
 }
 
 #[test]
-fn rotated_files_are_read_to_their_end_though_several_rotations_pass_unseen() {
-    let (dir, log, mut collector) = reading_one();
+fn follows_multiple_rotations_between_polls() {
+    let (dir, log, mut collector) = setup_with_one_line();
     for number in 2..5 {
         append(&log, &format!("{number}\n"));
         fs::rename(&log, dir.path().join(format!("a.log.2024010{number}"))).unwrap();
     }
     append(&log, "5\n");
     assert_eq!(collector.lines(), ["2", "3", "4", "5"]);
-    // The writer still had the last one open.
+    // The writer still has the last rotated file open.
     append(&dir.path().join("a.log.20240104"), "late\n");
     assert_eq!(collector.lines(), ["late"]);
-    assert!(collector.lines_of(20 * SECOND).is_empty());
+    assert!(collector.lines_within(20 * SECOND).is_empty());
 }
 
 #[test]
-fn reading_goes_on_in_rotated_and_compressed_files_after_a_restart() {
+fn resumes_in_rotated_and_compressed_files_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "1\n2\n");
@@ -165,12 +165,12 @@ fn reading_goes_on_in_rotated_and_compressed_files_after_a_restart() {
 }
 
 #[test]
-fn lines_that_were_not_acknowledged_come_again_with_the_same_times() {
+fn resends_unacknowledged_lines_with_same_timestamps() {
     let dir = tempfile::tempdir().unwrap();
     append(&dir.path().join("a.log"), "1\n2\n3\n");
     let mut collector = Collector::start(dir.path(), 1000 * SECOND);
     let first = collector.read(SECOND);
-    assert!(first[0].has_made_up_times);
+    assert!(first[0].has_generated_timestamps);
     collector.positions.save();
     drop(collector);
     let mut collector = Collector::start(dir.path(), 2000 * SECOND);
@@ -178,7 +178,7 @@ fn lines_that_were_not_acknowledged_come_again_with_the_same_times() {
 }
 
 #[test]
-fn truncated_and_recreated_files_are_read_from_their_start() {
+fn reads_truncated_and_recreated_files_from_start() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "first\nsecond\n");
@@ -189,19 +189,19 @@ fn truncated_and_recreated_files_are_read_from_their_start() {
     append(&log, "third\n");
     assert_eq!(collector.lines(), ["third"]);
     fs::remove_file(&log).unwrap();
-    assert!(collector.lines_of(3 * SECOND).is_empty());
+    assert!(collector.lines_within(3 * SECOND).is_empty());
     append(&log, "again\n");
-    assert_eq!(collector.lines_of(11 * SECOND), ["again"]);
+    assert_eq!(collector.lines_within(11 * SECOND), ["again"]);
 }
 
 #[test]
-fn files_that_are_copied_and_emptied_are_read_to_their_end_in_the_copies() {
+fn follows_copytruncate_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     let mut copies = 0;
     let mut rotate = || {
         copies += 1;
-        copy_and_empty(&log, copies);
+        copy_truncate(&log, copies);
     };
     append(&log, "1\n");
     let mut collector = Collector::start(dir.path(), 0);
@@ -211,7 +211,7 @@ fn files_that_are_copied_and_emptied_are_read_to_their_end_in_the_copies() {
     append(&log, "3\n");
     rotate();
     assert_eq!(collector.lines(), ["2", "3"]);
-    // Nothing of the new content was read when it goes again.
+    // Rotate again before any of the new content has been read.
     append(&log, "4\n");
     rotate();
     append(&log, "5, which is longer than what was there before\n");
@@ -228,8 +228,9 @@ fn files_that_are_copied_and_emptied_are_read_to_their_end_in_the_copies() {
     assert_eq!(collector.lines(), ["8"]);
 }
 
-/// Returns a folder with the file `a.log`, its path, and a collector that has read its first line, `1`.
-fn reading_one() -> (tempfile::TempDir, PathBuf, Collector) {
+/// Returns a temporary directory, the path of `a.log` in it, and a collector that has read that file's only
+/// line, `1`.
+fn setup_with_one_line() -> (tempfile::TempDir, PathBuf, Collector) {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "1\n");
@@ -238,34 +239,34 @@ fn reading_one() -> (tempfile::TempDir, PathBuf, Collector) {
     (dir, log, collector)
 }
 
-/// Writes so much that nothing else is read until somebody takes it.
-fn fill(path: &Path) {
+/// Writes enough lines to fill the feed and trigger backpressure.
+fn write_backlog(path: &Path) {
     append(path, &format!("{}\n", "x".repeat(600)).repeat(10));
 }
 
-/// Copies a file as `logrotate` does with `copytruncate`, and does not empty it yet.
+/// Performs only the copy step of logrotate's `copytruncate`.
 fn copy(log: &Path, number: u32) {
     fs::copy(log, log.with_file_name(format!("a.log-{number:010}"))).unwrap();
 }
 
-fn empty(log: &Path) {
+fn truncate(log: &Path) {
     OpenOptions::new().write(true).truncate(true).open(log).unwrap();
 }
 
-fn copy_and_empty(log: &Path, number: u32) {
+fn copy_truncate(log: &Path, number: u32) {
     copy(log, number);
-    empty(log);
+    truncate(log);
 }
 
 #[test]
-fn a_file_that_was_never_read_before_it_was_copied_and_emptied_is_read_in_its_copy() {
-    // The collector ends at different moments: when the file was empty, when its first line was not read yet, or not at all.
+fn detects_copytruncate_before_first_read() {
+    // Kill the collector while the file is empty, before its first line is read, or not at all.
     for (is_written, is_killed) in [(false, true), (true, true), (true, false)] {
-        let (dir, log, mut collector) = reading_one();
-        copy_and_empty(&log, 1);
+        let (dir, log, mut collector) = setup_with_one_line();
+        copy_truncate(&log, 1);
         assert!(collector.lines().is_empty());
-        // The copy is no longer kept open after this.
-        assert!(collector.lines_of(30 * SECOND).is_empty());
+        // Wait until the tailer has closed the copy.
+        assert!(collector.lines_within(30 * SECOND).is_empty());
         if is_written {
             append(&log, "2\n");
         }
@@ -276,9 +277,9 @@ fn a_file_that_was_never_read_before_it_was_copied_and_emptied_is_read_in_its_co
         if !is_written {
             append(&log, "2\n");
         }
-        copy_and_empty(&log, 2);
+        copy_truncate(&log, 2);
         append(&log, "3\n");
-        copy_and_empty(&log, 3);
+        copy_truncate(&log, 3);
         append(&log, "4\n");
         let mut lines = collector.lines();
         lines.sort();
@@ -289,20 +290,20 @@ fn a_file_that_was_never_read_before_it_was_copied_and_emptied_is_read_in_its_co
 }
 
 #[test]
-fn lines_that_were_not_acknowledged_keep_their_times_in_a_copy() {
+fn preserves_timestamps_across_copytruncate() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "1\n2\n");
     let mut collector = Collector::start(dir.path(), 1000 * SECOND);
     let first = entries(&collector.read(SECOND));
     collector.positions.save();
-    // After the restart, another file keeps the collector from reading this one before it is emptied.
-    fill(&dir.path().join("0.log"));
+    // After the restart, backpressure from another file prevents reading this one before it is truncated.
+    write_backlog(&dir.path().join("0.log"));
     let mut collector = Collector::start(dir.path(), 2000 * SECOND);
-    collector.wait(SECOND);
-    copy_and_empty(&log, 1);
+    collector.run_with_backpressure(SECOND);
+    copy_truncate(&log, 1);
     append(&log, "3\n");
-    collector.wait(SECOND);
+    collector.run_with_backpressure(SECOND);
     let mut entries = entries(&collector.read(2 * SECOND));
     entries.retain(|(_, line)| line.len() == 1);
     assert_eq!(entries[..2], first);
@@ -310,104 +311,104 @@ fn lines_that_were_not_acknowledged_keep_their_times_in_a_copy() {
 }
 
 #[test]
-fn a_copy_of_a_file_that_is_not_emptied_yet_is_not_read() {
-    let (dir, log, mut collector) = reading_one();
+fn ignores_copy_until_truncation() {
+    let (dir, log, mut collector) = setup_with_one_line();
     append(&log, "2\n");
-    copy_and_empty(&log, 1);
+    copy_truncate(&log, 1);
     append(&log, "3, in two copies\n");
-    // The collector sees the second copy before the file is emptied again, now and after a restart.
+    // The collector sees the second copy before the next truncation, both now and after a restart.
     copy(&log, 2);
     assert_eq!(collector.lines(), ["2", "3, in two copies"]);
     collector.positions.save();
     let mut collector = Collector::start(dir.path(), 100 * SECOND);
     assert!(collector.lines().is_empty());
     append(&log, "lost, since the copy does not have it\n");
-    empty(&log);
+    truncate(&log);
     append(&log, "4\n");
     assert_eq!(collector.lines(), ["4"]);
 }
 
 #[test]
-fn a_file_that_was_emptied_and_has_grown_beyond_its_position_after_a_restart_is_read_in_its_copy() {
-    let (dir, log, collector) = reading_one();
+fn detects_truncation_after_restart_despite_regrowth() {
+    let (dir, log, collector) = setup_with_one_line();
     collector.positions.save();
     let mut collector = Collector::start(dir.path(), 100 * SECOND);
     assert!(collector.lines().is_empty());
     append(&log, "2\n");
-    copy_and_empty(&log, 1);
+    copy_truncate(&log, 1);
     append(&log, "3, and more than there was\n");
     assert_eq!(collector.lines(), ["2", "3, and more than there was"]);
 }
 
 #[test]
-fn copies_that_are_compressed_at_once_are_read() {
-    let (dir, log, mut collector) = reading_one();
+fn reads_immediately_compressed_copies() {
+    let (dir, log, mut collector) = setup_with_one_line();
     append(&log, "2\n");
     compress(&log, &dir.path().join("a.log.1.gz"));
-    empty(&log);
+    truncate(&log);
     append(&log, "3\n");
     assert_eq!(collector.lines(), ["2", "3"]);
 }
 
-fn compress(path: &Path, packed: &Path) {
-    let mut zip = flate2::write::GzEncoder::new(vec![], flate2::Compression::fast());
-    zip.write_all(&fs::read(path).unwrap()).unwrap();
-    fs::write(packed, zip.finish().unwrap()).unwrap();
+fn compress(path: &Path, destination: &Path) {
+    let mut encoder = flate2::write::GzEncoder::new(vec![], flate2::Compression::fast());
+    encoder.write_all(&fs::read(path).unwrap()).unwrap();
+    fs::write(destination, encoder.finish().unwrap()).unwrap();
 }
 
 #[test]
-fn the_last_line_of_a_quiet_file_is_read_though_the_file_is_rotated_at_once() {
-    for copies in [false, true] {
+fn reads_last_line_of_idle_file_after_rotation() {
+    for is_copytruncate in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("a.log");
         append(&log, "1\n");
         let mut collector = Collector::start(dir.path(), 0);
-        assert_eq!(collector.lines_of(30 * SECOND), ["1"]);
+        assert_eq!(collector.lines_within(30 * SECOND), ["1"]);
         append(&log, "2\n");
-        if copies {
-            copy_and_empty(&log, 1);
+        if is_copytruncate {
+            copy_truncate(&log, 1);
         } else {
             fs::rename(&log, dir.path().join("a.log.1")).unwrap();
         }
         append(&log, "3\n");
-        assert_eq!(collector.lines(), ["2", "3"], "{copies}");
+        assert_eq!(collector.lines(), ["2", "3"], "{is_copytruncate}");
     }
 }
 
 #[test]
-fn rotated_files_wait_for_the_end_of_a_long_outage() {
-    let (dir, log, mut collector) = reading_one();
-    // Nobody takes what this file has, so nothing more is read.
-    fill(&dir.path().join("0.log"));
-    collector.wait(2 * SECOND);
+fn keeps_rotated_files_open_during_outage() {
+    let (dir, log, mut collector) = setup_with_one_line();
+    // This file's deliveries are not consumed, so backpressure stops all reading.
+    write_backlog(&dir.path().join("0.log"));
+    collector.run_with_backpressure(2 * SECOND);
     append(&log, "2\n");
     fs::rename(&log, dir.path().join("a.log.1")).unwrap();
     append(&log, "3\n");
-    collector.wait(60 * SECOND);
-    let mut lines = collector.lines_of(2 * SECOND);
+    collector.run_with_backpressure(60 * SECOND);
+    let mut lines = collector.lines_within(2 * SECOND);
     lines.retain(|line| line.len() == 1);
     assert_eq!(lines, ["2", "3"]);
 }
 
 #[test]
-fn a_path_that_comes_back_late_does_not_bring_its_rotated_files_again() {
+fn recreated_path_does_not_reread_rotated_files() {
     for is_compressed in [false, true] {
-        let (dir, log, mut collector) = reading_one();
+        let (dir, log, mut collector) = setup_with_one_line();
         let rotated = dir.path().join("a.log.1");
         fs::rename(&log, &rotated).unwrap();
         if is_compressed {
             compress(&rotated, &dir.path().join("a.log.1.gz"));
             fs::remove_file(&rotated).unwrap();
         }
-        assert!(collector.lines_of(5 * SECOND).is_empty());
+        assert!(collector.lines_within(5 * SECOND).is_empty());
         collector.positions.save();
         append(&log, "2\n");
-        assert_eq!(collector.lines_of(11 * SECOND), ["2"], "{is_compressed}");
+        assert_eq!(collector.lines_within(11 * SECOND), ["2"], "{is_compressed}");
     }
 }
 
 #[test]
-fn a_restart_between_the_writes_of_both_files_of_positions_loses_nothing() {
+fn recovers_from_crash_between_sidecar_and_positions_writes() {
     let dir = tempfile::tempdir().unwrap();
     let (log, positions) = (dir.path().join("a.log"), dir.path().join("positions.yaml"));
     append(&log, "1, which is longer than what follows\n");
@@ -425,7 +426,7 @@ fn a_restart_between_the_writes_of_both_files_of_positions_loses_nothing() {
 }
 
 #[test]
-fn a_restart_before_the_first_positions_file_was_written_loses_no_rotated_file() {
+fn recovers_from_crash_before_first_positions_write() {
     let dir = tempfile::tempdir().unwrap();
     let (log, obstacle) = (dir.path().join("a.log"), dir.path().join("positions.yaml-new"));
     fs::create_dir(&obstacle).unwrap();
@@ -441,28 +442,28 @@ fn a_restart_before_the_first_positions_file_was_written_loses_no_rotated_file()
 }
 
 #[test]
-fn a_run_that_ends_at_once_does_not_hide_files_that_were_rotated_before_it() {
+fn short_run_does_not_hide_earlier_rotations() {
     let dir = tempfile::tempdir().unwrap();
     let (log, rotated) = (dir.path().join("a.log"), dir.path().join("a.log.1"));
     Collector::start(dir.path(), 0);
     append(&rotated, "1\n");
-    // File systems count time coarsely.
+    // Set mtimes explicitly, because file system timestamps are coarse.
     let first = fs::metadata(&rotated).unwrap().modified().unwrap();
-    let set_time = |path: &Path, seconds: u64| {
+    let set_mtime = |path: &Path, seconds: u64| {
         let file = OpenOptions::new().append(true).open(path).unwrap();
         file.set_modified(first + std::time::Duration::from_secs(seconds)).unwrap();
     };
-    set_time(&rotated, 1);
+    set_mtime(&rotated, 1);
     append(&log, "2\n");
-    let short = Collector::start(dir.path(), 10 * SECOND);
-    short.positions.set_cursor("cursor-x", "1");
-    assert!(short.positions.save());
-    set_time(&dir.path().join("positions.yaml.files"), 2);
+    let short_run = Collector::start(dir.path(), 10 * SECOND);
+    short_run.positions.set_cursor("cursor-x", "1");
+    assert!(short_run.positions.save());
+    set_mtime(&dir.path().join("positions.yaml.files"), 2);
     assert_eq!(Collector::start(dir.path(), 100 * SECOND).lines(), ["1", "2"]);
 }
 
 #[test]
-fn positions_of_promtail_are_taken_over() {
+fn resumes_from_promtail_positions() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("a.log");
     append(&log, "skip\nread\n");

@@ -1,7 +1,8 @@
-//! Keeps deliveries on disk during an outage, if the files that their lines come from may be deleted before it ends.
+//! Disk spool for deliveries whose source files may be deleted before an outage ends.
 //!
-//! As long as the files can wait, they are the buffer and nothing is written. A delivery is a file whose name is a number. Its lines
-//! count as acknowledged once it is there, and it is deleted when all clients have them.
+//! Normally the tailed files are the buffer and nothing is spooled. Each spooled delivery is one file, named
+//! by its sequence number. Its lines are acknowledged once that file is written, and the file is deleted when
+//! all clients have finished with it.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -17,36 +18,36 @@ use skald_runtime::blocking;
 
 use crate::feed::{Delivery, Push};
 
-/// The deliveries of one job that wait on disk.
+/// The on-disk FIFO queue of one job's deliveries.
 pub(crate) struct DeliverySpool {
-    folder: PathBuf,
-    bytes_max: u64,
-    /// The names of the clients, in the order in which a delivery has their pushes.
+    dir: PathBuf,
+    max_bytes: u64,
+    /// The client URLs, in the order of [`Delivery::pushes`].
     clients: Vec<String>,
-    /// True while files with lines that are not acknowledged may be deleted.
-    is_urgent: Arc<AtomicBool>,
-    /// The numbers of the files and their sizes, oldest first.
+    /// Set by the source while a rotated or deleted file has unacknowledged lines.
+    files_at_risk: Arc<AtomicBool>,
+    /// Sequence number and size in bytes of each spool file, oldest first.
     files: VecDeque<(u64, u64)>,
-    next: u64,
-    /// True if it was told that there is no more room.
-    has_complained: bool,
+    next_sequence: u64,
+    /// Ensures that a full spool is logged once, not on every check.
+    has_logged_full: bool,
 }
 
-/// A delivery as it is kept on disk.
+/// The on-disk Protobuf format of a delivery.
 #[derive(Clone, PartialEq, prost::Message)]
 struct SpooledDelivery {
     #[prost(message, repeated, tag = "1")]
     pushes: Vec<SpooledPush>,
-    /// The names of all clients at the time, including those without a push.
+    /// The URLs of all clients at the time of writing, including those without a push.
     #[prost(string, repeated, tag = "2")]
     clients: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct SpooledPush {
-    /// The place of the client in the configuration, and its name. The place may have changed since.
+    /// The client's index in the configuration at the time of writing. It may have changed since.
     #[prost(uint32, tag = "1")]
-    place: u32,
+    client_index: u32,
     #[prost(string, tag = "2")]
     client: String,
     #[prost(string, tag = "3")]
@@ -60,34 +61,35 @@ struct SpooledPush {
 }
 
 impl DeliverySpool {
-    /// Finds what earlier runs have left in a folder. It is made when something has to be kept.
+    /// Opens the spool in `dir` and recovers the deliveries of earlier runs. The directory is created on the
+    /// first write.
     pub(crate) fn open(
-        folder: &Path,
-        bytes_max: u64,
+        dir: &Path,
+        max_bytes: u64,
         clients: Vec<String>,
-        is_urgent: Arc<AtomicBool>,
+        files_at_risk: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         let mut files = vec![];
-        let listed = match fs::read_dir(folder) {
+        let entries = match fs::read_dir(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            listed => Some(listed?),
+            entries => Some(entries?),
         };
-        for entry in listed.into_iter().flatten() {
+        for entry in entries.into_iter().flatten() {
             let entry = entry?;
-            // Files that were not written to their end have other names.
-            if let Some(number) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
-                files.push((number, entry.metadata()?.len()));
+            // Partially written files have a `.new` extension and do not parse as numbers.
+            if let Some(sequence) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
+                files.push((sequence, entry.metadata()?.len()));
             }
         }
         files.sort_unstable();
         Ok(Self {
-            folder: folder.to_owned(),
-            bytes_max,
+            dir: dir.to_owned(),
+            max_bytes,
             clients,
-            is_urgent,
-            next: files.last().map_or(1, |(last, _)| last + 1),
+            files_at_risk,
+            next_sequence: files.last().map_or(1, |(last, _)| last + 1),
             files: files.into(),
-            has_complained: false,
+            has_logged_full: false,
         })
     }
 
@@ -95,50 +97,58 @@ impl DeliverySpool {
         self.files.is_empty()
     }
 
-    /// Returns true if deliveries should be kept here, and there is room for them.
-    pub(super) fn is_wanted(&mut self) -> bool {
-        if !self.is_urgent.load(Ordering::Relaxed) {
+    /// Returns `true` if files are at risk and the spool has capacity.
+    pub(super) fn should_spool(&mut self) -> bool {
+        if !self.files_at_risk.load(Ordering::Relaxed) {
             return false;
         }
         let bytes: u64 = self.files.iter().map(|(_, bytes)| bytes).sum();
-        let has_room = bytes < self.bytes_max;
-        if !has_room && !self.has_complained {
-            let (folder, max_size) = (self.folder.display(), self.bytes_max);
-            tracing::error!(%folder, max_size, "the spool is full: lines of files that are deleted now may be lost");
+        let has_capacity = bytes < self.max_bytes;
+        if !has_capacity && !self.has_logged_full {
+            tracing::error!(
+                dir = %self.dir.display(),
+                max_size = self.max_bytes,
+                "spool is full, unsent lines of deleted files may be lost"
+            );
         }
-        self.has_complained = !has_room;
-        has_room
+        self.has_logged_full = !has_capacity;
+        has_capacity
     }
 
-    /// Writes a delivery. Returns false if that is not possible.
-    pub(super) async fn put(&mut self, delivery: &Delivery) -> bool {
+    /// Appends a delivery. Logs the error and returns `false` if the write fails.
+    pub(super) async fn push(&mut self, delivery: &Delivery) -> bool {
         let bytes = self.encode(delivery);
-        let (path, size) = (self.path(self.next), bytes.len() as u64);
-        let written = blocking(move || write(&path, &bytes)).await;
+        let (path, size) = (self.path(self.next_sequence), bytes.len() as u64);
+        let written = blocking(move || write_atomically(&path, &bytes)).await;
         match written.map_err(io::Error::other).flatten() {
             Ok(()) => {
-                self.files.push_back((self.next, size));
-                self.next += 1;
+                self.files.push_back((self.next_sequence, size));
+                self.next_sequence += 1;
                 true
             }
             Err(error) => {
-                tracing::error!(%error, folder = %self.folder.display(), "a delivery cannot be kept on disk");
+                tracing::error!(%error, dir = %self.dir.display(), "failed to spool delivery");
                 false
             }
         }
     }
 
-    /// Reads the oldest delivery.
-    pub(super) async fn first(&mut self) -> Option<Delivery> {
-        while let Some((number, _)) = self.files.front() {
-            let path = self.path(*number);
+    /// Reads the oldest delivery without removing it. Discards unreadable spool files.
+    pub(super) async fn read_oldest(&mut self) -> Option<Delivery> {
+        while let Some((sequence, _)) = self.files.front() {
+            let path = self.path(*sequence);
             let read = blocking(move || fs::read(path)).await.map_err(io::Error::other).flatten();
             let decoded = read.and_then(|bytes| Ok(SpooledDelivery::decode(Bytes::from(bytes))?));
             match decoded {
-                Ok(delivery) => return Some(self.delivery(delivery)),
+                Ok(delivery) => return Some(self.restore_delivery(delivery)),
                 Err(error) => {
-                    tracing::error!(%error, number, folder = %self.folder.display(), "a delivery on disk is lost");
-                    self.remove_first().await;
+                    tracing::error!(
+                        %error,
+                        sequence,
+                        dir = %self.dir.display(),
+                        "failed to read spooled delivery, dropping it"
+                    );
+                    self.remove_oldest().await;
                 }
             }
         }
@@ -146,24 +156,24 @@ impl DeliverySpool {
     }
 
     /// Deletes the oldest delivery.
-    pub(super) async fn remove_first(&mut self) {
-        let Some((number, _)) = self.files.pop_front() else { return };
-        let path = self.path(number);
+    pub(super) async fn remove_oldest(&mut self) {
+        let Some((sequence, _)) = self.files.pop_front() else { return };
+        let path = self.path(sequence);
         let removed = blocking(move || fs::remove_file(path)).await;
         if let Err(error) = removed.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, number, "failed to remove a delivery that all clients have");
+            tracing::warn!(%error, sequence, "failed to remove spool file");
         }
     }
 
-    fn path(&self, number: u64) -> PathBuf {
-        self.folder.join(format!("{number:010}"))
+    fn path(&self, sequence: u64) -> PathBuf {
+        self.dir.join(format!("{sequence:010}"))
     }
 
     fn encode(&self, delivery: &Delivery) -> Vec<u8> {
         let clients = self.clients.iter().zip(&delivery.pushes).enumerate();
-        let pushes = clients.flat_map(|(place, (client, pushes))| {
+        let pushes = clients.flat_map(|(index, (client, pushes))| {
             pushes.iter().map(move |push| SpooledPush {
-                place: place as u32,
+                client_index: index as u32,
                 client: client.clone(),
                 tenant: push.tenant.clone(),
                 entries: push.batch.entries,
@@ -174,39 +184,41 @@ impl DeliverySpool {
         SpooledDelivery { pushes: pushes.collect(), clients: self.clients.clone() }.encode_to_vec()
     }
 
-    fn delivery(&self, spooled: SpooledDelivery) -> Delivery {
+    /// Maps spooled pushes to the currently configured clients: by URL if possible, otherwise by index.
+    fn restore_delivery(&self, spooled: SpooledDelivery) -> Delivery {
         let mut pushes: Vec<Vec<Push>> = self.clients.iter().map(|_| vec![]).collect();
         for push in spooled.pushes {
-            let same_place = Some(push.place as usize).filter(|place| *place < self.clients.len());
-            let place = same_place.filter(|place| self.clients[*place] == push.client);
-            let place = place.or_else(|| self.clients.iter().position(|client| *client == push.client));
-            // A new URL in the place of the old one is the same client at another address.
-            let place = place.or(same_place.filter(|place| !spooled.clients.contains(&self.clients[*place])));
-            let Some(place) = place else {
+            let stored_index = Some(push.client_index as usize).filter(|index| *index < self.clients.len());
+            let index = stored_index.filter(|index| self.clients[*index] == push.client);
+            let index = index.or_else(|| self.clients.iter().position(|client| *client == push.client));
+            // A new URL at the old index is assumed to be the same client with a changed address.
+            let index =
+                index.or(stored_index.filter(|index| !spooled.clients.contains(&self.clients[*index])));
+            let Some(index) = index else {
                 let (client, entries) = (push.client, push.entries);
                 tracing::warn!(
                     client,
                     entries,
-                    "entries on disk are for a client that is gone, they are dropped"
+                    "client is no longer configured, dropping its spooled entries"
                 );
                 continue;
             };
             let batch = EncodedBatch { entries: push.entries, body: push.body };
-            pushes[place].push(Push { tenant: push.tenant, batch, bytes: push.bytes });
+            pushes[index].push(Push { tenant: push.tenant, batch, bytes: push.bytes });
         }
-        Delivery::kept(pushes)
+        Delivery::from_spool(pushes)
     }
 }
 
-/// Writes a file that has its name only when it is whole.
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+/// Writes to a temporary file and renames it, so that `path` is never partially written.
+fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)?;
     }
-    let new = path.with_extension("new");
-    let written = fs::write(&new, bytes).and_then(|()| fs::rename(&new, path));
+    let temp_path = path.with_extension("new");
+    let written = fs::write(&temp_path, bytes).and_then(|()| fs::rename(&temp_path, path));
     if written.is_err() {
-        let _ = fs::remove_file(&new);
+        let _ = fs::remove_file(&temp_path);
     }
     written
 }
@@ -215,59 +227,58 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn delivery(text: &'static str) -> Delivery {
-        let batch = EncodedBatch { entries: 1, body: Bytes::from_static(text.as_bytes()) };
-        Delivery::kept(vec![vec![], vec![Push { tenant: "t".into(), batch, bytes: 1 }]])
+    fn delivery(body: &'static str) -> Delivery {
+        let batch = EncodedBatch { entries: 1, body: Bytes::from_static(body.as_bytes()) };
+        Delivery::from_spool(vec![vec![], vec![Push { tenant: "t".into(), batch, bytes: 1 }]])
     }
 
-    fn open(folder: &Path, bytes_max: u64, clients: &[&str]) -> DeliverySpool {
+    fn open(dir: &Path, max_bytes: u64, clients: &[&str]) -> DeliverySpool {
         let clients = clients.iter().map(|name| name.to_string()).collect();
-        DeliverySpool::open(&folder.join("spool"), bytes_max, clients, Arc::new(AtomicBool::new(true)))
-            .unwrap()
+        DeliverySpool::open(&dir.join("spool"), max_bytes, clients, Arc::new(AtomicBool::new(true))).unwrap()
     }
 
-    async fn take(spool: &mut DeliverySpool) -> Option<(usize, Bytes)> {
-        let delivery = spool.first().await?;
-        spool.remove_first().await;
-        let place = delivery.pushes.iter().position(|pushes| !pushes.is_empty())?;
-        Some((place, delivery.pushes[place][0].batch.body.clone()))
+    async fn pop(spool: &mut DeliverySpool) -> Option<(usize, Bytes)> {
+        let delivery = spool.read_oldest().await?;
+        spool.remove_oldest().await;
+        let index = delivery.pushes.iter().position(|pushes| !pushes.is_empty())?;
+        Some((index, delivery.pushes[index][0].batch.body.clone()))
     }
 
     #[tokio::test]
-    async fn deliveries_come_back_in_their_order_and_to_their_clients_after_a_restart() {
+    async fn restores_order_and_clients_after_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut spool = open(dir.path(), 1000, &["a", "b"]);
-        assert!(spool.put(&delivery("one")).await && spool.put(&delivery("two")).await);
+        assert!(spool.push(&delivery("one")).await && spool.push(&delivery("two")).await);
         fs::write(dir.path().join("spool/0000000003.new"), "half of a deliv").unwrap();
         drop(spool);
 
         let mut spool = open(dir.path(), 1000, &["b", "c"]);
-        assert_eq!(take(&mut spool).await, Some((0, "one".into())));
-        assert!(spool.put(&delivery("three")).await);
-        assert_eq!(take(&mut spool).await, Some((0, "two".into())));
-        assert_eq!(take(&mut spool).await, Some((1, "three".into())));
+        assert_eq!(pop(&mut spool).await, Some((0, "one".into())));
+        assert!(spool.push(&delivery("three")).await);
+        assert_eq!(pop(&mut spool).await, Some((0, "two".into())));
+        assert_eq!(pop(&mut spool).await, Some((1, "three".into())));
         assert!(spool.is_empty());
     }
 
     #[tokio::test]
-    async fn a_client_with_a_new_url_keeps_its_deliveries_but_another_client_does_not_get_them() {
+    async fn follows_url_change_but_not_other_client() {
         for (clients, expected) in [(["a", "moved"], Some((1, "one".into()))), (["new", "a"], None)] {
             let dir = tempfile::tempdir().unwrap();
-            assert!(open(dir.path(), 1000, &["a", "b"]).put(&delivery("one")).await);
-            assert_eq!(take(&mut open(dir.path(), 1000, &clients)).await, expected);
+            assert!(open(dir.path(), 1000, &["a", "b"]).push(&delivery("one")).await);
+            assert_eq!(pop(&mut open(dir.path(), 1000, &clients)).await, expected);
         }
     }
 
     #[tokio::test]
-    async fn a_full_spool_takes_nothing_until_there_is_room() {
+    async fn stops_spooling_while_full() {
         let dir = tempfile::tempdir().unwrap();
         let mut spool = open(dir.path(), 10, &["a", "b"]);
-        assert!(spool.is_wanted());
-        assert!(spool.put(&delivery("more than that")).await);
-        assert!(!spool.is_wanted());
-        spool.remove_first().await;
-        assert!(spool.is_wanted());
-        spool.is_urgent.store(false, Ordering::Relaxed);
-        assert!(!spool.is_wanted());
+        assert!(spool.should_spool());
+        assert!(spool.push(&delivery("more than that")).await);
+        assert!(!spool.should_spool());
+        spool.remove_oldest().await;
+        assert!(spool.should_spool());
+        spool.files_at_risk.store(false, Ordering::Relaxed);
+        assert!(!spool.should_spool());
     }
 }

@@ -1,23 +1,24 @@
-//! Objects of Kubernetes, with just the fields that somebody looks at.
+//! Kubernetes API objects, reduced to the fields that the collector uses.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use skald_kubernetes::{Metadata, Object, or_default};
 
+/// Defines deserializable structs in which missing and `null` fields take their default values.
 macro_rules! objects {
-    ($($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* })*) => {
-        $($(#[$about])*
+    ($($(#[$attr:meta])* $name:ident { $($(#[$field_attr:meta])* $field:ident: $ty:ty,)* })*) => {
+        $($(#[$attr])*
         #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
         #[serde(default, rename_all = "camelCase")]
         pub(crate) struct $name {
-            $($(#[$meta])* #[serde(deserialize_with = "or_default")] pub(crate) $field: $kind,)*
+            $($(#[$field_attr])* #[serde(deserialize_with = "or_default")] pub(crate) $field: $ty,)*
         })*
     };
 }
 
 objects! {
-    /// A pod: containers that run together on one node.
+    /// A `core/v1` Pod.
     Pod { metadata: Metadata, spec: PodSpec, status: PodStatus, }
     PodSpec { node_name: String, containers: Vec<Container>, init_containers: Vec<Container>, }
     Container { name: String, image: String, ports: Vec<ContainerPort>, }
@@ -42,7 +43,7 @@ objects! {
         last_state: ContainerState,
     }
     ContainerState { terminated: Option<Termination>, }
-    /// The end of a container.
+    /// The state of a terminated container (`ContainerStateTerminated`).
     Termination {
         exit_code: i64,
         signal: i64,
@@ -52,7 +53,7 @@ objects! {
         #[serde(rename = "containerID")] container_id: String,
     }
 
-    /// Something that happened to an object.
+    /// A `core/v1` Event.
     Event {
         metadata: Metadata,
         involved_object: Reference,
@@ -70,7 +71,7 @@ objects! {
     EventOrigin { component: String, }
     EventSeries { count: u64, last_observed_time: String, }
 
-    /// A machine.
+    /// A `core/v1` Node.
     Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
     NodeSpec { #[serde(rename = "providerID")] provider_id: String, }
     NodeStatus { addresses: Vec<NodeAddress>, daemon_endpoints: DaemonEndpoints, }
@@ -78,10 +79,10 @@ objects! {
     DaemonEndpoints { kubelet_endpoint: KubeletEndpoint, }
     KubeletEndpoint { #[serde(rename = "Port")] port: u16, }
 
-    /// A namespace; its metadata is enough.
+    /// A `core/v1` Namespace.
     Namespace { metadata: Metadata, }
 
-    /// A service: a name for many pods.
+    /// A `core/v1` Service.
     Service { metadata: Metadata, spec: ServiceSpec, }
     ServiceSpec {
         #[serde(rename = "type")] kind: String,
@@ -92,7 +93,7 @@ objects! {
     }
     ServicePort { name: String, port: u16, protocol: String, }
 
-    /// An ingress: rules for requests from outside.
+    /// A `networking.k8s.io/v1` Ingress.
     Ingress { metadata: Metadata, spec: IngressSpec, }
     IngressSpec { ingress_class_name: String, tls: Vec<IngressTls>, rules: Vec<IngressRule>, }
     IngressTls { hosts: Vec<String>, }
@@ -100,15 +101,15 @@ objects! {
     IngressHttp { paths: Vec<IngressPath>, }
     IngressPath { path: String, }
 
-    /// The addresses behind a service, as all versions of Kubernetes have them.
+    /// A `core/v1` Endpoints object: the addresses that back a service.
     Endpoints { metadata: Metadata, subsets: Vec<Subset>, }
     Subset { addresses: Vec<EndpointAddress>, not_ready_addresses: Vec<EndpointAddress>, ports: Vec<EndpointPort>, }
     EndpointAddress { ip: String, hostname: String, node_name: String, target_ref: Reference, }
     EndpointPort { name: String, port: u16, protocol: String, app_protocol: String, }
-    /// A reference to another object.
+    /// A `core/v1` ObjectReference.
     Reference { kind: String, namespace: String, name: String, uid: String, field_path: String, }
 
-    /// A part of the addresses behind a service.
+    /// A `discovery.k8s.io/v1` EndpointSlice: a subset of the addresses that back a service.
     EndpointSlice {
         metadata: Metadata,
         address_type: String,
@@ -127,7 +128,7 @@ objects! {
     EndpointConditions { ready: Option<bool>, serving: Option<bool>, terminating: Option<bool>, }
 }
 
-macro_rules! with_metadata {
+macro_rules! impl_object {
     ($($name:ident)*) => {
         $(impl Object for $name {
             fn metadata(&self) -> &Metadata {
@@ -137,4 +138,4 @@ macro_rules! with_metadata {
     };
 }
 
-with_metadata! { Pod Event Node Namespace Service Ingress Endpoints EndpointSlice }
+impl_object! { Pod Event Node Namespace Service Ingress Endpoints EndpointSlice }

@@ -1,4 +1,5 @@
-//! The metrics of files. There may be tens of thousands, so each costs three numbers, not three instruments.
+//! Per-file metrics. There may be tens of thousands of files, so each uses three atomics instead of three
+//! Prometheus instruments.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,33 +9,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 
-use super::escaped;
+use super::escape_label_value;
 
-/// How much was read of each file.
+/// The read progress of all tailed files, keyed by path.
 #[derive(Clone)]
 pub(crate) struct FileMetrics {
     pub(crate) active: IntGauge,
-    files: Arc<Mutex<BTreeMap<Arc<str>, Arc<FileCounts>>>>,
+    files: Arc<Mutex<BTreeMap<Arc<str>, Arc<FileCounters>>>>,
 }
 
-/// How much was read of one file.
+/// The read progress of one file.
 #[derive(Debug, Default)]
-pub(crate) struct FileCounts {
+pub(crate) struct FileCounters {
     lines: AtomicU64,
     position: AtomicU64,
     size: AtomicU64,
 }
 
-/// A metric: its name, its description, its kind, and its value for a file.
-type FileMetric = (&'static str, &'static str, &'static str, fn(&FileCounts) -> &AtomicU64);
+/// Name, help text, type and value accessor of a per-file metric.
+type FileMetric = (&'static str, &'static str, &'static str, fn(&FileCounters) -> &AtomicU64);
 
 const METRICS: [FileMetric; 3] = [
-    ("promtail_file_bytes_total", "The size of the file.", "gauge", |file| &file.size),
+    ("promtail_file_bytes_total", "File size in bytes.", "gauge", |file| &file.size),
     ("promtail_read_bytes_total", "Bytes read and acknowledged.", "gauge", |file| &file.position),
     ("promtail_read_lines_total", "Lines read.", "counter", |file| &file.lines),
 ];
 
-impl FileCounts {
+impl FileCounters {
     pub(crate) fn add_lines(&self, lines: u64) {
         self.lines.fetch_add(lines, Ordering::Relaxed);
     }
@@ -50,26 +51,26 @@ impl FileMetrics {
         Self { active, files: Arc::default() }
     }
 
-    /// Returns the counts of a file. Several targets may read it.
-    pub(crate) fn of(&self, path: &Arc<str>) -> Arc<FileCounts> {
+    /// Returns the counters for `path`, creating them if needed. Targets that tail the same file share them.
+    pub(crate) fn for_path(&self, path: &Arc<str>) -> Arc<FileCounters> {
         self.files.lock().entry(path.clone()).or_default().clone()
     }
 
-    /// Forgets a file, unless others than the caller have its counts.
+    /// Removes the series of a file, unless a reader other than the caller still holds its counters.
     pub(crate) fn remove(&self, path: &str) {
         let mut files = self.files.lock();
-        if files.get(path).is_some_and(|counts| Arc::strong_count(counts) <= 2) {
+        if files.get(path).is_some_and(|counters| Arc::strong_count(counters) <= 2) {
             files.remove(path);
         }
     }
 
-    /// Writes the metrics; the text fails nowhere, since it is memory.
+    /// Appends the metrics to `out` in the text exposition format. Writing to a `String` cannot fail.
     pub(super) fn write(&self, out: &mut String) {
         let files = self.files.lock();
         for (name, description, kind, value) in METRICS.into_iter().filter(|_| !files.is_empty()) {
             let _ = writeln!(out, "# HELP {name} {description}\n# TYPE {name} {kind}");
             for (path, file) in &*files {
-                let path = escaped(path);
+                let path = escape_label_value(path);
                 let _ = writeln!(out, "{name}{{path=\"{path}\"}} {}", value(file).load(Ordering::Relaxed));
             }
         }
@@ -81,12 +82,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_its_series_until_nobody_reads_it() {
+    fn removes_series_with_last_reader() {
         let metrics = FileMetrics::new(IntGauge::new("a", "a").unwrap());
         let path = "/\"b\"".into();
-        let [one, other] = [metrics.of(&path), metrics.of(&path)];
-        one.set_bytes(3, 4);
-        [&one, &other].into_iter().for_each(|counts| counts.add_lines(1));
+        let [first, second] = [metrics.for_path(&path), metrics.for_path(&path)];
+        first.set_bytes(3, 4);
+        [&first, &second].into_iter().for_each(|counters| counters.add_lines(1));
         let series = || {
             let mut text = String::new();
             metrics.write(&mut text);
@@ -101,7 +102,7 @@ mod tests {
         assert_eq!(series(), expected);
         metrics.remove(&path);
         assert_eq!(series(), expected);
-        drop(other);
+        drop(second);
         metrics.remove(&path);
         assert!(series().is_empty());
     }

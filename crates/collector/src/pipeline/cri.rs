@@ -1,4 +1,4 @@
-//! The format of container runtimes: `TIME stdout|stderr FLAGS CONTENT`.
+//! The `cri` stage, which parses the CRI log format: `TIME stdout|stderr FLAGS CONTENT`.
 
 use memchr::memchr;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -6,98 +6,104 @@ use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 use skald_model::Timestamp;
 
-use super::entry::{Entry, HeldEntry, Name, Names, Value};
-use super::stage::{Context, Flow, Stage, WeakText, settings};
-use super::time::{LastTimes, rfc3339};
+use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value};
+use super::stage::{Context, Flow, Stage, WeakString, parse_config};
+use super::timestamp::{LastTimestamps, parse_rfc3339};
 
-/// The first pieces of a line wait for so long after the last one. A container that was killed within a line writes no end.
-const PIECES_WAIT: i64 = 60_000_000_000;
+/// A partial line is flushed this long after its last fragment. A container that is killed mid-line never
+/// writes the final fragment.
+const PARTIAL_LINE_TIMEOUT_NANOS: i64 = 60_000_000_000;
 
-/// Longer lines are not joined any further: what there is of them goes on.
-const JOINED_BYTES_MAX: usize = 16 << 20;
+/// Joined lines are truncated to this size, even if no limit is configured.
+const MAX_JOINED_BYTES: usize = 16 << 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Settings {
-    max_partial_lines: Option<WeakText>,
-    max_partial_line_size: WeakText,
-    max_partial_line_size_truncate: WeakText,
+struct CriConfig {
+    max_partial_lines: Option<WeakString>,
+    max_partial_line_size: WeakString,
+    max_partial_line_size_truncate: WeakString,
 }
 
-/// Takes lines of container runtimes apart, and joins those that came in pieces.
+/// Parses CRI log lines and joins partial lines.
 pub(super) struct CriStage {
-    stream: Name,
-    /// The values for the extracted map that others look at, by their place in the line.
-    extracted: Vec<(Name, usize)>,
-    last: LastTimes,
-    /// The first pieces of lines, by labels.
-    partial: FxHashMap<Box<[u8]>, PartialLine>,
-    partial_max: usize,
-    /// Joined lines are cut to this length.
-    bytes_max: Option<usize>,
-    key: Vec<u8>,
+    stream: NameId,
+    /// The extracted keys that some stage reads, each with the index of its CRI field.
+    extracted: Vec<(NameId, usize)>,
+    last_timestamps: LastTimestamps,
+    /// Buffered partial lines, by label set.
+    partial_lines: FxHashMap<Box<[u8]>, PartialLine>,
+    max_partial_lines: usize,
+    /// The configured length at which joined lines are truncated.
+    max_bytes: Option<usize>,
+    label_key: Vec<u8>,
 }
 
-/// The first pieces of a line.
+/// The fragments of a line received so far.
 struct PartialLine {
-    entry: HeldEntry,
-    /// The time at which it is complete without an end.
-    until: Timestamp,
+    entry: BufferedEntry,
+    /// When to flush the line if its final fragment has not arrived.
+    deadline: Timestamp,
 }
 
 impl CriStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: Settings = settings(value)?;
-        let partial_max =
-            settings.max_partial_lines.map_or(Ok(100), |text| text.parse("max_partial_lines"))?;
-        let size: usize = settings.max_partial_line_size.parse("max_partial_line_size")?;
-        let truncates = settings.max_partial_line_size_truncate.is_true() && size > 0;
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: CriConfig = parse_config(value)?;
+        let max_partial_lines =
+            config.max_partial_lines.map_or(Ok(100), |text| text.parse("max_partial_lines"))?;
+        let size: usize = config.max_partial_line_size.parse("max_partial_line_size")?;
+        let truncate = config.max_partial_line_size_truncate.is_true() && size > 0;
         let extracted = ["time", "stream", "flags", "content"].iter().enumerate();
         Ok(Self {
-            stream: names.number("stream"),
-            extracted: extracted.map(|(place, name)| (names.number(name), place)).collect(),
-            last: LastTimes::default(),
-            partial: FxHashMap::default(),
-            partial_max,
-            bytes_max: truncates.then_some(size),
-            key: vec![],
+            stream: names.intern("stream"),
+            extracted: extracted.map(|(index, name)| (names.intern(name), index)).collect(),
+            last_timestamps: LastTimestamps::default(),
+            partial_lines: FxHashMap::default(),
+            max_partial_lines,
+            max_bytes: truncate.then_some(size),
+            label_key: vec![],
         })
     }
 
-    /// Joins a piece with those before it. Returns true if the line is whole.
+    /// Appends a fragment to the buffered partial line. Returns `true` if the line is complete.
     fn join(&mut self, entry: &mut Entry<'_>, is_partial: bool, context: &mut Context<'_>) -> bool {
-        entry.write_label_key(&mut self.key);
-        let bytes_max = self.bytes_max.unwrap_or(usize::MAX).min(JOINED_BYTES_MAX);
-        let until = context.now.saturating_add(PIECES_WAIT);
+        entry.write_label_key(&mut self.label_key);
+        let max_bytes = self.max_bytes.unwrap_or(usize::MAX).min(MAX_JOINED_BYTES);
+        let deadline = context.now.saturating_add(PARTIAL_LINE_TIMEOUT_NANOS);
         if !is_partial {
-            let Some(PartialLine { entry: mut held, .. }) = self.partial.remove(self.key.as_slice()) else {
+            let Some(PartialLine { entry: mut buffered, .. }) =
+                self.partial_lines.remove(self.label_key.as_slice())
+            else {
                 return true;
             };
-            held.line.extend_from_slice(entry.line());
-            held.line.truncate(bytes_max);
-            let line = entry.keep(&held.line);
+            buffered.line.extend_from_slice(entry.line());
+            buffered.line.truncate(max_bytes);
+            let line = entry.alloc(&buffered.line);
             entry.set_line(line);
             return true;
         }
-        match self.partial.get_mut(self.key.as_slice()) {
-            Some(held) => {
-                held.entry.line.extend_from_slice(entry.line());
-                held.entry.line.truncate(bytes_max);
-                held.until = until;
+        match self.partial_lines.get_mut(self.label_key.as_slice()) {
+            Some(buffered) => {
+                buffered.entry.line.extend_from_slice(entry.line());
+                buffered.entry.line.truncate(max_bytes);
+                buffered.deadline = deadline;
             }
             None => {
-                if self.partial.len() >= self.partial_max {
-                    context.released.extend(self.partial.drain().map(|(_, held)| held.entry));
+                if self.partial_lines.len() >= self.max_partial_lines {
+                    context.flushed.extend(self.partial_lines.drain().map(|(_, buffered)| buffered.entry));
                 }
-                self.partial.insert(self.key.as_slice().into(), PartialLine { entry: entry.hold(), until });
+                self.partial_lines.insert(
+                    self.label_key.as_slice().into(),
+                    PartialLine { entry: entry.to_buffered(), deadline },
+                );
             }
         }
         false
     }
 }
 
-/// Returns the ends of time, stream and flags in a line; the next part begins one byte later.
-fn parts(line: &[u8]) -> Option<[usize; 3]> {
+/// Returns the end offsets of the time, stream and flags fields. Each next field starts one byte later.
+fn field_ends(line: &[u8]) -> Option<[usize; 3]> {
     let time = memchr(b' ', line).filter(|end| *end > 0)?;
     let rest = &line[time + 1..];
     if !rest.starts_with(b"stdout ") && !rest.starts_with(b"stderr ") {
@@ -110,45 +116,49 @@ fn parts(line: &[u8]) -> Option<[usize; 3]> {
 
 impl Stage for CriStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        let line = entry.line_text();
+        let line = entry.line_span();
         let bytes = entry.line();
-        let Some([time, stream, flags]) = parts(bytes) else {
-            self.last.guess(entry);
+        let Some([time, stream, flags]) = field_ends(bytes) else {
+            self.last_timestamps.fudge(entry);
             return Flow::Next;
         };
         let is_partial = &bytes[stream + 1..flags] == b"P";
-        let timestamp = rfc3339(&bytes[..time]);
-        let all = [(0, time), (time + 1, stream), (stream + 1, flags), (flags + 1, bytes.len())];
-        for (name, place) in &self.extracted {
-            entry.set_value(*name, Some(Value::Text(line.part(all[*place].0, all[*place].1))));
+        let timestamp = parse_rfc3339(&bytes[..time]);
+        let ranges = [(0, time), (time + 1, stream), (stream + 1, flags), (flags + 1, bytes.len())];
+        for (name, index) in &self.extracted {
+            entry.set_value(*name, Some(Value::Text(line.slice(ranges[*index].0, ranges[*index].1))));
         }
-        entry.set_label(self.stream, Some(line.part(time + 1, stream)));
+        entry.set_label(self.stream, Some(line.slice(time + 1, stream)));
         match timestamp {
-            Some(timestamp) => self.last.set(entry, timestamp),
-            None => self.last.guess(entry),
+            Some(timestamp) => self.last_timestamps.set(entry, timestamp),
+            None => self.last_timestamps.fudge(entry),
         }
-        entry.set_line(line.part(flags + 1, all[3].1));
-        if !is_partial && self.partial.is_empty() {
+        entry.set_line(line.slice(flags + 1, ranges[3].1));
+        if !is_partial && self.partial_lines.is_empty() {
             return Flow::Next;
         }
-        if self.join(entry, is_partial, context) { Flow::Next } else { Flow::End }
+        if self.join(entry, is_partial, context) { Flow::Next } else { Flow::Stop }
     }
 
-    fn extract_only(&mut self, needed: &FxHashSet<Name>) {
+    fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
         self.extracted.retain(|(name, _)| needed.contains(name));
     }
 
-    fn each_held(&self, held: &mut dyn FnMut(&HeldEntry)) {
-        self.partial.values().for_each(|partial| held(&partial.entry));
+    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        self.partial_lines.values().for_each(|partial| visit(&partial.entry));
     }
 
-    fn release(&mut self, now: Option<Timestamp>) -> Vec<HeldEntry> {
-        // At the end of the process the pieces stay in their file, and are read again with the rest of the line.
+    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
+        // Do not flush on shutdown. The fragments are reread from the file after a restart, with the rest of
+        // the line.
         let Some(now) = now else { return vec![] };
-        self.partial.extract_if(|_, partial| partial.until <= now).map(|(_, partial)| partial.entry).collect()
+        self.partial_lines
+            .extract_if(|_, partial| partial.deadline <= now)
+            .map(|(_, partial)| partial.entry)
+            .collect()
     }
 
-    fn next_release(&self) -> Option<Timestamp> {
-        self.partial.values().map(|partial| partial.until).min()
+    fn next_flush_deadline(&self) -> Option<Timestamp> {
+        self.partial_lines.values().map(|partial| partial.deadline).min()
     }
 }

@@ -1,8 +1,9 @@
-//! An entry on its way through a pipeline.
+//! The mutable log entry that pipeline stages operate on.
 //!
-//! Nothing is allocated for a line that passes. Texts are places: in the buffer that the line came in, or in an arena that is
-//! emptied for the next line. Labels are those of the target, and a list of changes. The extracted map has a place for each
-//! name that the pipeline knows, which counts only if it bears the number of the present line.
+//! An entry allocates nothing per line. Strings are [`Span`]s into the source buffer or into an arena that is
+//! cleared for each line. Labels are the target's labels plus a list of changes. The extracted map has one
+//! slot per interned name. A slot is valid only if it carries the generation of the current line, so the map
+//! is cleared in constant time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,108 +11,109 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use skald_model::Timestamp;
 
-/// The number of a name of a label or of a key of the extracted map.
+/// An interned label name or extracted map key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Name(u32);
+pub(crate) struct NameId(u32);
 
-/// All names of one job. Names are added when targets and pipelines are set up, not for each line.
+/// Interns the names of one job, mostly while its targets and pipeline are set up. Names are never removed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Names(Arc<RwLock<NameTable>>);
+pub(crate) struct NameInterner(Arc<RwLock<NameTable>>);
 
 #[derive(Debug, Default)]
 struct NameTable {
-    numbers: HashMap<Arc<str>, Name>,
-    texts: Vec<Arc<str>>,
+    ids: HashMap<Arc<str>, NameId>,
+    strings: Vec<Arc<str>>,
 }
 
-impl Names {
-    /// Returns the number of a name, which is a new one if the name is new.
-    pub(crate) fn number(&self, text: &str) -> Name {
-        if let Some(name) = self.0.read().numbers.get(text) {
+impl NameInterner {
+    /// Returns the ID of a name, assigning one on first use.
+    pub(crate) fn intern(&self, text: &str) -> NameId {
+        if let Some(name) = self.0.read().ids.get(text) {
             return *name;
         }
         let mut table = self.0.write();
-        let name = Name(table.texts.len() as u32);
+        let name = NameId(table.strings.len() as u32);
         let text: Arc<str> = text.into();
-        table.texts.push(text.clone());
-        *table.numbers.entry(text).or_insert(name)
+        table.strings.push(text.clone());
+        *table.ids.entry(text).or_insert(name)
     }
 
-    /// Returns the text of a name.
-    pub(crate) fn text(&self, name: Name) -> Arc<str> {
-        self.0.read().texts[name.0 as usize].clone()
+    /// Returns the string that `name` was interned from.
+    pub(crate) fn resolve(&self, name: NameId) -> Arc<str> {
+        self.0.read().strings[name.0 as usize].clone()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.read().texts.len()
+        self.0.read().strings.len()
     }
 }
 
-/// The labels with which entries of a target begin.
+/// The initial labels of a target's entries.
 #[derive(Debug, Default)]
 pub(crate) struct LabelSet {
-    /// Tells label sets of one job apart.
-    number: u32,
-    pairs: Vec<(Name, Box<[u8]>)>,
+    /// Identifies the label set within its job.
+    id: u32,
+    pairs: Vec<(NameId, Box<[u8]>)>,
 }
 
 impl LabelSet {
     pub(crate) fn new<'a>(
-        number: u32,
-        names: &Names,
+        id: u32,
+        names: &NameInterner,
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
         let pairs =
-            pairs.into_iter().map(|(name, value)| (names.number(name), value.as_bytes().into())).collect();
-        Self { number, pairs }
+            pairs.into_iter().map(|(name, value)| (names.intern(name), value.as_bytes().into())).collect();
+        Self { id, pairs }
     }
 
-    fn get(&self, name: Name) -> Option<&[u8]> {
+    fn get(&self, name: NameId) -> Option<&[u8]> {
         self.pairs.iter().find(|(other, _)| *other == name).map(|(_, value)| &**value)
     }
 }
 
-/// Where a line was read. The position of its file may move past it only when it was sent or dropped.
+/// The source location of a line. A file's position must not advance past the line until it is sent or
+/// dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// The number of the file in its job; 0 if the line came from elsewhere.
+    /// The ID of the file within its job, or 0 for other sources.
     pub(crate) file: u32,
-    /// The position of the line.
+    /// The position at which the line starts.
     pub(crate) start: u64,
 }
 
-/// The place of a text.
+/// A byte range in the source buffer or in the arena.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Text {
+pub(crate) struct Span {
     start: u32,
     len: u32,
 }
 
-/// Marks places in the arena; others are in the source.
-const ARENA: u32 = 1 << 31;
+/// Set in `Span::start` if the span points into the arena instead of the source buffer.
+const ARENA_BIT: u32 = 1 << 31;
 
-impl Text {
-    /// Returns a part of the text.
-    pub(crate) fn part(self, from: usize, to: usize) -> Self {
+impl Span {
+    /// Returns the subrange `from..to`, relative to the start of this span.
+    pub(crate) fn slice(self, from: usize, to: usize) -> Self {
         debug_assert!(from <= to && to <= self.len as usize);
         Self { start: self.start + from as u32, len: (to - from) as u32 }
     }
 }
 
-/// A value of the extracted map.
+/// A value in the extracted map.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Value {
     Null,
     Bool(bool),
     Number(f64),
-    Text(Text),
-    /// An object or an array of JSON, written compactly.
-    Json(Text),
+    Text(Span),
+    /// A JSON object or array in compact form.
+    Json(Span),
 }
 
-/// A value of the extracted map as it is read.
+/// A [`Value`] with its span resolved to bytes.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum View<'e> {
+pub(crate) enum ValueRef<'e> {
     Null,
     Bool(bool),
     Number(f64),
@@ -119,45 +121,45 @@ pub(crate) enum View<'e> {
     Json(&'e [u8]),
 }
 
-/// A place that counts only for the line whose number it bears.
+/// A map slot that is valid only while `generation` equals that of the current line.
 #[derive(Clone, Copy, Debug)]
 struct Slot<T> {
-    line: u64,
-    content: Option<T>,
+    generation: u64,
+    value: Option<T>,
 }
 
-/// Buffers that all entries use one after the other, so that a line allocates nothing.
+/// Buffers that are reused from line to line to avoid allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     arena: Vec<u8>,
-    number: u64,
+    generation: u64,
     values: Vec<Slot<Value>>,
-    extracted: Vec<Name>,
-    labels: Vec<Slot<Text>>,
-    changed: Vec<Name>,
-    metadata: Vec<(Name, Text)>,
+    extracted: Vec<NameId>,
+    labels: Vec<Slot<Span>>,
+    changed_labels: Vec<NameId>,
+    metadata: Vec<(NameId, Span)>,
 }
 
-/// An entry on its way.
+/// The entry that a pipeline is currently processing.
 #[derive(Debug)]
 pub(crate) struct Entry<'s> {
     source: &'s [u8],
-    /// The labels with which each line begins.
+    /// The initial labels of every line in `source`.
     target: Arc<LabelSet>,
-    /// Those with which this one began, which may have waited since another target.
+    /// The initial labels of the current entry. Differs from `target` for a restored entry of another target.
     base: Arc<LabelSet>,
-    line: Text,
+    line: Span,
     buffers: Buffers,
     pub(crate) timestamp: Timestamp,
-    /// True as long as the time is that of reading, and not one that the line tells.
-    pub(crate) time_is_made_up: bool,
+    /// Whether `timestamp` is the time of reading instead of a timestamp taken from the log.
+    pub(crate) has_generated_timestamp: bool,
     pub(crate) origin: Origin,
 }
 
 impl<'s> Entry<'s> {
-    /// Prepares for the lines of a buffer. [`Entry::begin`] starts each of them.
+    /// Creates an entry for the lines in `source`. Call [`Entry::start_line`] for each line.
     pub(crate) fn new(source: &'s [u8], target: Arc<LabelSet>, buffers: Buffers) -> Self {
-        let (line, base) = (Text::default(), target.clone());
+        let (line, base) = (Span::default(), target.clone());
         Self {
             source,
             target,
@@ -165,117 +167,119 @@ impl<'s> Entry<'s> {
             line,
             buffers,
             timestamp: 0,
-            time_is_made_up: true,
+            has_generated_timestamp: true,
             origin: Origin::default(),
         }
     }
 
-    /// Returns the memory for the next buffer.
+    /// Returns the buffers for reuse.
     pub(crate) fn into_buffers(self) -> Buffers {
         self.buffers
     }
 
-    /// Returns the length of the buffer that lines lie in.
+    /// Returns the length of the source buffer in bytes.
     pub(crate) fn source_len(&self) -> usize {
         self.source.len()
     }
 
-    /// Begins with the line that lies at these places of the source.
-    pub(crate) fn begin(&mut self, from: usize, to: usize, timestamp: Timestamp, origin: Origin) {
+    /// Resets the entry to the line at `source[from..to]`.
+    pub(crate) fn start_line(&mut self, from: usize, to: usize, timestamp: Timestamp, origin: Origin) {
         self.clear();
         if !Arc::ptr_eq(&self.base, &self.target) {
             self.base = self.target.clone();
         }
-        self.line = Text { start: from as u32, len: (to - from) as u32 };
-        (self.timestamp, self.time_is_made_up, self.origin) = (timestamp, true, origin);
+        self.line = Span { start: from as u32, len: (to - from) as u32 };
+        self.timestamp = timestamp;
+        self.has_generated_timestamp = true;
+        self.origin = origin;
     }
 
     fn clear(&mut self) {
         let buffers = &mut self.buffers;
-        buffers.number += 1;
+        buffers.generation += 1;
         buffers.arena.clear();
         buffers.extracted.clear();
-        buffers.changed.clear();
+        buffers.changed_labels.clear();
         buffers.metadata.clear();
     }
 
-    /// Returns the bytes of a text.
-    pub(crate) fn bytes(&self, text: Text) -> &[u8] {
-        let (place, start) = match text.start & ARENA {
-            0 => (self.source, text.start),
-            _ => (self.buffers.arena.as_slice(), text.start & !ARENA),
+    /// Resolves a span to its bytes.
+    pub(crate) fn bytes(&self, span: Span) -> &[u8] {
+        let (buffer, start) = match span.start & ARENA_BIT {
+            0 => (self.source, span.start),
+            _ => (self.buffers.arena.as_slice(), span.start & !ARENA_BIT),
         };
-        &place[start as usize..][..text.len as usize]
+        &buffer[start as usize..][..span.len as usize]
     }
 
-    /// Keeps a copy of bytes until the next line.
-    pub(crate) fn keep(&mut self, bytes: &[u8]) -> Text {
-        let start = self.buffers.arena.len() as u32 | ARENA;
+    /// Copies `bytes` into the arena. The span is valid until the next line.
+    pub(crate) fn alloc(&mut self, bytes: &[u8]) -> Span {
+        let start = self.buffers.arena.len() as u32 | ARENA_BIT;
         self.buffers.arena.extend_from_slice(bytes);
-        Text { start, len: bytes.len() as u32 }
+        Span { start, len: bytes.len() as u32 }
     }
 
-    /// Returns the line.
     pub(crate) fn line(&self) -> &[u8] {
         self.bytes(self.line)
     }
 
-    /// Returns the place of the line.
-    pub(crate) fn line_text(&self) -> Text {
+    pub(crate) fn line_span(&self) -> Span {
         self.line
     }
 
-    pub(crate) fn set_line(&mut self, line: Text) {
+    pub(crate) fn set_line(&mut self, line: Span) {
         self.line = line;
     }
 
-    // --- The extracted map
+    // --- Extracted map
 
-    /// Returns a value of the extracted map. The map begins with the labels of the target.
-    pub(crate) fn value(&self, name: Name) -> Option<View<'_>> {
+    /// Looks up a key in the extracted map, which initially contains the target's labels.
+    pub(crate) fn value(&self, name: NameId) -> Option<ValueRef<'_>> {
         match self.buffers.values.get(name.0 as usize) {
-            Some(slot) if slot.line == self.buffers.number => slot.content.map(|value| self.view(value)),
-            _ => self.base.get(name).map(View::Text),
+            Some(slot) if slot.generation == self.buffers.generation => {
+                slot.value.map(|value| self.resolve_value(value))
+            }
+            _ => self.base.get(name).map(ValueRef::Text),
         }
     }
 
-    fn view(&self, value: Value) -> View<'_> {
+    fn resolve_value(&self, value: Value) -> ValueRef<'_> {
         match value {
-            Value::Null => View::Null,
-            Value::Bool(b) => View::Bool(b),
-            Value::Number(n) => View::Number(n),
-            Value::Text(text) => View::Text(self.bytes(text)),
-            Value::Json(text) => View::Json(self.bytes(text)),
+            Value::Null => ValueRef::Null,
+            Value::Bool(b) => ValueRef::Bool(b),
+            Value::Number(n) => ValueRef::Number(n),
+            Value::Text(span) => ValueRef::Text(self.bytes(span)),
+            Value::Json(span) => ValueRef::Json(self.bytes(span)),
         }
     }
 
-    /// Returns a value as text; `None` if it is absent or null.
-    pub(crate) fn value_text(&mut self, name: Name) -> Option<Text> {
+    /// Returns an extracted value converted to a string, or `None` if it is missing or null.
+    pub(crate) fn value_span(&mut self, name: NameId) -> Option<Span> {
         let value = match self.buffers.values.get(name.0 as usize) {
-            Some(slot) if slot.line == self.buffers.number => slot.content?,
+            Some(slot) if slot.generation == self.buffers.generation => slot.value?,
             _ => {
                 let base = self.base.clone();
-                return base.get(name).map(|value| self.keep(value));
+                return base.get(name).map(|value| self.alloc(value));
             }
         };
         match value {
             Value::Null => None,
-            Value::Text(text) | Value::Json(text) => Some(text),
-            Value::Bool(b) => Some(self.keep(if b { b"true" } else { b"false" })),
-            Value::Number(number) => Some(self.keep(number_text(number).as_bytes())),
+            Value::Text(span) | Value::Json(span) => Some(span),
+            Value::Bool(b) => Some(self.alloc(if b { b"true" } else { b"false" })),
+            Value::Number(number) => Some(self.alloc(format_number(number).as_bytes())),
         }
     }
 
-    /// Sets a value of the extracted map, or removes it.
-    pub(crate) fn set_value(&mut self, name: Name, value: Option<Value>) {
-        let Buffers { values, extracted, number, .. } = &mut self.buffers;
-        put(values, extracted, *number, name, value);
+    /// Sets a key in the extracted map. `None` removes it.
+    pub(crate) fn set_value(&mut self, name: NameId, value: Option<Value>) {
+        let Buffers { values, extracted, generation, .. } = &mut self.buffers;
+        set_slot(values, extracted, *generation, name, value);
     }
 
-    /// Returns the names of all values of the extracted map.
-    pub(crate) fn value_names(&self) -> impl Iterator<Item = Name> {
+    /// Returns all keys of the extracted map.
+    pub(crate) fn value_names(&self) -> impl Iterator<Item = NameId> {
         let base = self.base.pairs.iter().map(|(name, _)| *name);
-        let mut names: Vec<Name> = base.chain(self.buffers.extracted.iter().copied()).collect();
+        let mut names: Vec<NameId> = base.chain(self.buffers.extracted.iter().copied()).collect();
         names.sort_unstable();
         names.dedup();
         names.into_iter().filter(|name| self.value(*name).is_some())
@@ -284,120 +288,127 @@ impl<'s> Entry<'s> {
     // --- Labels
 
     /// Returns the value of a label.
-    pub(crate) fn label(&self, name: Name) -> Option<&[u8]> {
+    pub(crate) fn label(&self, name: NameId) -> Option<&[u8]> {
         match self.buffers.labels.get(name.0 as usize) {
-            Some(slot) if slot.line == self.buffers.number => slot.content.map(|text| self.bytes(text)),
+            Some(slot) if slot.generation == self.buffers.generation => {
+                slot.value.map(|span| self.bytes(span))
+            }
             _ => self.base.get(name),
         }
     }
 
-    /// Sets a label, or removes it.
-    pub(crate) fn set_label(&mut self, name: Name, value: Option<Text>) {
-        let Buffers { labels, changed, number, .. } = &mut self.buffers;
-        put(labels, changed, *number, name, value);
+    /// Sets a label. `None` removes it.
+    pub(crate) fn set_label(&mut self, name: NameId, value: Option<Span>) {
+        let Buffers { labels, changed_labels, generation, .. } = &mut self.buffers;
+        set_slot(labels, changed_labels, *generation, name, value);
     }
 
-    /// Returns the labels, in no order.
-    pub(crate) fn labels(&self) -> impl Iterator<Item = (Name, &[u8])> {
-        let changed = |name: Name| {
-            self.buffers.labels.get(name.0 as usize).is_some_and(|slot| slot.line == self.buffers.number)
+    /// Returns the labels in arbitrary order.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = (NameId, &[u8])> {
+        let is_changed = |name: NameId| {
+            self.buffers
+                .labels
+                .get(name.0 as usize)
+                .is_some_and(|slot| slot.generation == self.buffers.generation)
         };
-        let base = self.base.pairs.iter().filter(move |(name, _)| !changed(*name));
+        let base = self.base.pairs.iter().filter(move |(name, _)| !is_changed(*name));
         base.map(|(name, value)| (*name, &**value))
-            .chain(self.buffers.changed.iter().filter_map(|name| Some((*name, self.label(*name)?))))
+            .chain(self.buffers.changed_labels.iter().filter_map(|name| Some((*name, self.label(*name)?))))
     }
 
-    /// Writes what tells the labels from others: the number of the target's set, and the changes.
+    /// Replaces `out` with a map key for the entry's labels: the ID of the base label set, followed by the
+    /// changes.
     pub(crate) fn write_label_key(&self, out: &mut Vec<u8>) {
         out.clear();
-        out.extend_from_slice(&self.base.number.to_le_bytes());
-        for name in &self.buffers.changed {
+        out.extend_from_slice(&self.base.id.to_le_bytes());
+        for name in &self.buffers.changed_labels {
             out.extend_from_slice(&name.0.to_le_bytes());
-            match self.buffers.labels[name.0 as usize].content {
-                Some(text) => {
-                    out.extend_from_slice(&(text.len + 1).to_le_bytes());
-                    out.extend_from_slice(self.bytes(text));
+            match self.buffers.labels[name.0 as usize].value {
+                Some(span) => {
+                    out.extend_from_slice(&(span.len + 1).to_le_bytes());
+                    out.extend_from_slice(self.bytes(span));
                 }
                 None => out.extend_from_slice(&[0; 4]),
             }
         }
     }
 
-    /// Returns all values of the extracted map that stages have set.
-    pub(crate) fn extracted(&self) -> impl Iterator<Item = (Name, View<'_>)> {
+    /// Returns the values that stages have set in the extracted map.
+    pub(crate) fn extracted(&self) -> impl Iterator<Item = (NameId, ValueRef<'_>)> {
         self.buffers.extracted.iter().filter_map(|name| Some((*name, self.value(*name)?)))
     }
 
     // --- Structured metadata
 
-    pub(crate) fn add_metadata(&mut self, name: Name, value: Text) {
+    pub(crate) fn add_metadata(&mut self, name: NameId, value: Span) {
         self.buffers.metadata.push((name, value));
     }
 
-    pub(crate) fn metadata(&self) -> impl ExactSizeIterator<Item = (Name, &[u8])> {
+    pub(crate) fn metadata(&self) -> impl ExactSizeIterator<Item = (NameId, &[u8])> {
         self.buffers.metadata.iter().map(|(name, value)| (*name, self.bytes(*value)))
     }
 
-    // --- Waiting
+    // --- Buffering
 
-    /// Returns a copy that can wait for further lines.
-    pub(crate) fn hold(&self) -> HeldEntry {
-        let own = |text: Text| self.bytes(text).to_vec();
-        let labels = self.buffers.changed.iter();
+    /// Returns an owned copy that a stage can buffer across lines.
+    pub(crate) fn to_buffered(&self) -> BufferedEntry {
+        let to_vec = |span: Span| self.bytes(span).to_vec();
+        let labels = self.buffers.changed_labels.iter();
         let values = self.buffers.extracted.iter();
-        HeldEntry {
+        BufferedEntry {
             line: self.line().to_vec(),
             timestamp: self.timestamp,
-            time_is_made_up: self.time_is_made_up,
+            has_generated_timestamp: self.has_generated_timestamp,
             origin: self.origin,
             base: self.base.clone(),
             labels: labels.map(|name| (*name, self.label(*name).map(<[u8]>::to_vec))).collect(),
-            values: values.map(|name| (*name, self.value(*name).map(HeldValue::of))).collect(),
-            metadata: self.buffers.metadata.iter().map(|(name, value)| (*name, own(*value))).collect(),
+            values: values.map(|name| (*name, self.value(*name).map(OwnedValue::from_ref))).collect(),
+            metadata: self.buffers.metadata.iter().map(|(name, value)| (*name, to_vec(*value))).collect(),
         }
     }
 
-    /// Takes over an entry that has waited. What was here is forgotten.
-    pub(crate) fn restore(&mut self, held: &HeldEntry) {
+    /// Replaces the current entry with a buffered one.
+    pub(crate) fn restore(&mut self, buffered: &BufferedEntry) {
         self.clear();
-        self.base = held.base.clone();
-        self.line = self.keep(&held.line);
-        (self.timestamp, self.time_is_made_up, self.origin) =
-            (held.timestamp, held.time_is_made_up, held.origin);
-        for (name, value) in &held.labels {
-            let value = value.as_ref().map(|value| self.keep(value));
+        self.base = buffered.base.clone();
+        self.line = self.alloc(&buffered.line);
+        self.timestamp = buffered.timestamp;
+        self.has_generated_timestamp = buffered.has_generated_timestamp;
+        self.origin = buffered.origin;
+        for (name, value) in &buffered.labels {
+            let value = value.as_ref().map(|value| self.alloc(value));
             self.set_label(*name, value);
         }
-        for (name, value) in &held.values {
+        for (name, value) in &buffered.values {
             let value = value.as_ref().map(|value| match value {
-                HeldValue::Plain(value) => *value,
-                HeldValue::Text(text) => Value::Text(self.keep(text)),
-                HeldValue::Json(text) => Value::Json(self.keep(text)),
+                OwnedValue::Scalar(value) => *value,
+                OwnedValue::Text(text) => Value::Text(self.alloc(text)),
+                OwnedValue::Json(text) => Value::Json(self.alloc(text)),
             });
             self.set_value(*name, value);
         }
-        for (name, value) in &held.metadata {
-            let value = self.keep(value);
+        for (name, value) in &buffered.metadata {
+            let value = self.alloc(value);
             self.add_metadata(*name, value);
         }
     }
 }
 
-/// An entry that waits for further lines.
+/// An owned entry that a stage buffers until its continuation lines arrive.
 #[derive(Clone, Debug)]
-pub(crate) struct HeldEntry {
+pub(crate) struct BufferedEntry {
     pub(crate) line: Vec<u8>,
     pub(crate) timestamp: Timestamp,
-    time_is_made_up: bool,
+    has_generated_timestamp: bool,
     pub(crate) origin: Origin,
     base: Arc<LabelSet>,
-    labels: Vec<(Name, Option<Vec<u8>>)>,
-    values: Vec<(Name, Option<HeldValue>)>,
-    metadata: Vec<(Name, Vec<u8>)>,
+    labels: Vec<(NameId, Option<Vec<u8>>)>,
+    values: Vec<(NameId, Option<OwnedValue>)>,
+    metadata: Vec<(NameId, Vec<u8>)>,
 }
 
-impl HeldEntry {
-    /// Forgets the structured metadata.
+impl BufferedEntry {
+    /// Discards the structured metadata.
     pub(crate) fn without_metadata(mut self) -> Self {
         self.metadata.clear();
         self
@@ -405,37 +416,43 @@ impl HeldEntry {
 }
 
 #[derive(Clone, Debug)]
-enum HeldValue {
-    Plain(Value),
+enum OwnedValue {
+    Scalar(Value),
     Text(Vec<u8>),
     Json(Vec<u8>),
 }
 
-impl HeldValue {
-    fn of(view: View<'_>) -> Self {
-        match view {
-            View::Null => Self::Plain(Value::Null),
-            View::Bool(b) => Self::Plain(Value::Bool(b)),
-            View::Number(n) => Self::Plain(Value::Number(n)),
-            View::Text(text) => Self::Text(text.to_vec()),
-            View::Json(text) => Self::Json(text.to_vec()),
+impl OwnedValue {
+    fn from_ref(value: ValueRef<'_>) -> Self {
+        match value {
+            ValueRef::Null => Self::Scalar(Value::Null),
+            ValueRef::Bool(b) => Self::Scalar(Value::Bool(b)),
+            ValueRef::Number(n) => Self::Scalar(Value::Number(n)),
+            ValueRef::Text(text) => Self::Text(text.to_vec()),
+            ValueRef::Json(text) => Self::Json(text.to_vec()),
         }
     }
 }
 
-fn put<T: Copy>(slots: &mut Vec<Slot<T>>, used: &mut Vec<Name>, line: u64, name: Name, content: Option<T>) {
-    let at = name.0 as usize;
-    if slots.len() <= at {
-        slots.resize(at + 1, Slot { line: 0, content: None });
+fn set_slot<T: Copy>(
+    slots: &mut Vec<Slot<T>>,
+    used: &mut Vec<NameId>,
+    generation: u64,
+    name: NameId,
+    value: Option<T>,
+) {
+    let index = name.0 as usize;
+    if slots.len() <= index {
+        slots.resize(index + 1, Slot { generation: 0, value: None });
     }
-    if slots[at].line != line {
+    if slots[index].generation != generation {
         used.push(name);
     }
-    slots[at] = Slot { line, content };
+    slots[index] = Slot { generation, value };
 }
 
-/// Returns a number without exponent, in the shortest form that is the same number.
-pub(crate) fn number_text(number: f64) -> String {
+/// Formats a number as the shortest decimal that round-trips, without an exponent.
+pub(crate) fn format_number(number: f64) -> String {
     if number == 0.0 { "0".into() } else { number.to_string() }
 }
 
@@ -443,63 +460,63 @@ pub(crate) fn number_text(number: f64) -> String {
 mod tests {
     use super::*;
 
-    fn sample(names: &Names) -> Entry<'static> {
+    fn sample_entry(names: &NameInterner) -> Entry<'static> {
         let base = LabelSet::new(1, names, [("job", "app"), ("zone", "z")]);
         let mut entry = Entry::new(b"one two", Arc::new(base), Buffers::default());
-        entry.begin(0, 3, 5, Origin { file: 1, start: 0 });
+        entry.start_line(0, 3, 5, Origin { file: 1, start: 0 });
         entry
     }
 
-    fn labels(names: &Names, entry: &Entry<'_>) -> Vec<String> {
+    fn sorted_labels(names: &NameInterner, entry: &Entry<'_>) -> Vec<String> {
         let mut all: Vec<_> = entry
             .labels()
-            .map(|(n, v)| format!("{}={}", names.text(n), String::from_utf8_lossy(v)))
+            .map(|(n, v)| format!("{}={}", names.resolve(n), String::from_utf8_lossy(v)))
             .collect();
         all.sort();
         all
     }
 
     #[test]
-    fn changes_of_a_line_end_with_it() {
-        let names = Names::default();
-        let (job, zone, word) = (names.number("job"), names.number("zone"), names.number("word"));
-        let mut entry = sample(&names);
-        let line = entry.line_text();
+    fn next_line_resets_labels_and_values() {
+        let names = NameInterner::default();
+        let (job, zone, word) = (names.intern("job"), names.intern("zone"), names.intern("word"));
+        let mut entry = sample_entry(&names);
+        let line = entry.line_span();
         entry.set_label(zone, None);
         entry.set_label(word, Some(line));
         entry.set_value(job, Some(Value::Number(1e21)));
-        assert_eq!(labels(&names, &entry), ["job=app", "word=one"]);
-        let text = entry.value_text(job).unwrap();
+        assert_eq!(sorted_labels(&names, &entry), ["job=app", "word=one"]);
+        let text = entry.value_span(job).unwrap();
         assert_eq!(entry.bytes(text), b"1000000000000000000000");
-        assert_eq!(entry.value(zone), Some(View::Text(b"z")));
+        assert_eq!(entry.value(zone), Some(ValueRef::Text(b"z")));
 
-        entry.begin(4, 7, 6, Origin::default());
+        entry.start_line(4, 7, 6, Origin::default());
         assert_eq!(
-            (entry.line(), labels(&names, &entry)),
+            (entry.line(), sorted_labels(&names, &entry)),
             (&b"two"[..], vec!["job=app".into(), "zone=z".into()])
         );
-        assert_eq!(entry.value(job), Some(View::Text(b"app")));
+        assert_eq!(entry.value(job), Some(ValueRef::Text(b"app")));
     }
 
     #[test]
-    fn a_held_entry_comes_back_as_it_was() {
-        let names = Names::default();
-        let (zone, word) = (names.number("zone"), names.number("word"));
-        let mut entry = sample(&names);
-        let line = entry.line_text();
+    fn buffered_entry_round_trips() {
+        let names = NameInterner::default();
+        let (zone, word) = (names.intern("zone"), names.intern("word"));
+        let mut entry = sample_entry(&names);
+        let line = entry.line_span();
         entry.set_label(zone, None);
         entry.set_label(word, Some(line));
         entry.set_value(word, Some(Value::Json(line)));
         entry.add_metadata(word, line);
         let mut key = vec![];
         entry.write_label_key(&mut key);
-        let held = entry.hold();
-        entry.begin(4, 7, 6, Origin::default());
-        entry.restore(&held);
+        let buffered = entry.to_buffered();
+        entry.start_line(4, 7, 6, Origin::default());
+        entry.restore(&buffered);
         let mut restored = vec![];
         entry.write_label_key(&mut restored);
         assert_eq!((key, entry.line(), entry.timestamp), (restored, &b"one"[..], 5));
-        assert_eq!(entry.value(word), Some(View::Json(b"one")));
+        assert_eq!(entry.value(word), Some(ValueRef::Json(b"one")));
         assert_eq!(entry.metadata().next(), Some((word, &b"one"[..])));
     }
 }

@@ -1,4 +1,4 @@
-//! Stages that leave entries out: `drop`, `limit`, `sampling`, and the selector of `match`.
+//! Filtering stages: `drop`, `limit`, `sampling` and `match`.
 
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
@@ -7,33 +7,33 @@ use skald_gotext::{strings, units};
 use skald_model::regex::{Mode, Regex};
 use skald_model::{Timestamp, label_text};
 
-use super::entry::{Entry, Name, Names};
-use super::stage::{Context, Flow, Stage, WeakText, settings};
+use super::entry::{Entry, NameId, NameInterner};
+use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 use crate::config::Size;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
-enum TextOrList {
-    List(Vec<WeakText>),
-    Text(WeakText),
+enum StringOrList {
+    List(Vec<WeakString>),
+    String(WeakString),
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct DropSettings {
-    drop_counter_reason: Option<WeakText>,
-    source: Option<TextOrList>,
-    separator: Option<WeakText>,
-    expression: Option<WeakText>,
-    value: Option<WeakText>,
-    older_than: Option<WeakText>,
-    longer_than: Option<WeakText>,
+struct DropConfig {
+    drop_counter_reason: Option<WeakString>,
+    source: Option<StringOrList>,
+    separator: Option<WeakString>,
+    expression: Option<WeakString>,
+    value: Option<WeakString>,
+    older_than: Option<WeakString>,
+    longer_than: Option<WeakString>,
 }
 
-/// Drops entries for which all criteria hold.
+/// The `drop` stage: drops entries that meet all configured criteria.
 pub(super) struct DropStage {
     reason: String,
-    sources: Vec<Name>,
+    sources: Vec<NameId>,
     separator: String,
     regex: Option<Regex>,
     value: Option<String>,
@@ -42,45 +42,45 @@ pub(super) struct DropStage {
     joined: Vec<u8>,
 }
 
-fn reason(given: Option<WeakText>, default: &str) -> String {
-    given.map(|text| text.0).filter(|text| !text.is_empty()).unwrap_or_else(|| default.into())
+fn drop_reason(configured: Option<WeakString>, default: &str) -> String {
+    configured.map(|text| text.0).filter(|text| !text.is_empty()).unwrap_or_else(|| default.into())
 }
 
 impl DropStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let s: DropSettings = settings(value)?;
-        let sources: Vec<String> = match s.source {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: DropConfig = parse_config(value)?;
+        let sources: Vec<String> = match config.source {
             None => vec![],
-            Some(TextOrList::Text(text)) => vec![text.0],
-            Some(TextOrList::List(list)) => list.into_iter().map(|text| text.0).collect(),
+            Some(StringOrList::String(text)) => vec![text.0],
+            Some(StringOrList::List(list)) => list.into_iter().map(|text| text.0).collect(),
         };
-        let nothing = sources.is_empty()
-            && s.expression.is_none()
-            && s.value.is_none()
-            && s.older_than.is_none()
-            && s.longer_than.is_none();
-        if nothing {
+        let has_no_criteria = sources.is_empty()
+            && config.expression.is_none()
+            && config.value.is_none()
+            && config.older_than.is_none()
+            && config.longer_than.is_none();
+        if has_no_criteria {
             return Err("drop stage config must contain at least one of `source`, `expression`, `older_than` or `longer_than`".into());
         }
-        if s.value.is_some() && s.expression.is_some() {
+        if config.value.is_some() && config.expression.is_some() {
             return Err("drop stage: `value` and `expression` cannot be used together".into());
         }
-        if s.value.is_some() && sources.is_empty() {
-            return Err("drop stage: `value` needs a `source`".into());
+        if config.value.is_some() && sources.is_empty() {
+            return Err("drop stage: `value` requires `source`".into());
         }
-        let regex = s.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
-        let older_than = s.older_than.map(|text| units::parse_go_duration(&text.0)).transpose();
-        let longer_than = s.longer_than.map(|text| Size::parse(&text.0)).transpose();
+        let regex = config.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
+        let older_than = config.older_than.map(|text| units::parse_go_duration(&text.0)).transpose();
+        let longer_than = config.longer_than.map(|text| Size::parse(&text.0)).transpose();
         Ok(Self {
-            reason: reason(s.drop_counter_reason, "drop_stage"),
-            sources: sources.iter().map(|name| names.number(name)).collect(),
-            separator: s
+            reason: drop_reason(config.drop_counter_reason, "drop_stage"),
+            sources: sources.iter().map(|name| names.intern(name)).collect(),
+            separator: config
                 .separator
                 .map(|text| text.0)
                 .filter(|text| !text.is_empty())
                 .unwrap_or_else(|| ";".into()),
             regex: regex.map_err(|e| format!("drop stage regex compilation error: {e}"))?,
-            value: s.value.map(|text| text.0),
+            value: config.value.map(|text| text.0),
             older_than: older_than.map_err(|e| format!("drop stage: invalid `older_than`: {e}"))?,
             longer_than: longer_than
                 .map_err(|e| format!("drop stage: invalid `longer_than`: {e}"))?
@@ -89,7 +89,7 @@ impl DropStage {
         })
     }
 
-    fn drops(&mut self, entry: &mut Entry<'_>, now: Timestamp) -> bool {
+    fn should_drop(&mut self, entry: &mut Entry<'_>, now: Timestamp) -> bool {
         if self.longer_than.is_some_and(|bytes| entry.line().len() <= bytes) {
             return false;
         }
@@ -100,20 +100,20 @@ impl DropStage {
             return self.regex.as_ref().is_none_or(|regex| regex.is_match(entry.line()));
         }
         self.joined.clear();
-        let mut present = false;
+        let mut has_source = false;
         for source in &self.sources {
             if entry.value(*source).is_none() {
                 continue;
             }
-            if present {
+            if has_source {
                 self.joined.extend_from_slice(self.separator.as_bytes());
             }
-            present = true;
-            if let Some(text) = entry.value_text(*source) {
+            has_source = true;
+            if let Some(text) = entry.value_span(*source) {
                 self.joined.extend_from_slice(entry.bytes(text));
             }
         }
-        present
+        has_source
             && self.regex.as_ref().is_none_or(|regex| regex.is_match(&self.joined))
             && self.value.as_ref().is_none_or(|value| value.as_bytes() == self.joined)
     }
@@ -121,95 +121,98 @@ impl DropStage {
 
 impl Stage for DropStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        if !self.drops(entry, context.now) {
+        if !self.should_drop(entry, context.now) {
             return Flow::Next;
         }
-        context.metrics.dropped(&self.reason);
-        Flow::End
+        context.metrics.record_dropped(&self.reason);
+        Flow::Stop
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        self.sources.iter().for_each(|name| read(*name));
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        self.sources.iter().for_each(|name| visit(*name));
         true
     }
 }
 
-/// Lets so many entries through in a second, and some more at once.
+/// A token bucket rate limiter.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RateLimit {
+pub(crate) struct RateLimiter {
     per_second: f64,
     burst: f64,
     tokens: f64,
-    filled: Timestamp,
+    last_refill: Timestamp,
 }
 
-impl RateLimit {
+impl RateLimiter {
     pub(crate) fn new(per_second: f64, burst: f64) -> Self {
-        Self { per_second, burst, tokens: burst, filled: 0 }
+        Self { per_second, burst, tokens: burst, last_refill: 0 }
     }
 
-    fn fill(&mut self, now: Timestamp) {
-        let seconds = now.saturating_sub(self.filled).max(0) as f64 / 1e9;
+    fn refill(&mut self, now: Timestamp) {
+        let seconds = now.saturating_sub(self.last_refill).max(0) as f64 / 1e9;
         self.tokens = (self.tokens + seconds * self.per_second).min(self.burst);
-        self.filled = now;
+        self.last_refill = now;
     }
 
-    /// Lets an entry through if the limit allows it now.
-    pub(crate) fn try_pass(&mut self, now: Timestamp) -> bool {
-        self.fill(now);
-        let passes = self.tokens >= 1.0;
-        self.tokens -= f64::from(u8::from(passes));
-        passes
+    /// Takes a token if one is available.
+    pub(crate) fn try_acquire(&mut self, now: Timestamp) -> bool {
+        self.refill(now);
+        let acquired = self.tokens >= 1.0;
+        self.tokens -= f64::from(u8::from(acquired));
+        acquired
     }
 
-    /// Lets an entry through and returns the time from which on the next one may come.
-    pub(crate) fn pass(&mut self, now: Timestamp) -> Timestamp {
-        self.fill(now);
+    /// Takes a token, going into debt if necessary. Returns the time until which the caller must pause.
+    pub(crate) fn reserve(&mut self, now: Timestamp) -> Timestamp {
+        self.refill(now);
         self.tokens -= 1.0;
-        match self.tokens < 0.0 {
-            true => now.saturating_add((-self.tokens / self.per_second * 1e9) as i64),
-            false => now,
+        if self.tokens < 0.0 {
+            now.saturating_add((-self.tokens / self.per_second * 1e9) as i64)
+        } else {
+            now
         }
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LimitSettings {
-    rate: WeakText,
-    burst: WeakText,
-    drop: WeakText,
-    by_label_name: WeakText,
-    max_distinct_labels: WeakText,
+struct LimitConfig {
+    rate: WeakString,
+    burst: WeakString,
+    drop: WeakString,
+    by_label_name: WeakString,
+    max_distinct_labels: WeakString,
 }
 
-/// Bounds the rate of entries.
+/// The `limit` stage: enforces a rate limit by dropping entries or by applying backpressure.
 pub(super) struct LimitStage {
-    limit: RateLimit,
-    drops: bool,
-    label: Option<(String, Name)>,
-    values: FxHashMap<Box<[u8]>, RateLimit>,
-    values_max: usize,
+    limiter: RateLimiter,
+    drop_excess: bool,
+    label: Option<(String, NameId)>,
+    limiters_by_value: FxHashMap<Box<[u8]>, RateLimiter>,
+    max_distinct_labels: usize,
 }
 
 impl LimitStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let s: LimitSettings = settings(value)?;
-        let (rate, burst): (f64, u32) = (s.rate.parse("rate")?, s.burst.parse("burst")?);
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: LimitConfig = parse_config(value)?;
+        let rate: f64 = config.rate.parse("rate")?;
+        let burst: u32 = config.burst.parse("burst")?;
         if rate <= 0.0 || burst == 0 {
             return Err("limit stage failed to parse rate or burst: both must be greater than 0".into());
         }
-        let (drops, label) = (s.drop.is_true(), s.by_label_name.0);
-        if !label.is_empty() && !drops {
+        let drop_excess = config.drop.is_true();
+        let label = config.by_label_name.0;
+        if !label.is_empty() && !drop_excess {
             return Err("limit stage: `by_label_name` can only be used with `drop`".into());
         }
-        let values_max: usize = s.max_distinct_labels.parse("max_distinct_labels")?;
+        let max_distinct_labels: usize = config.max_distinct_labels.parse("max_distinct_labels")?;
         Ok(Self {
-            limit: RateLimit::new(rate, f64::from(burst)),
-            drops,
-            label: (!label.is_empty()).then(|| (label.clone(), names.number(&label))),
-            values: FxHashMap::default(),
-            values_max: if values_max == 0 { 10_000 } else { values_max },
+            limiter: RateLimiter::new(rate, f64::from(burst)),
+            drop_excess,
+            label: (!label.is_empty()).then(|| (label.clone(), names.intern(&label))),
+            limiters_by_value: FxHashMap::default(),
+            max_distinct_labels: if max_distinct_labels == 0 { 10_000 } else { max_distinct_labels },
         })
     }
 }
@@ -219,40 +222,40 @@ impl Stage for LimitStage {
         const REASON: &str = "ratelimit_drop_stage";
         if let Some((label, name)) = &self.label {
             let Some(value) = entry.label(*name) else { return Flow::Next };
-            if !self.values.contains_key(value) {
-                if self.values.len() >= self.values_max {
-                    self.values.clear();
+            if !self.limiters_by_value.contains_key(value) {
+                if self.limiters_by_value.len() >= self.max_distinct_labels {
+                    self.limiters_by_value.clear();
                 }
-                let fresh = RateLimit { tokens: self.limit.burst, ..self.limit };
-                self.values.insert(value.into(), fresh);
+                let fresh = RateLimiter { tokens: self.limiter.burst, ..self.limiter };
+                self.limiters_by_value.insert(value.into(), fresh);
             }
-            if self.values.get_mut(value).is_some_and(|limit| limit.try_pass(context.now)) {
+            if self.limiters_by_value.get_mut(value).is_some_and(|limiter| limiter.try_acquire(context.now)) {
                 return Flow::Next;
             }
-            context.metrics.dropped(REASON);
-            context.metrics.dropped_by_label(label, &String::from_utf8_lossy(value));
-            return Flow::End;
+            context.metrics.record_dropped(REASON);
+            context.metrics.record_dropped_by_label(label, &String::from_utf8_lossy(value));
+            return Flow::Stop;
         }
-        if !self.drops {
-            context.wait_until = context.wait_until.max(self.limit.pass(context.now));
+        if !self.drop_excess {
+            context.throttled_until = context.throttled_until.max(self.limiter.reserve(context.now));
             return Flow::Next;
         }
-        if self.limit.try_pass(context.now) {
+        if self.limiter.try_acquire(context.now) {
             return Flow::Next;
         }
-        context.metrics.dropped(REASON);
-        Flow::End
+        context.metrics.record_dropped(REASON);
+        Flow::Stop
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct SamplingSettings {
-    rate: WeakText,
-    drop_counter_reason: Option<WeakText>,
+struct SamplingConfig {
+    rate: WeakString,
+    drop_counter_reason: Option<WeakString>,
 }
 
-/// Lets a random part of the entries through.
+/// The `sampling` stage: keeps a random fraction of the entries.
 pub(super) struct SamplingStage {
     rate: f64,
     reason: String,
@@ -260,12 +263,12 @@ pub(super) struct SamplingStage {
 
 impl SamplingStage {
     pub(super) fn new(value: Yaml) -> Result<Self, String> {
-        let s: SamplingSettings = settings(value)?;
-        let rate = s.rate.parse("rate")?;
+        let config: SamplingConfig = parse_config(value)?;
+        let rate = config.rate.parse("rate")?;
         if !(0.0..=1.0).contains(&rate) {
             return Err("sampling stage failed to parse rate: it must be between 0.0 and 1.0".into());
         }
-        Ok(Self { rate, reason: reason(s.drop_counter_reason, "sampling_stage") })
+        Ok(Self { rate, reason: drop_reason(config.drop_counter_reason, "sampling_stage") })
     }
 }
 
@@ -274,47 +277,48 @@ impl Stage for SamplingStage {
         if (skald_runtime::random() as f64 / u64::MAX as f64) < self.rate {
             return Flow::Next;
         }
-        context.metrics.dropped(&self.reason);
-        Flow::End
+        context.metrics.record_dropped(&self.reason);
+        Flow::Stop
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct MatchSettings {
+pub(super) struct MatchConfig {
     selector: String,
     pub(super) stages: Option<Vec<Yaml>>,
     action: String,
-    drop_counter_reason: Option<WeakText>,
+    drop_counter_reason: Option<WeakString>,
 }
 
-/// Sends entries that a selector does not pass around the stages that are meant for the others, or drops those that pass.
+/// The `match` stage: runs its nested stages on the entries that match a selector, or drops those entries.
 pub(super) struct MatchStage {
-    matchers: Vec<(Name, skald_model::Matcher)>,
-    filters: Vec<LineCondition>,
-    /// The reason of the drops, if it drops.
-    drops: Option<String>,
-    /// The number of stages for entries that pass.
-    pub(super) inner: usize,
+    matchers: Vec<(NameId, skald_model::Matcher)>,
+    filters: Vec<LineFilter>,
+    /// The `reason` label of the drop counter. `Some` if the action is `drop`.
+    drop_reason_label: Option<String>,
+    /// The number of nested stages, which non-matching entries skip.
+    pub(super) nested_stages: usize,
 }
 
-enum LineCondition {
+/// A LogQL line filter. The flag is `false` for the negated operators.
+enum LineFilter {
     Contains(Box<memchr::memmem::Finder<'static>>, bool),
     Matches(Regex, bool),
 }
 
 impl MatchStage {
-    pub(super) fn new(s: &MatchSettings, names: &Names) -> Result<Self, String> {
-        if s.selector.trim().is_empty() {
+    pub(super) fn new(config: &MatchConfig, names: &NameInterner) -> Result<Self, String> {
+        if config.selector.trim().is_empty() {
             return Err("selector statement required for match stage".into());
         }
-        let drops = match s.action.as_str() {
+        let drop_reason_label = match config.action.as_str() {
             "" | "keep" => None,
-            "drop" => Some(reason(s.drop_counter_reason.clone(), "match_stage")),
+            "drop" => Some(drop_reason(config.drop_counter_reason.clone(), "match_stage")),
             _ => return Err("match stage action should be 'keep' or 'drop'".into()),
         };
-        let has_stages = s.stages.as_ref().is_some_and(|stages| !stages.is_empty());
-        match (&drops, has_stages) {
+        let has_stages = config.stages.as_ref().is_some_and(|stages| !stages.is_empty());
+        match (&drop_reason_label, has_stages) {
             (Some(_), true) => {
                 return Err("match stage configured to drop entries cannot contains stages".into());
             }
@@ -326,54 +330,54 @@ impl MatchStage {
             _ => {}
         }
         let invalid = |e: String| format!("invalid selector syntax for match stage: {e}");
-        let end = end_of_selector(&s.selector).ok_or_else(|| invalid(s.selector.clone()))?;
-        let selector = label_text::parse_selector(&s.selector[..end]).map_err(invalid)?;
-        let matchers = selector.matchers.into_iter().map(|m| (names.number(&m.name), m)).collect();
-        let filters = conditions(&s.selector[end..]).map_err(invalid)?;
-        Ok(Self { matchers, filters, drops, inner: 0 })
+        let end = find_selector_end(&config.selector).ok_or_else(|| invalid(config.selector.clone()))?;
+        let selector = label_text::parse_selector(&config.selector[..end]).map_err(invalid)?;
+        let matchers = selector.matchers.into_iter().map(|m| (names.intern(&m.name), m)).collect();
+        let filters = parse_line_filters(&config.selector[end..]).map_err(invalid)?;
+        Ok(Self { matchers, filters, drop_reason_label, nested_stages: 0 })
     }
 
-    fn passes(&self, entry: &Entry<'_>) -> bool {
+    fn matches(&self, entry: &Entry<'_>) -> bool {
         let label = |name| entry.label(name).map_or("".into(), String::from_utf8_lossy);
         self.matchers.iter().all(|(name, matcher)| matcher.matches(&label(*name)))
-            && self.filters.iter().all(|condition| match condition {
-                LineCondition::Contains(text, wanted) => text.find(entry.line()).is_some() == *wanted,
-                LineCondition::Matches(regex, wanted) => regex.is_match(entry.line()) == *wanted,
+            && self.filters.iter().all(|filter| match filter {
+                LineFilter::Contains(finder, expected) => finder.find(entry.line()).is_some() == *expected,
+                LineFilter::Matches(regex, expected) => regex.is_match(entry.line()) == *expected,
             })
     }
 }
 
 impl Stage for MatchStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        match (self.passes(entry), &self.drops) {
+        match (self.matches(entry), &self.drop_reason_label) {
             (true, None) => Flow::Next,
-            (false, _) => Flow::Skip(self.inner),
+            (false, _) => Flow::Skip(self.nested_stages),
             (true, Some(reason)) => {
-                context.metrics.dropped(reason);
-                Flow::End
+                context.metrics.record_dropped(reason);
+                Flow::Stop
             }
         }
     }
 }
 
-/// Returns the place behind the closing brace of a selector.
-fn end_of_selector(text: &str) -> Option<usize> {
+/// Returns the offset just past the selector's closing brace.
+fn find_selector_end(text: &str) -> Option<usize> {
     let (mut quoted, mut escaped) = (false, false);
-    for (at, byte) in text.bytes().enumerate() {
+    for (offset, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' if quoted => escaped = true,
             b'"' => quoted = !quoted,
-            b'}' if !quoted => return Some(at + 1),
+            b'}' if !quoted => return Some(offset + 1),
             _ => {}
         }
     }
     None
 }
 
-/// Reads the line filters behind a selector.
-fn conditions(text: &str) -> Result<Vec<LineCondition>, String> {
-    let mut found = vec![];
+/// Parses the line filters that follow a selector.
+fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, String> {
+    let mut filters = vec![];
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let (operator, after) = rest.split_at_checked(2).ok_or_else(|| format!("unexpected {rest:?}"))?;
@@ -381,23 +385,27 @@ fn conditions(text: &str) -> Result<Vec<LineCondition>, String> {
         let end = literal.strip_prefix('"').and_then(|inside| {
             let mut escaped = false;
             inside.bytes().position(|b| {
-                let ends = b == b'"' && !escaped;
+                let is_closing_quote = b == b'"' && !escaped;
                 escaped = b == b'\\' && !escaped;
-                ends
+                is_closing_quote
             })
         });
-        let end = end.ok_or_else(|| format!("expected a text in double quotes after {operator}"))? + 2;
-        let value =
-            strings::unquote(&literal[..end]).ok_or_else(|| format!("{} is no text", &literal[..end]))?;
+        let end = end.ok_or_else(|| format!("expected a double-quoted string after {operator}"))? + 2;
+        let value = strings::unquote(&literal[..end])
+            .ok_or_else(|| format!("invalid string literal {}", &literal[..end]))?;
         let contains = || Box::new(memchr::memmem::Finder::new(value.as_bytes()).into_owned());
-        found.push(match operator {
-            "|=" => LineCondition::Contains(contains(), true),
-            "!=" => LineCondition::Contains(contains(), false),
-            "|~" => LineCondition::Matches(Regex::new(&value, Mode::Search)?, true),
-            "!~" => LineCondition::Matches(Regex::new(&value, Mode::Search)?, false),
-            _ => return Err(format!("unexpected {operator:?}; only line filters may follow the braces")),
+        filters.push(match operator {
+            "|=" => LineFilter::Contains(contains(), true),
+            "!=" => LineFilter::Contains(contains(), false),
+            "|~" => LineFilter::Matches(Regex::new(&value, Mode::Search)?, true),
+            "!~" => LineFilter::Matches(Regex::new(&value, Mode::Search)?, false),
+            _ => {
+                return Err(format!(
+                    "unexpected {operator:?}; only line filters may follow the stream selector"
+                ));
+            }
         });
         rest = literal[end..].trim_start();
     }
-    Ok(found)
+    Ok(filters)
 }

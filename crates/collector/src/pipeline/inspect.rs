@@ -1,4 +1,4 @@
-//! Shows what each stage does to each entry, for people who write a pipeline.
+//! The `-inspect` mode, which prints a diff of each entry after each stage for debugging pipelines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
@@ -7,94 +7,94 @@ use rustc_hash::FxHashSet;
 use skald_gotext::{Time, layout};
 use skald_model::Timestamp;
 
-use super::entry::{Entry, HeldEntry, Name, Names, View};
+use super::entry::{BufferedEntry, Entry, NameId, NameInterner, ValueRef};
 use super::stage::{Context, Flow, Stage};
 
-/// A stage that shows its work.
+/// Wraps a stage and prints its changes to stderr.
 pub(super) struct InspectedStage {
     pub(super) name: String,
-    pub(super) names: Names,
+    pub(super) names: NameInterner,
     pub(super) stage: Box<dyn Stage>,
 }
 
 impl Stage for InspectedStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        let before = describe(entry, &self.names);
+        let before = snapshot(entry, &self.names);
         let flow = self.stage.run(entry, context);
-        let after = if flow == Flow::End { None } else { Some(describe(entry, &self.names)) };
-        show(&self.name, &before, after.as_ref());
+        let after = if flow == Flow::Stop { None } else { Some(snapshot(entry, &self.names)) };
+        print_diff(&self.name, &before, after.as_ref());
         flow
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        self.stage.reads(read);
-        // People want to see all values, also those that no stage looks at.
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        self.stage.visit_inputs(visit);
+        // Disable output pruning, so that the diff also shows values that no stage reads.
         false
     }
 
-    fn extract_only(&mut self, needed: &FxHashSet<Name>) {
-        self.stage.extract_only(needed);
+    fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
+        self.stage.prune_outputs(needed);
     }
 
-    fn release(&mut self, now: Option<Timestamp>) -> Vec<HeldEntry> {
-        self.stage.release(now)
+    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
+        self.stage.flush(now)
     }
 
-    fn next_release(&self) -> Option<Timestamp> {
-        self.stage.next_release()
+    fn next_flush_deadline(&self) -> Option<Timestamp> {
+        self.stage.next_flush_deadline()
     }
 
-    fn each_held(&self, held: &mut dyn FnMut(&HeldEntry)) {
-        self.stage.each_held(held);
+    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        self.stage.for_each_buffered(visit);
     }
 }
 
-/// Returns all parts of an entry by their names.
-fn describe(entry: &Entry<'_>, names: &Names) -> BTreeMap<String, String> {
+/// Returns the line, timestamp, labels, extracted values and structured metadata, keyed by display name.
+fn snapshot(entry: &Entry<'_>, names: &NameInterner) -> BTreeMap<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let time = Time::from_nanos(i128::from(entry.timestamp));
-    let mut parts = BTreeMap::from([
+    let mut fields = BTreeMap::from([
         ("line".to_owned(), text(entry.line())),
         ("time".to_owned(), layout::format(&time, "2006-01-02T15:04:05.999999999Z07:00")),
     ]);
-    parts.extend(entry.labels().map(|(name, value)| (format!("label {}", names.text(name)), text(value))));
+    fields
+        .extend(entry.labels().map(|(name, value)| (format!("label {}", names.resolve(name)), text(value))));
     for (name, value) in entry.extracted() {
         let value = match value {
-            View::Null => "null".to_owned(),
-            View::Bool(b) => b.to_string(),
-            View::Number(n) => n.to_string(),
-            View::Text(bytes) | View::Json(bytes) => text(bytes),
+            ValueRef::Null => "null".to_owned(),
+            ValueRef::Bool(b) => b.to_string(),
+            ValueRef::Number(n) => n.to_string(),
+            ValueRef::Text(bytes) | ValueRef::Json(bytes) => text(bytes),
         };
-        parts.insert(format!("value {}", names.text(name)), value);
+        fields.insert(format!("value {}", names.resolve(name)), value);
     }
     let metadata = entry.metadata();
-    parts.extend(metadata.map(|(name, value)| (format!("metadata {}", names.text(name)), text(value))));
-    parts
+    fields.extend(metadata.map(|(name, value)| (format!("metadata {}", names.resolve(name)), text(value))));
+    fields
 }
 
-#[expect(clippy::print_stderr, reason = "this is what somebody asked to see")]
-fn show(stage: &str, before: &BTreeMap<String, String>, after: Option<&BTreeMap<String, String>>) {
-    eprint!("{}", changes(stage, before, after, std::io::stderr().is_terminal()));
+#[expect(clippy::print_stderr, reason = "output requested with -inspect")]
+fn print_diff(stage: &str, before: &BTreeMap<String, String>, after: Option<&BTreeMap<String, String>>) {
+    eprint!("{}", format_diff(stage, before, after, std::io::stderr().is_terminal()));
 }
 
-/// Returns the changes of a stage, one a line.
-fn changes(
+/// Formats a stage's changes, one per line. `after` is `None` if the stage dropped or buffered the entry.
+fn format_diff(
     stage: &str,
     before: &BTreeMap<String, String>,
     after: Option<&BTreeMap<String, String>>,
-    has_colours: bool,
+    use_color: bool,
 ) -> String {
-    let [red, green, bold, plain] =
-        if has_colours { ["\x1b[31m", "\x1b[32m", "\x1b[1m", "\x1b[0m"] } else { [""; 4] };
-    let mut out = format!("{bold}[inspect: {stage} stage]{plain}\n");
+    let [red, green, bold, reset] =
+        if use_color { ["\x1b[31m", "\x1b[32m", "\x1b[1m", "\x1b[0m"] } else { [""; 4] };
+    let mut out = format!("{bold}[inspect: {stage} stage]{reset}\n");
     let Some(after) = after else {
-        return out
-            + &format!("  {red}the entry ends here, or waits for others:{plain} {}\n", before["line"]);
+        return out + &format!("  {red}entry dropped or buffered:{reset} {}\n", before["line"]);
     };
-    let parts: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    for part in parts.into_iter().filter(|part| before.get(*part) != after.get(*part)) {
-        for (sign, colour, value) in [("-", red, before.get(part)), ("+", green, after.get(part))] {
-            out.extend(value.map(|value| format!("  {colour}{sign} {part}: {value}{plain}\n")));
+    let fields: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    for field in fields.into_iter().filter(|field| before.get(*field) != after.get(*field)) {
+        for (sign, color, value) in [("-", red, before.get(field)), ("+", green, after.get(field))] {
+            out.extend(value.map(|value| format!("  {color}{sign} {field}: {value}{reset}\n")));
         }
     }
     out
@@ -105,16 +105,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changes_are_shown() {
-        let parts = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+    fn diff_omits_unchanged_fields() {
+        let fields = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
-        let before = parts(&[("line", "a b"), ("label job", "x")]);
-        let after = parts(&[("line", "b"), ("label job", "x"), ("value first", "a")]);
+        let before = fields(&[("line", "a b"), ("label job", "x")]);
+        let after = fields(&[("line", "b"), ("label job", "x"), ("value first", "a")]);
         assert_eq!(
-            changes("regex", &before, Some(&after), false),
+            format_diff("regex", &before, Some(&after), false),
             "[inspect: regex stage]\n  - line: a b\n  + line: b\n  + value first: a\n"
         );
-        assert!(changes("drop", &before, None, false).ends_with("a b\n"));
+        assert!(format_diff("drop", &before, None, false).ends_with("a b\n"));
     }
 }

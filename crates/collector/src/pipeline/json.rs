@@ -1,7 +1,7 @@
-//! Takes values out of JSON.
+//! The `json` stage, which extracts values with JMESPath expressions.
 //!
-//! Expressions that are plain paths (`a.b."odd-key"`) are read in one pass over the text, which keeps nothing else. Others
-//! are evaluated over a tree.
+//! Simple paths (`a.b."odd-key"`) are extracted in one streaming pass that skips all other values. Other
+//! expressions are evaluated on a parsed tree.
 
 use std::fmt;
 
@@ -11,36 +11,35 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::Value as Json;
 use serde_yaml_ng::Value as Yaml;
 
-use super::entry::{Entry, Name, Names, Value, View};
-use super::stage::{Context, Flow, Stage, settings};
+use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Settings {
+struct JsonConfig {
     expressions: std::collections::BTreeMap<String, Option<String>>,
     source: Option<String>,
     drop_malformed: bool,
 }
 
-/// Takes values out of a JSON object.
+/// Extracts values from a JSON object.
 pub(super) struct JsonStage {
-    source: Option<Name>,
-    drops_malformed: bool,
-    paths: Paths,
-    expressions: Vec<(Name, jmespath::Expression<'static>)>,
-    found: Vec<(Name, Found)>,
+    source: Option<NameId>,
+    drop_malformed: bool,
+    paths: PathTrie,
+    expressions: Vec<(NameId, jmespath::Expression<'static>)>,
+    extracted: Vec<(NameId, ExtractedValue)>,
 }
 
-/// The paths that are wanted, as a tree of keys.
+/// The simple paths to extract, as a trie of object keys.
 #[derive(Clone, Debug, Default)]
-struct Paths {
-    /// The names that the value here gets.
-    names: Vec<Name>,
-    inner: Vec<(Box<str>, Paths)>,
+struct PathTrie {
+    /// The extracted map keys that receive the value at this node.
+    names: Vec<NameId>,
+    children: Vec<(Box<str>, PathTrie)>,
 }
 
-/// A value that was found.
-enum Found {
+enum ExtractedValue {
     Null,
     Bool(bool),
     Number(f64),
@@ -49,40 +48,42 @@ enum Found {
 }
 
 impl JsonStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: Settings = settings(value)?;
-        if settings.expressions.is_empty() {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: JsonConfig = parse_config(value)?;
+        if config.expressions.is_empty() {
             return Err("JMES expression is required".into());
         }
-        let (mut paths, mut expressions) = (Paths::default(), vec![]);
-        for (name, text) in settings.expressions {
+        let (mut paths, mut expressions) = (PathTrie::default(), vec![]);
+        for (name, text) in config.expressions {
             let text = text.filter(|text| !text.is_empty()).unwrap_or_else(|| name.clone());
-            let name = names.number(&name);
+            let name = names.intern(&name);
             let compiled = jmespath::compile(&text)
                 .map_err(|e| format!("could not compile JMES expression {text:?}: {}", e.reason))?;
-            match plain_path(&text) {
-                Some(path) => paths.add(&path, name),
+            match parse_simple_path(&text) {
+                Some(path) => paths.insert(&path, name),
                 None => expressions.push((name, compiled)),
             }
         }
-        if settings.source.as_deref() == Some("") {
+        if config.source.as_deref() == Some("") {
             return Err("empty source".into());
         }
         Ok(Self {
-            source: settings.source.map(|name| names.number(&name)),
-            drops_malformed: settings.drop_malformed,
+            source: config.source.map(|name| names.intern(&name)),
+            drop_malformed: config.drop_malformed,
             paths,
             expressions,
-            found: vec![],
+            extracted: vec![],
         })
     }
 
-    /// Looks for the wanted values. Returns false if the text is not a JSON object, nor null.
-    fn find(&mut self, text: &[u8]) -> bool {
-        self.found.clear();
+    /// Fills `self.extracted`. Returns `false` if `text` is neither a JSON object nor null.
+    fn extract(&mut self, text: &[u8]) -> bool {
+        self.extracted.clear();
         let mut reader = serde_json::Deserializer::from_slice(text);
-        let read = Object(&self.paths, &mut self.found).deserialize(&mut reader).and_then(|()| reader.end());
-        if read.is_err() {
+        let parsed = ObjectVisitor(&self.paths, &mut self.extracted)
+            .deserialize(&mut reader)
+            .and_then(|()| reader.end());
+        if parsed.is_err() {
             return false;
         }
         if self.expressions.is_empty() {
@@ -91,8 +92,8 @@ impl JsonStage {
         let Ok(tree) = serde_json::from_slice::<jmespath::Variable>(text) else { return false };
         let tree = jmespath::Rcvar::new(tree);
         for (name, expression) in &self.expressions {
-            let found = expression.search(&tree).ok().and_then(|value| serde_json::to_value(&*value).ok());
-            self.found.push((*name, Found::of(found.unwrap_or(Json::Null))));
+            let result = expression.search(&tree).ok().and_then(|value| serde_json::to_value(&*value).ok());
+            self.extracted.push((*name, ExtractedValue::from_json(result.unwrap_or(Json::Null))));
         }
         true
     }
@@ -103,49 +104,50 @@ impl Stage for JsonStage {
         let text = match self.source {
             None => Some(entry.line()),
             Some(source) => match entry.value(source) {
-                Some(View::Text(text) | View::Json(text)) => Some(text),
-                // An absent source is no malformed one.
-                Some(View::Null | View::Bool(_) | View::Number(_)) | None => return Flow::Next,
+                Some(ValueRef::Text(text) | ValueRef::Json(text)) => Some(text),
+                // A missing or non-string source does not count as malformed.
+                Some(ValueRef::Null | ValueRef::Bool(_) | ValueRef::Number(_)) | None => return Flow::Next,
             },
         };
         let is_json = text.is_some_and(|text| {
-            self.find(text)
-                || std::str::from_utf8(text).is_err() && self.find(String::from_utf8_lossy(text).as_bytes())
+            self.extract(text)
+                || std::str::from_utf8(text).is_err()
+                    && self.extract(String::from_utf8_lossy(text).as_bytes())
         });
         if !is_json {
-            return if self.drops_malformed { Flow::End } else { Flow::Next };
+            return if self.drop_malformed { Flow::Stop } else { Flow::Next };
         }
-        for (name, found) in self.found.drain(..) {
-            let value = match found {
-                Found::Null => Value::Null,
-                Found::Bool(b) => Value::Bool(b),
-                Found::Number(n) => Value::Number(n),
-                Found::Text(text) => Value::Text(entry.keep(text.as_bytes())),
-                Found::Json(text) => Value::Json(entry.keep(text.as_bytes())),
+        for (name, value) in self.extracted.drain(..) {
+            let value = match value {
+                ExtractedValue::Null => Value::Null,
+                ExtractedValue::Bool(b) => Value::Bool(b),
+                ExtractedValue::Number(n) => Value::Number(n),
+                ExtractedValue::Text(text) => Value::Text(entry.alloc(text.as_bytes())),
+                ExtractedValue::Json(text) => Value::Json(entry.alloc(text.as_bytes())),
             };
             entry.set_value(name, Some(value));
         }
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        self.source.into_iter().for_each(read);
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        self.source.into_iter().for_each(visit);
         true
     }
 
-    fn extract_only(&mut self, needed: &FxHashSet<Name>) {
-        self.paths.keep(needed);
+    fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
+        self.paths.retain(needed);
         self.expressions.retain(|(name, _)| needed.contains(name));
     }
 }
 
-/// Returns the keys of an expression that is nothing but a path.
-fn plain_path(text: &str) -> Option<Vec<String>> {
+/// Returns the keys of a simple path, or `None` for any other expression.
+fn parse_simple_path(text: &str) -> Option<Vec<String>> {
     let mut path = vec![];
     let mut rest = text.trim();
     loop {
         let len = match rest.strip_prefix('"') {
-            Some(quoted) => quoted.find(['"', '\\']).filter(|at| quoted[*at..].starts_with('"'))? + 2,
+            Some(quoted) => quoted.find(['"', '\\']).filter(|offset| quoted[*offset..].starts_with('"'))? + 2,
             None => rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count(),
         };
         let key = rest[..len].trim_matches('"');
@@ -161,50 +163,51 @@ fn plain_path(text: &str) -> Option<Vec<String>> {
     }
 }
 
-impl Paths {
-    fn add(&mut self, path: &[String], name: Name) {
+impl PathTrie {
+    fn insert(&mut self, path: &[String], name: NameId) {
         let Some((key, rest)) = path.split_first() else {
             self.names.push(name);
             return;
         };
-        let at = self.inner.iter().position(|(known, _)| **known == **key).unwrap_or_else(|| {
-            self.inner.push((key.as_str().into(), Paths::default()));
-            self.inner.len() - 1
-        });
-        self.inner[at].1.add(rest, name);
+        let index =
+            self.children.iter().position(|(child_key, _)| **child_key == **key).unwrap_or_else(|| {
+                self.children.push((key.as_str().into(), PathTrie::default()));
+                self.children.len() - 1
+            });
+        self.children[index].1.insert(rest, name);
     }
 
-    fn keep(&mut self, needed: &FxHashSet<Name>) {
+    fn retain(&mut self, needed: &FxHashSet<NameId>) {
         self.names.retain(|name| needed.contains(name));
-        self.inner.iter_mut().for_each(|(_, paths)| paths.keep(needed));
-        self.inner.retain(|(_, paths)| !paths.names.is_empty() || !paths.inner.is_empty());
+        self.children.iter_mut().for_each(|(_, paths)| paths.retain(needed));
+        self.children.retain(|(_, paths)| !paths.names.is_empty() || !paths.children.is_empty());
     }
 
-    /// Notes null for everything that is wanted here and below.
-    fn all_null(&self, found: &mut Vec<(Name, Found)>) {
-        found.extend(self.names.iter().map(|name| (*name, Found::Null)));
-        self.inner.iter().for_each(|(_, paths)| paths.all_null(found));
+    /// Extracts null for this node and all its descendants.
+    fn extract_nulls(&self, extracted: &mut Vec<(NameId, ExtractedValue)>) {
+        extracted.extend(self.names.iter().map(|name| (*name, ExtractedValue::Null)));
+        self.children.iter().for_each(|(_, paths)| paths.extract_nulls(extracted));
     }
 
-    fn take(&self, value: &Json, found: &mut Vec<(Name, Found)>) {
-        found.extend(self.names.iter().map(|name| (*name, Found::of(value.clone()))));
-        for (key, paths) in &self.inner {
-            paths.take(value.get(&**key).unwrap_or(&Json::Null), found);
+    fn extract_from(&self, value: &Json, extracted: &mut Vec<(NameId, ExtractedValue)>) {
+        extracted.extend(self.names.iter().map(|name| (*name, ExtractedValue::from_json(value.clone()))));
+        for (key, paths) in &self.children {
+            paths.extract_from(value.get(&**key).unwrap_or(&Json::Null), extracted);
         }
     }
 }
 
-/// Reads an object, or null, and notes the wanted values in it.
-struct Object<'p>(&'p Paths, &'p mut Vec<(Name, Found)>);
+/// Deserializes an object or null, and extracts the values that the trie selects.
+struct ObjectVisitor<'p>(&'p PathTrie, &'p mut Vec<(NameId, ExtractedValue)>);
 
-impl<'de> DeserializeSeed<'de> for Object<'_> {
+impl<'de> DeserializeSeed<'de> for ObjectVisitor<'_> {
     type Value = ();
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Object<'_> {
+impl<'de> Visitor<'de> for ObjectVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -212,16 +215,16 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<(), E> {
-        self.0.all_null(self.1);
+        self.0.extract_nulls(self.1);
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        // Absent values are null. A later value of the same name counts.
-        self.0.all_null(self.1);
-        while let Some(wanted) = map.next_key_seed(Key(self.0))? {
-            match wanted {
-                Some(paths) => map.next_value_seed(Member(paths, self.1))?,
+        // Missing keys yield null. For duplicate keys, the last value wins.
+        self.0.extract_nulls(self.1);
+        while let Some(child) = map.next_key_seed(KeyVisitor(self.0))? {
+            match child {
+                Some(paths) => map.next_value_seed(ValueVisitor(paths, self.1))?,
                 None => drop(map.next_value::<IgnoredAny>()?),
             }
         }
@@ -229,105 +232,105 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
-/// Reads a key and returns what is wanted of its value.
-struct Key<'p>(&'p Paths);
+/// Deserializes an object key and returns the matching child of the trie, if any.
+struct KeyVisitor<'p>(&'p PathTrie);
 
-impl<'de, 'p> DeserializeSeed<'de> for Key<'p> {
-    type Value = Option<&'p Paths>;
+impl<'de, 'p> DeserializeSeed<'de> for KeyVisitor<'p> {
+    type Value = Option<&'p PathTrie>;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_str(self)
     }
 }
 
-impl<'p> Visitor<'_> for Key<'p> {
-    type Value = Option<&'p Paths>;
+impl<'p> Visitor<'_> for KeyVisitor<'p> {
+    type Value = Option<&'p PathTrie>;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
     fn visit_str<E>(self, key: &str) -> Result<Self::Value, E> {
-        Ok(self.0.inner.iter().find(|(name, _)| **name == *key).map(|(_, paths)| paths))
+        Ok(self.0.children.iter().find(|(name, _)| **name == *key).map(|(_, paths)| paths))
     }
 }
 
-/// Reads a wanted value.
-struct Member<'p>(&'p Paths, &'p mut Vec<(Name, Found)>);
+/// Deserializes the value at a trie node.
+struct ValueVisitor<'p>(&'p PathTrie, &'p mut Vec<(NameId, ExtractedValue)>);
 
-impl Member<'_> {
-    fn scalar(self, found: impl Fn() -> Found) {
-        self.1.extend(self.0.names.iter().map(|name| (*name, found())));
-        self.0.inner.iter().for_each(|(_, paths)| paths.all_null(self.1));
+impl ValueVisitor<'_> {
+    fn extract_scalar(self, make_value: impl Fn() -> ExtractedValue) {
+        self.1.extend(self.0.names.iter().map(|name| (*name, make_value())));
+        self.0.children.iter().for_each(|(_, paths)| paths.extract_nulls(self.1));
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Member<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = ();
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Member<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
     fn visit_unit<E>(self) -> Result<(), E> {
-        self.0.all_null(self.1);
+        self.0.extract_nulls(self.1);
         Ok(())
     }
     fn visit_bool<E>(self, b: bool) -> Result<(), E> {
-        self.scalar(|| Found::Bool(b));
+        self.extract_scalar(|| ExtractedValue::Bool(b));
         Ok(())
     }
     fn visit_i64<E>(self, n: i64) -> Result<(), E> {
-        self.scalar(|| Found::Number(n as f64));
+        self.extract_scalar(|| ExtractedValue::Number(n as f64));
         Ok(())
     }
     fn visit_u64<E>(self, n: u64) -> Result<(), E> {
-        self.scalar(|| Found::Number(n as f64));
+        self.extract_scalar(|| ExtractedValue::Number(n as f64));
         Ok(())
     }
     fn visit_f64<E>(self, n: f64) -> Result<(), E> {
-        self.scalar(|| Found::Number(n));
+        self.extract_scalar(|| ExtractedValue::Number(n));
         Ok(())
     }
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        self.scalar(|| Found::Text(text.to_owned()));
+        self.extract_scalar(|| ExtractedValue::Text(text.to_owned()));
         Ok(())
     }
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<(), A::Error> {
         let value = Json::deserialize(serde::de::value::SeqAccessDeserializer::new(seq))?;
-        self.0.take(&value, self.1);
+        self.0.extract_from(&value, self.1);
         Ok(())
     }
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
         if self.0.names.is_empty() {
-            return Object(self.0, self.1).visit_map(map);
+            return ObjectVisitor(self.0, self.1).visit_map(map);
         }
         let value = Json::deserialize(serde::de::value::MapAccessDeserializer::new(map))?;
-        self.0.take(&value, self.1);
+        self.0.extract_from(&value, self.1);
         Ok(())
     }
 }
 
-impl Found {
-    fn of(value: Json) -> Self {
+impl ExtractedValue {
+    fn from_json(value: Json) -> Self {
         match value {
             Json::Null => Self::Null,
             Json::Bool(b) => Self::Bool(b),
             Json::Number(n) => Self::Number(n.as_f64().unwrap_or_default()),
             Json::String(text) => Self::Text(text),
-            Json::Array(_) | Json::Object(_) => Self::Json(write(&value)),
+            Json::Array(_) | Json::Object(_) => Self::Json(to_go_json(&value)),
         }
     }
 }
 
-/// Writes JSON as Go does: `<`, `>` and `&` are escaped, and all numbers are doubles.
-pub(super) fn write(value: &impl serde::Serialize) -> String {
+/// Serializes like Go's `encoding/json`: `<`, `>` and `&` are escaped, and integral floats have no fraction.
+pub(super) fn to_go_json(value: &impl serde::Serialize) -> String {
     let mut out = vec![];
     let mut writer = serde_json::Serializer::with_formatter(&mut out, GoFormatter);
-    // Writing to memory does not fail, and keys are texts.
+    // Cannot fail: the writer is in memory and all keys are strings.
     let _ = value.serialize(&mut writer);
     String::from_utf8(out).unwrap_or_default()
 }
@@ -341,11 +344,11 @@ impl serde_json::ser::Formatter for GoFormatter {
         text: &str,
     ) -> std::io::Result<()> {
         let mut rest = text;
-        while let Some(at) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
-            w.write_all(&rest.as_bytes()[..at])?;
-            let c = rest[at..].chars().next().unwrap_or_default();
+        while let Some(offset) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
+            w.write_all(&rest.as_bytes()[..offset])?;
+            let c = rest[offset..].chars().next().unwrap_or_default();
             write!(w, "\\u{:04x}", c as u32)?;
-            rest = &rest[at + c.len_utf8()..];
+            rest = &rest[offset + c.len_utf8()..];
         }
         w.write_all(rest.as_bytes())
     }

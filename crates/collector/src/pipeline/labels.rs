@@ -1,4 +1,4 @@
-//! Stages that decide what an entry carries besides its time: labels, structured metadata, the tenant and the line.
+//! Stages that set labels, structured metadata, the tenant or the line, and the `eventlogmessage` stage.
 
 use std::collections::BTreeMap;
 
@@ -7,74 +7,75 @@ use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 use skald_model::label_text::is_label_name;
 
-use super::entry::{Entry, Name, Names, Text, View, number_text};
+use super::entry::{Entry, NameId, NameInterner, Span, ValueRef, format_number};
 use super::json;
-use super::stage::{Context, Flow, Stage, settings};
+use super::stage::{Context, Flow, Stage, parse_config};
 
-/// The label that holds the tenant until the entry is put in a batch.
+/// The internal label that carries the tenant ID until the entry is batched.
 pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
 
-/// Pairs of a name and the key that its value comes from, which is the name itself if none is given.
-type Sources = Vec<(Name, Name)>;
+/// Pairs of a target name and its source key in the extracted map. The key defaults to the name.
+type Sources = Vec<(NameId, NameId)>;
 
-fn sources(value: Yaml, names: &Names, what: &str) -> Result<Sources, String> {
-    let pairs: BTreeMap<String, Option<String>> = settings(value)?;
+fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &str) -> Result<Sources, String> {
+    let pairs: BTreeMap<String, Option<String>> = parse_config(value)?;
     if pairs.is_empty() {
-        return Err(format!("{what} stage config cannot be empty"));
+        return Err(format!("{stage_name} stage config cannot be empty"));
     }
     let pair = |(name, source): (String, Option<String>)| {
         if !is_label_name(&name) {
             return Err(format!("invalid label name: {name}"));
         }
         let source = source.filter(|source| !source.is_empty()).unwrap_or_else(|| name.clone());
-        Ok((names.number(&name), names.number(&source)))
+        Ok((names.intern(&name), names.intern(&source)))
     };
     pairs.into_iter().map(pair).collect()
 }
 
-fn each_source(sources: &[(Name, Name)], read: &mut dyn FnMut(Name)) -> bool {
-    sources.iter().for_each(|(_, source)| read(*source));
+fn visit_sources(sources: &[(NameId, NameId)], visit: &mut dyn FnMut(NameId)) -> bool {
+    sources.iter().for_each(|(_, source)| visit(*source));
     true
 }
 
-/// Sets labels from the extracted map.
+/// The `labels` stage: sets labels from the extracted map.
 pub(super) struct LabelsStage(Sources);
 
 impl LabelsStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        sources(value, names, "label").map(Self)
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        parse_sources(value, names, "label").map(Self)
     }
 }
 
 impl Stage for LabelsStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         for (label, source) in &self.0 {
-            if let Some(value) = entry.value_text(*source) {
+            if let Some(value) = entry.value_span(*source) {
                 entry.set_label(*label, Some(value));
             }
         }
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        each_source(&self.0, read)
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit_sources(&self.0, visit)
     }
 }
 
-/// Sets structured metadata from the extracted map. A label that is named leaves the labels.
-pub(super) struct MetadataStage(Sources);
+/// The `structured_metadata` stage: sets structured metadata from the extracted map or from labels. A label
+/// that is named as a source is removed.
+pub(super) struct StructuredMetadataStage(Sources);
 
-impl MetadataStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        sources(value, names, "structured_metadata").map(Self)
+impl StructuredMetadataStage {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        parse_sources(value, names, "structured_metadata").map(Self)
     }
 }
 
-impl Stage for MetadataStage {
+impl Stage for StructuredMetadataStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         for (name, source) in &self.0 {
             let label = entry.label(*source).map(<[u8]>::to_vec);
-            let value = entry.value_text(*source).or_else(|| label.as_ref().map(|label| entry.keep(label)));
+            let value = entry.value_span(*source).or_else(|| label.as_ref().map(|label| entry.alloc(label)));
             if let Some(value) = value {
                 entry.add_metadata(*name, value);
             }
@@ -85,17 +86,17 @@ impl Stage for MetadataStage {
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        each_source(&self.0, read)
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit_sources(&self.0, visit)
     }
 }
 
-/// Sets labels to fixed values.
-pub(super) struct StaticLabelsStage(Vec<(Name, Vec<u8>)>);
+/// The `static_labels` stage: sets labels to fixed values.
+pub(super) struct StaticLabelsStage(Vec<(NameId, Vec<u8>)>);
 
 impl StaticLabelsStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let pairs: BTreeMap<String, Option<Yaml>> = settings(value)?;
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let pairs: BTreeMap<String, Option<Yaml>> = parse_config(value)?;
         if pairs.is_empty() {
             return Err("static_labels stage config cannot be empty".into());
         }
@@ -108,13 +109,13 @@ impl StaticLabelsStage {
                 None | Some(Yaml::Null) => continue,
                 Some(Yaml::String(text)) => text,
                 Some(Yaml::Bool(b)) => b.to_string(),
-                Some(Yaml::Number(n)) => n.as_f64().map_or_else(|| n.to_string(), number_text),
+                Some(Yaml::Number(n)) => n.as_f64().map_or_else(|| n.to_string(), format_number),
                 Some(Yaml::Sequence(_) | Yaml::Mapping(_) | Yaml::Tagged(_)) => {
-                    return Err(format!("the value of static label {name} is no text"));
+                    return Err(format!("invalid value for static label {name}: expected a string"));
                 }
             };
             if !value.is_empty() {
-                labels.push((names.number(&name), value.into_bytes()));
+                labels.push((names.intern(&name), value.into_bytes()));
             }
         }
         Ok(Self(labels))
@@ -124,33 +125,33 @@ impl StaticLabelsStage {
 impl Stage for StaticLabelsStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         for (name, value) in &self.0 {
-            let value = entry.keep(value);
+            let value = entry.alloc(value);
             entry.set_label(*name, Some(value));
         }
         Flow::Next
     }
 }
 
-/// Removes labels: those that are listed, or all others.
+/// The `labeldrop` and `labelallow` stages: remove the listed labels or all unlisted ones, respectively.
 pub(super) struct LabelFilterStage {
-    names: FxHashSet<Name>,
-    keeps: bool,
+    names: FxHashSet<NameId>,
+    is_allowlist: bool,
 }
 
 impl LabelFilterStage {
-    pub(super) fn new(value: Yaml, names: &Names, keeps: bool) -> Result<Self, String> {
-        let listed: Vec<String> = settings(value)?;
+    pub(super) fn new(value: Yaml, names: &NameInterner, is_allowlist: bool) -> Result<Self, String> {
+        let listed: Vec<String> = parse_config(value)?;
         if listed.is_empty() {
-            let stage = if keeps { "labelallow" } else { "labeldrop" };
+            let stage = if is_allowlist { "labelallow" } else { "labeldrop" };
             return Err(format!("{stage} stage config cannot be empty"));
         }
-        Ok(Self { names: listed.iter().map(|name| names.number(name)).collect(), keeps })
+        Ok(Self { names: listed.iter().map(|name| names.intern(name)).collect(), is_allowlist })
     }
 }
 
 impl Stage for LabelFilterStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        if !self.keeps {
+        if !self.is_allowlist {
             for name in &self.names {
                 if entry.label(*name).is_some() {
                     entry.set_label(*name, None);
@@ -158,56 +159,56 @@ impl Stage for LabelFilterStage {
             }
             return Flow::Next;
         }
-        let others: Vec<Name> =
+        let unlisted: Vec<NameId> =
             entry.labels().map(|(name, _)| name).filter(|name| !self.names.contains(name)).collect();
-        others.into_iter().for_each(|name| entry.set_label(name, None));
+        unlisted.into_iter().for_each(|name| entry.set_label(name, None));
         Flow::Next
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct TenantSettings {
+struct TenantConfig {
     label: Option<String>,
     source: Option<String>,
     value: Option<String>,
 }
 
 enum TenantSource {
-    Label(Name),
-    Source(Name),
+    Label(NameId),
+    Source(NameId),
     Value(String),
 }
 
-/// Sets the tenant.
+/// The `tenant` stage: sets the tenant ID from a label, an extracted value or a constant.
 pub(super) struct TenantStage {
-    label: Name,
+    label: NameId,
     source: TenantSource,
 }
 
 impl TenantStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: TenantSettings = settings(value)?;
-        let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-        let source = match (given(settings.label), given(settings.source), given(settings.value)) {
-            (Some(label), None, None) => TenantSource::Label(names.number(&label)),
-            (None, Some(source), None) => TenantSource::Source(names.number(&source)),
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: TenantConfig = parse_config(value)?;
+        let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
+        let source = match (non_empty(config.label), non_empty(config.source), non_empty(config.value)) {
+            (Some(label), None, None) => TenantSource::Label(names.intern(&label)),
+            (None, Some(source), None) => TenantSource::Source(names.intern(&source)),
             (None, None, Some(value)) => TenantSource::Value(value),
             (None, None, None) => return Err("label, source or value config are required".into()),
             _ => return Err("label, source and value are mutually exclusive: you should set source, value or label but not all".into()),
         };
-        Ok(Self { label: names.number(TENANT_LABEL), source })
+        Ok(Self { label: names.intern(TENANT_LABEL), source })
     }
 }
 
 impl Stage for TenantStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
         let tenant = match &self.source {
-            TenantSource::Value(value) => Some(entry.keep(value.as_bytes())),
-            TenantSource::Source(source) => entry.value_text(*source),
+            TenantSource::Value(value) => Some(entry.alloc(value.as_bytes())),
+            TenantSource::Source(source) => entry.value_span(*source),
             TenantSource::Label(label) => {
                 let value = entry.label(*label).map(<[u8]>::to_vec);
-                value.map(|value| entry.keep(&value))
+                value.map(|value| entry.alloc(&value))
             }
         };
         if tenant.is_some_and(|tenant| !entry.bytes(tenant).is_empty()) {
@@ -216,9 +217,9 @@ impl Stage for TenantStage {
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
         if let TenantSource::Source(source) = self.source {
-            read(source);
+            visit(source);
         }
         true
     }
@@ -226,94 +227,96 @@ impl Stage for TenantStage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct OutputSettings {
+struct OutputConfig {
     source: String,
 }
 
-/// Makes a value the line.
-pub(super) struct OutputStage(Name);
+/// The `output` stage: replaces the line with an extracted value.
+pub(super) struct OutputStage(NameId);
 
 impl OutputStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: OutputSettings = settings(value)?;
-        if settings.source.is_empty() {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: OutputConfig = parse_config(value)?;
+        if config.source.is_empty() {
             return Err("output source value is required if output is specified".into());
         }
-        Ok(Self(names.number(&settings.source)))
+        Ok(Self(names.intern(&config.source)))
     }
 }
 
 impl Stage for OutputStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        if let Some(line) = entry.value_text(self.0) {
+        if let Some(line) = entry.value_span(self.0) {
             entry.set_line(line);
         }
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        read(self.0);
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit(self.0);
         true
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct PackSettings {
+struct PackConfig {
     labels: Vec<String>,
     ingest_timestamp: Option<bool>,
 }
 
-/// Puts labels and values into the line, as JSON.
+/// The `pack` stage: wraps the line in a JSON object together with the listed labels and extracted values.
 pub(super) struct PackStage {
     /// Sorted by name.
-    names: Vec<(String, Name)>,
-    sets_time: bool,
+    names: Vec<(String, NameId)>,
+    ingest_timestamp: bool,
 }
 
 impl PackStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let mut settings: PackSettings = settings(value)?;
-        settings.labels.sort();
-        settings.labels.dedup();
-        let numbered = settings.labels.into_iter().map(|name| (name.clone(), names.number(&name))).collect();
-        Ok(Self { names: numbered, sets_time: settings.ingest_timestamp.unwrap_or(true) })
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let mut config: PackConfig = parse_config(value)?;
+        config.labels.sort();
+        config.labels.dedup();
+        let interned = config.labels.into_iter().map(|name| (name.clone(), names.intern(&name))).collect();
+        Ok(Self { names: interned, ingest_timestamp: config.ingest_timestamp.unwrap_or(true) })
     }
 }
 
 impl Stage for PackStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        let text = |entry: &Entry<'_>, text: Text| json::write(&String::from_utf8_lossy(entry.bytes(text)));
+        let to_json =
+            |entry: &Entry<'_>, span: Span| json::to_go_json(&String::from_utf8_lossy(entry.bytes(span)));
         let mut out = "{".to_owned();
         for (key, name) in &self.names {
             let label = entry.label(*name).map(<[u8]>::to_vec);
             let value = match &label {
-                Some(label) => Some(entry.keep(label)),
-                None => entry.value_text(*name),
+                Some(label) => Some(entry.alloc(label)),
+                None => entry.value_span(*name),
             };
             if let Some(value) = value {
-                out.push_str(&format!("{}:{},", json::write(key), text(entry, value)));
+                out.push_str(&format!("{}:{},", json::to_go_json(key), to_json(entry, value)));
             }
             if label.is_some() {
                 entry.set_label(*name, None);
             }
         }
-        out.push_str(&format!("\"_entry\":{}}}", text(entry, entry.line_text())));
-        let line = entry.keep(out.as_bytes());
+        out.push_str(&format!("\"_entry\":{}}}", to_json(entry, entry.line_span())));
+        let line = entry.alloc(out.as_bytes());
         entry.set_line(line);
-        if self.sets_time {
-            (entry.timestamp, entry.time_is_made_up) = (context.now, true);
+        if self.ingest_timestamp {
+            entry.timestamp = context.now;
+            entry.has_generated_timestamp = true;
         }
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        self.names.iter().for_each(|(_, name)| read(*name));
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        self.names.iter().for_each(|(_, name)| visit(*name));
         true
     }
 }
 
-/// Removes the sequences that set colours.
+/// The `decolorize` stage: strips ANSI escape sequences from the line.
 pub(super) struct DecolorizeStage;
 
 impl Stage for DecolorizeStage {
@@ -322,84 +325,88 @@ impl Stage for DecolorizeStage {
         if memchr::memchr(0x1b, line).is_none() {
             return Flow::Next;
         }
-        let (mut out, mut at) = (Vec::with_capacity(line.len()), 0);
-        while at < line.len() {
-            let end = line[at..].strip_prefix(b"\x1b[").and_then(|rest| {
+        let mut out = Vec::with_capacity(line.len());
+        let mut offset = 0;
+        while offset < line.len() {
+            let end = line[offset..].strip_prefix(b"\x1b[").and_then(|rest| {
                 let parameters = rest.iter().take_while(|b| b.is_ascii_digit() || **b == b';').count();
-                rest.get(parameters).filter(|b| b.is_ascii_alphabetic()).map(|_| at + parameters + 3)
+                rest.get(parameters).filter(|b| b.is_ascii_alphabetic()).map(|_| offset + parameters + 3)
             });
             match end {
-                Some(end) => at = end,
+                Some(end) => offset = end,
                 None => {
-                    out.push(line[at]);
-                    at += 1;
+                    out.push(line[offset]);
+                    offset += 1;
                 }
             }
         }
-        let line = entry.keep(&out);
+        let line = entry.alloc(&out);
         entry.set_line(line);
         Flow::Next
     }
 }
 
-/// Takes the lines `name: value` of a Windows event's message into the extracted map.
-pub(super) struct EventMessageStage {
-    source: Name,
-    names: Names,
-    overwrites: bool,
-    drops_invalid: bool,
+/// The `eventlogmessage` stage: extracts the `name: value` lines of a Windows event message.
+pub(super) struct EventLogMessageStage {
+    source: NameId,
+    names: NameInterner,
+    overwrite_existing: bool,
+    drop_invalid_labels: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct EventMessageSettings {
+struct EventLogMessageConfig {
     source: Option<String>,
     overwrite_existing: bool,
     drop_invalid_labels: bool,
 }
 
-/// Most names that messages may add; the names of a job are never forgotten.
-const MESSAGE_NAMES_MAX: usize = 10_000;
+/// Extraction stops once the job has interned this many names. This bounds memory, because names are never
+/// evicted.
+const MAX_INTERNED_NAMES: usize = 10_000;
 
-impl EventMessageStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: EventMessageSettings = settings(value)?;
-        let source = settings.source.unwrap_or_else(|| "message".into());
+impl EventLogMessageStage {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: EventLogMessageConfig = parse_config(value)?;
+        let source = config.source.unwrap_or_else(|| "message".into());
         Ok(Self {
-            source: names.number(&source),
+            source: names.intern(&source),
             names: names.clone(),
-            overwrites: settings.overwrite_existing,
-            drops_invalid: settings.drop_invalid_labels,
+            overwrite_existing: config.overwrite_existing,
+            drop_invalid_labels: config.drop_invalid_labels,
         })
     }
 }
 
-impl Stage for EventMessageStage {
+impl Stage for EventLogMessageStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        let Some(View::Text(message)) = entry.value(self.source) else { return Flow::Next };
+        let Some(ValueRef::Text(message)) = entry.value(self.source) else { return Flow::Next };
         let message = String::from_utf8_lossy(message).into_owned();
         for line in message.split("\r\n") {
             let Some((name, value)) = line.split_once(':') else { continue };
             let name = name.trim();
-            let mut name = match is_label_name(name) {
-                true => name.to_owned(),
-                false if self.drops_invalid || name.is_empty() => continue,
-                false => name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_"),
+            let mut name = if is_label_name(name) {
+                name.to_owned()
+            } else if self.drop_invalid_labels || name.is_empty() {
+                continue;
+            } else {
+                name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_")
             };
-            if self.names.len() >= MESSAGE_NAMES_MAX {
+            if self.names.len() >= MAX_INTERNED_NAMES {
                 break;
             }
-            if !self.overwrites && entry.value(self.names.number(&name)).is_some() {
+            if !self.overwrite_existing && entry.value(self.names.intern(&name)).is_some() {
                 name.push_str("_extracted");
             }
-            let value = entry.keep(value.trim().as_bytes());
-            entry.set_value(self.names.number(&name), Some(super::entry::Value::Text(value)));
+            let value = entry.alloc(value.trim().as_bytes());
+            entry.set_value(self.names.intern(&name), Some(super::entry::Value::Text(value)));
         }
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        read(self.source);
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit(self.source);
         true
     }
 }

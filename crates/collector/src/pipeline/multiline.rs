@@ -1,4 +1,4 @@
-//! Joins lines that belong together.
+//! The `multiline` stage, which merges consecutive lines, such as a stack trace, into one entry.
 
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
@@ -7,111 +7,114 @@ use skald_gotext::units;
 use skald_model::Timestamp;
 use skald_model::regex::{Mode, Regex};
 
-use super::entry::{Entry, HeldEntry};
-use super::stage::{Context, Flow, Stage, WeakText, settings};
+use super::entry::{BufferedEntry, Entry};
+use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
-/// Longer blocks go on, and the next line begins another one.
-const BLOCK_BYTES_MAX: usize = 16 << 20;
+/// A block is flushed when it reaches this size, and the next line starts a new block.
+const MAX_BLOCK_BYTES: usize = 16 << 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Settings {
-    firstline: WeakText,
-    max_lines: Option<WeakText>,
-    max_wait_time: Option<WeakText>,
+struct MultilineConfig {
+    firstline: WeakString,
+    max_lines: Option<WeakString>,
+    max_wait_time: Option<WeakString>,
 }
 
-/// Joins lines to blocks that begin with a line of a certain form.
+/// Merges lines into blocks. A line that matches the `firstline` regex starts a new block.
 pub(super) struct MultilineStage {
     first_line: Regex,
-    lines_max: usize,
-    wait_max: i64,
+    max_lines: usize,
+    max_wait_nanos: i64,
     blocks: FxHashMap<Box<[u8]>, Block>,
-    key: Vec<u8>,
+    label_key: Vec<u8>,
 }
 
-/// The lines of one label set that have come since the last first line.
+/// The current block of one label set.
 struct Block {
-    /// The first line with its time and labels. All blocks until the next first line get this time and these labels.
-    first: HeldEntry,
-    /// The lines so far, if there are any.
-    open: Option<HeldEntry>,
-    lines: usize,
-    last_line: Timestamp,
+    /// The last line that matched `firstline`. All blocks until the next match inherit its timestamp and
+    /// labels.
+    first: BufferedEntry,
+    /// The merged lines that have not been flushed yet.
+    pending: Option<BufferedEntry>,
+    line_count: usize,
+    last_line_at: Timestamp,
 }
 
 impl MultilineStage {
     pub(super) fn new(value: Yaml) -> Result<Self, String> {
-        let s: Settings = settings(value)?;
-        if s.firstline.0.is_empty() {
+        let config: MultilineConfig = parse_config(value)?;
+        if config.firstline.0.is_empty() {
             return Err("multiline stage: firstline is required".into());
         }
-        let first_line = Regex::new(&s.firstline.0, Mode::Search)
+        let first_line = Regex::new(&config.firstline.0, Mode::Search)
             .map_err(|e| format!("multiline stage first line regex compilation error: {e}"))?;
-        let wait = s.max_wait_time.map_or(Ok(3_000_000_000), |text| units::parse_go_duration(&text.0));
-        let lines_max: usize = s.max_lines.map_or(Ok(128), |text| text.parse("max_lines"))?;
+        let max_wait =
+            config.max_wait_time.map_or(Ok(3_000_000_000), |text| units::parse_go_duration(&text.0));
+        let max_lines: usize = config.max_lines.map_or(Ok(128), |text| text.parse("max_lines"))?;
         Ok(Self {
             first_line,
-            lines_max: lines_max.max(1),
-            wait_max: wait.map_err(|e| format!("multiline stage: invalid max_wait_time: {e}"))?,
+            max_lines: max_lines.max(1),
+            max_wait_nanos: max_wait.map_err(|e| format!("multiline stage: invalid max_wait_time: {e}"))?,
             blocks: FxHashMap::default(),
-            key: vec![],
+            label_key: vec![],
         })
     }
 }
 
 impl Stage for MultilineStage {
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
-        entry.write_label_key(&mut self.key);
+        entry.write_label_key(&mut self.label_key);
         let is_first = self.first_line.is_match(entry.line());
-        let block = match self.blocks.get_mut(self.key.as_slice()) {
+        let block = match self.blocks.get_mut(self.label_key.as_slice()) {
             None if !is_first => return Flow::Next,
             None => {
-                let first = entry.hold().without_metadata();
-                let block = Block { open: None, first, lines: 0, last_line: 0 };
-                self.blocks.entry(self.key.as_slice().into()).or_insert(block)
+                let first = entry.to_buffered().without_metadata();
+                let block = Block { pending: None, first, line_count: 0, last_line_at: 0 };
+                self.blocks.entry(self.label_key.as_slice().into()).or_insert(block)
             }
             Some(block) => {
                 if is_first {
-                    context.released.extend(block.open.take());
-                    block.first = entry.hold().without_metadata();
+                    context.flushed.extend(block.pending.take());
+                    block.first = entry.to_buffered().without_metadata();
                 }
                 block
             }
         };
-        match &mut block.open {
-            Some(open) => {
-                open.line.push(b'\n');
-                open.line.extend_from_slice(entry.line());
-                block.lines += 1;
+        match &mut block.pending {
+            Some(pending) => {
+                pending.line.push(b'\n');
+                pending.line.extend_from_slice(entry.line());
+                block.line_count += 1;
             }
             None => {
-                let mut open = block.first.clone();
-                (open.line, open.origin) = (entry.line().to_vec(), entry.origin);
-                block.open = Some(open);
-                block.lines = 1;
+                let mut pending = block.first.clone();
+                pending.line = entry.line().to_vec();
+                pending.origin = entry.origin;
+                block.pending = Some(pending);
+                block.line_count = 1;
             }
         }
-        block.last_line = context.now;
-        let bytes = block.open.as_ref().map_or(0, |open| open.line.len());
-        if block.lines >= self.lines_max || bytes >= BLOCK_BYTES_MAX {
-            context.released.extend(block.open.take());
+        block.last_line_at = context.now;
+        let bytes = block.pending.as_ref().map_or(0, |pending| pending.line.len());
+        if block.line_count >= self.max_lines || bytes >= MAX_BLOCK_BYTES {
+            context.flushed.extend(block.pending.take());
         }
-        Flow::End
+        Flow::Stop
     }
 
-    fn release(&mut self, now: Option<Timestamp>) -> Vec<HeldEntry> {
-        let due = |block: &Block| now.is_none_or(|now| now >= block.last_line + self.wait_max);
-        let blocks = self.blocks.values_mut().filter(|block| block.open.is_some() && due(block));
-        blocks.filter_map(|block| block.open.take()).collect()
+    fn flush(&mut self, now: Option<Timestamp>) -> Vec<BufferedEntry> {
+        let is_due = |block: &Block| now.is_none_or(|now| now >= block.last_line_at + self.max_wait_nanos);
+        let blocks = self.blocks.values_mut().filter(|block| block.pending.is_some() && is_due(block));
+        blocks.filter_map(|block| block.pending.take()).collect()
     }
 
-    fn next_release(&self) -> Option<Timestamp> {
-        let open = self.blocks.values().filter(|block| block.open.is_some());
-        open.map(|block| block.last_line + self.wait_max).min()
+    fn next_flush_deadline(&self) -> Option<Timestamp> {
+        let pending = self.blocks.values().filter(|block| block.pending.is_some());
+        pending.map(|block| block.last_line_at + self.max_wait_nanos).min()
     }
 
-    fn each_held(&self, held: &mut dyn FnMut(&HeldEntry)) {
-        self.blocks.values().filter_map(|block| block.open.as_ref()).for_each(held);
+    fn for_each_buffered(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
+        self.blocks.values().filter_map(|block| block.pending.as_ref()).for_each(visit);
     }
 }

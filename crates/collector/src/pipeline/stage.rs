@@ -1,4 +1,4 @@
-//! The trait of all stages, and the reading of their settings.
+//! The [`Stage`] trait and helpers for parsing stage configs.
 
 use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};
@@ -6,71 +6,72 @@ use serde::{Deserialize, Deserializer};
 use serde_yaml_ng::Value as Yaml;
 use skald_model::Timestamp;
 
-use super::entry::{Entry, HeldEntry, Name};
+use super::entry::{BufferedEntry, Entry, NameId};
 use crate::metrics::LineMetrics;
 
-/// A step that changes an entry on its way, or drops it.
+/// A pipeline stage, which transforms, buffers or drops entries.
 pub(crate) trait Stage: Send {
-    /// Takes an entry.
+    /// Processes one entry in place.
     fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow;
 
-    /// Calls `read` with the keys of the extracted map that the stage looks at. Returns false if it may look at any.
-    fn reads(&self, _read: &mut dyn FnMut(Name)) -> bool {
+    /// Calls the visitor with each key that the stage reads from the extracted map. Returns `false` if the
+    /// stage may read arbitrary keys.
+    fn visit_inputs(&self, _visit: &mut dyn FnMut(NameId)) -> bool {
         true
     }
 
-    /// Tells a stage that extracts values which of them others look at, so that it leaves out the rest.
-    fn extract_only(&mut self, _needed: &FxHashSet<Name>) {}
+    /// Stops extracting keys that are not in the given set, because no stage reads them.
+    fn prune_outputs(&mut self, _needed: &FxHashSet<NameId>) {}
 
-    /// Returns the entries that have waited long enough; all of them, if `now` is `None`.
-    fn release(&mut self, _now: Option<Timestamp>) -> Vec<HeldEntry> {
+    /// Removes and returns the buffered entries whose deadline has passed. `None` forces a final flush.
+    fn flush(&mut self, _now: Option<Timestamp>) -> Vec<BufferedEntry> {
         vec![]
     }
 
-    /// Returns the time at which the next entry has waited long enough.
-    fn next_release(&self) -> Option<Timestamp> {
+    /// Returns the earliest deadline of any buffered entry.
+    fn next_flush_deadline(&self) -> Option<Timestamp> {
         None
     }
 
-    /// Calls `held` with each entry that waits.
-    fn each_held(&self, _held: &mut dyn FnMut(&HeldEntry)) {}
+    /// Calls the visitor with each buffered entry.
+    fn for_each_buffered(&self, _visit: &mut dyn FnMut(&BufferedEntry)) {}
 }
 
-/// The way of an entry after a stage.
+/// Control flow after a stage has processed an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// It goes on to the next stage.
+    /// Continue with the next stage.
     Next,
-    /// It goes on after so many stages.
+    /// Skip this many stages, then continue.
     Skip(usize),
-    /// It ends here, or waits in the stage.
-    End,
+    /// Stop processing: the stage dropped or buffered the entry.
+    Stop,
 }
 
-/// The things that stages use beside the entry.
+/// State that the pipeline passes to each stage along with the entry.
 pub(crate) struct Context<'c> {
-    /// The present time.
+    /// The current time.
     pub(crate) now: Timestamp,
     pub(crate) metrics: &'c LineMetrics,
-    /// Entries that a stage lets go before the present one.
-    pub(crate) released: Vec<HeldEntry>,
-    /// The time until which the source has to wait, because a limit was reached.
-    pub(crate) wait_until: Timestamp,
+    /// Buffered entries that the stage flushed while processing the current one.
+    pub(crate) flushed: Vec<BufferedEntry>,
+    /// Backpressure from a rate limit: the source must pause until this time.
+    pub(crate) throttled_until: Timestamp,
 }
 
-/// Reads the settings of a stage. Unknown ones are ignored, as Promtail does.
-pub(super) fn settings<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
+/// Deserializes a stage config. Unknown fields are ignored, as in Promtail.
+pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, String> {
     match value {
         Yaml::Null => Ok(T::default()),
         value => serde_yaml_ng::from_value(value).map_err(|e| e.to_string()),
     }
 }
 
-/// A text for which a number or a truth value may stand, too.
+/// A weakly typed config value: accepts a YAML string, number or boolean, as Promtail does for some stages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct WeakText(pub(super) String);
+pub(super) struct WeakString(pub(super) String);
 
-impl<'de> Deserialize<'de> for WeakText {
+impl<'de> Deserialize<'de> for WeakString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self(match Yaml::deserialize(deserializer)? {
             Yaml::Null => String::new(),
@@ -78,20 +79,20 @@ impl<'de> Deserialize<'de> for WeakText {
             Yaml::Number(n) => n.to_string(),
             Yaml::String(text) => text,
             Yaml::Sequence(_) | Yaml::Mapping(_) | Yaml::Tagged(_) => {
-                return Err(D::Error::custom("expected a text"));
+                return Err(D::Error::custom("expected a string"));
             }
         }))
     }
 }
 
-impl WeakText {
-    /// Reads the text as a number or a truth value; nothing is the default.
+impl WeakString {
+    /// Parses the value of the setting `name`. An empty string yields the default.
     pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &str) -> Result<T, String> {
         let text = match self.0.as_str() {
             "" => return Ok(T::default()),
             text => text,
         };
-        text.parse().map_err(|_| format!("'{name}' cannot be {text:?}"))
+        text.parse().map_err(|_| format!("invalid value for '{name}': {text:?}"))
     }
 
     pub(super) fn is_true(&self) -> bool {

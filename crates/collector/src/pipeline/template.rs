@@ -1,4 +1,4 @@
-//! Go templates over the extracted map.
+//! The `template` stage, and Go template evaluation over the extracted map.
 
 mod sprig;
 
@@ -10,18 +10,18 @@ use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 use skald_gotext::Parameter::Text;
 use skald_gotext::{
-    Arguments, Budget, Call, Function, Functions, Host, Meter, Outcome, Record, Template, Value as GoValue,
-    functions,
+    Arguments, Budget, Call, Function, FunctionResult, Functions, Host, Meter, Record, Template,
+    Value as GoValue, functions,
 };
 use skald_logql::template::REGEX_FUNCTIONS;
 
-use super::entry::{Entry, Name, Names, Value, View};
-use super::stage::{Context, Flow, Stage, settings};
+use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
+use super::stage::{Context, Flow, Stage, parse_config};
 
-/// Functions that only Promtail has.
+/// Template functions that are specific to Promtail.
 const PROMTAIL_FUNCTIONS: &[Function] = &[
-    Function::new("Hash", 2, 2, &[Text], |_, a| Ok(hash(&digest::SHA3_256, a))),
-    Function::new("Sha2Hash", 2, 2, &[Text], |_, a| Ok(hash(&digest::SHA256, a))),
+    Function::new("Hash", 2, 2, &[Text], |_, args| Ok(salted_hash(&digest::SHA3_256, args))),
+    Function::new("Sha2Hash", 2, 2, &[Text], |_, args| Ok(salted_hash(&digest::SHA256, args))),
 ];
 
 const FUNCTIONS: Functions = Functions(&[
@@ -34,85 +34,85 @@ const FUNCTIONS: Functions = Functions(&[
     sprig::COLLECTIONS,
 ]);
 
-/// The bounds of a template for each entry.
-const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::DEPTH_MAX, bytes: 16 << 20 };
+/// Resource limits for one template execution.
+const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::MAX_DEPTH, bytes: 16 << 20 };
 
-/// Returns the hash of salt and text in hexadecimal digits.
-fn hash<'a>(algorithm: &'static digest::Algorithm, a: Arguments<'_, 'a>) -> GoValue<'a> {
-    let mut hash = digest::Context::new(algorithm);
-    hash.update(a.bytes(0));
-    hash.update(a.bytes(1));
-    GoValue::text(hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+/// Returns the hex-encoded hash of the salt (first argument) followed by the input (second argument).
+fn salted_hash<'a>(algorithm: &'static digest::Algorithm, args: Arguments<'_, 'a>) -> GoValue<'a> {
+    let mut hasher = digest::Context::new(algorithm);
+    hasher.update(args.bytes(0));
+    hasher.update(args.bytes(1));
+    GoValue::text(hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
-/// A template of a stage.
+/// A compiled template of a `template` or `replace` stage.
 pub(super) struct StageTemplate {
     template: Template,
-    /// The keys that it looks at; `None` if it may look at any.
-    fields: Option<Vec<(String, Name)>>,
-    names: Names,
-    /// The text itself, if it has no actions.
+    /// The keys that the template reads, or `None` if it may read arbitrary keys.
+    fields: Option<Vec<(String, NameId)>>,
+    names: NameInterner,
+    /// The output, if the template has no actions.
     constant: Option<Vec<u8>>,
 }
 
 impl StageTemplate {
-    pub(super) fn new(text: &str, names: &Names) -> Result<Self, String> {
+    pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, String> {
         let template = Template::parse("pipeline_template", text, FUNCTIONS)?;
         let fields = template
             .fields()
-            .map(|fields| fields.iter().map(|field| (field.clone(), names.number(field))).collect());
+            .map(|fields| fields.iter().map(|field| (field.clone(), names.intern(field))).collect());
         let constant = (!text.contains("{{")).then(|| text.as_bytes().to_vec());
         Ok(Self { template, fields, names: names.clone(), constant })
     }
 
-    /// Appends the text for an entry to `out`. `value` is what the template calls `.Value`.
+    /// Renders the template for an entry and appends the result to `out`. `value` is exposed as `.Value`.
     pub(super) fn execute(
         &self,
         entry: &Entry<'_>,
-        value: Option<View<'_>>,
+        value: Option<ValueRef<'_>>,
         out: &mut Vec<u8>,
     ) -> Result<(), String> {
         if let Some(text) = &self.constant {
             out.extend_from_slice(text);
             return Ok(());
         }
-        let data = Data { template: self, entry, value };
-        self.template.execute(&GoValue::Record(&data), &Now, &mut Meter::new(BUDGET), out)
+        let data = TemplateData { template: self, entry, value };
+        self.template.execute(&GoValue::Record(&data), &SystemHost, &mut Meter::new(BUDGET), out)
     }
 
-    pub(super) fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        self.fields.iter().flatten().for_each(|(_, name)| read(*name));
+    pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        self.fields.iter().flatten().for_each(|(_, name)| visit(*name));
         self.fields.is_some()
     }
 }
 
-/// The data of a template: the extracted map, the line, and the value that the stage changes.
-struct Data<'d> {
+/// The template's dot: the extracted map, plus `.Entry` (the line) and `.Value` (the value being replaced).
+struct TemplateData<'d> {
     template: &'d StageTemplate,
     entry: &'d Entry<'d>,
-    value: Option<View<'d>>,
+    value: Option<ValueRef<'d>>,
 }
 
-impl fmt::Debug for Data<'_> {
+impl fmt::Debug for TemplateData<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("extracted map")
     }
 }
 
-impl Record for Data<'_> {
+impl Record for TemplateData<'_> {
     fn field(&self, name: &str) -> Option<GoValue<'_>> {
-        let known =
+        let cached_id =
             || self.template.fields.iter().flatten().find(|(field, _)| field == name).map(|(_, name)| *name);
-        let view = match name {
+        let value = match name {
             "Value" => self.value,
-            "Entry" => Some(View::Text(self.entry.line())),
-            name => self.entry.value(known().unwrap_or_else(|| self.template.names.number(name))),
+            "Entry" => Some(ValueRef::Text(self.entry.line())),
+            name => self.entry.value(cached_id().unwrap_or_else(|| self.template.names.intern(name))),
         };
-        Some(view.map_or(GoValue::Nothing, go_value))
+        Some(value.map_or(GoValue::Nil, to_go_value))
     }
 
     fn fields(&self) -> BTreeMap<String, GoValue<'_>> {
-        let names = self.entry.value_names().map(|name| self.template.names.text(name).to_string());
+        let names = self.entry.value_names().map(|name| self.template.names.resolve(name).to_string());
         names
             .chain(["Entry".to_owned()])
             .chain(self.value.map(|_| "Value".to_owned()))
@@ -125,69 +125,75 @@ impl Record for Data<'_> {
     }
 }
 
-fn go_value(view: View<'_>) -> GoValue<'_> {
-    match view {
-        View::Null => GoValue::Nothing,
-        View::Bool(b) => GoValue::Bool(b),
-        View::Number(n) => GoValue::Float(n),
-        View::Text(text) => GoValue::bytes(text),
-        View::Json(text) => serde_json::from_slice(text)
+fn to_go_value(value: ValueRef<'_>) -> GoValue<'_> {
+    match value {
+        ValueRef::Null => GoValue::Nil,
+        ValueRef::Bool(b) => GoValue::Bool(b),
+        ValueRef::Number(n) => GoValue::Float(n),
+        ValueRef::Text(text) => GoValue::bytes(text),
+        ValueRef::Json(text) => serde_json::from_slice(text)
             .ok()
             .and_then(|json| GoValue::from_json(json).ok())
-            .unwrap_or(GoValue::Nothing),
+            .unwrap_or(GoValue::Nil),
     }
 }
 
-struct Now;
+/// A template host that provides only the system clock.
+struct SystemHost;
 
-impl Host for Now {
+impl Host for SystemHost {
     fn now(&self) -> i64 {
         skald_runtime::Clock::now(&skald_runtime::SystemClock)
     }
 
-    fn call<'a>(&'a self, function: &'static str, _: &mut Call<'_>, _: Arguments<'_, 'a>) -> Outcome<'a> {
+    fn call<'a>(
+        &'a self,
+        function: &'static str,
+        _: &mut Call<'_>,
+        _: Arguments<'_, 'a>,
+    ) -> FunctionResult<'a> {
         Err(format!("function {function:?} not defined"))
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Settings {
+struct TemplateConfig {
     source: String,
     template: String,
 }
 
-/// Sets a value of the extracted map to the text of a template.
+/// Sets a key of the extracted map to the output of a template. Empty output removes the key.
 pub(super) struct TemplateStage {
-    source: Name,
+    source: NameId,
     template: StageTemplate,
-    text: Vec<u8>,
+    output: Vec<u8>,
 }
 
 impl TemplateStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let settings: Settings = settings(value)?;
-        if settings.source.is_empty() {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let config: TemplateConfig = parse_config(value)?;
+        if config.source.is_empty() {
             return Err("template source value is required".into());
         }
-        let template = StageTemplate::new(&settings.template, names)?;
-        Ok(Self { source: names.number(&settings.source), template, text: vec![] })
+        let template = StageTemplate::new(&config.template, names)?;
+        Ok(Self { source: names.intern(&config.source), template, output: vec![] })
     }
 }
 
 impl Stage for TemplateStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        self.text.clear();
-        if self.template.execute(entry, entry.value(self.source), &mut self.text).is_err() {
+        self.output.clear();
+        if self.template.execute(entry, entry.value(self.source), &mut self.output).is_err() {
             return Flow::Next;
         }
-        let value = (!self.text.is_empty()).then(|| Value::Text(entry.keep(&self.text)));
+        let value = (!self.output.is_empty()).then(|| Value::Text(entry.alloc(&self.output)));
         entry.set_value(self.source, value);
         Flow::Next
     }
 
-    fn reads(&self, read: &mut dyn FnMut(Name)) -> bool {
-        read(self.source);
-        self.template.reads(read)
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit(self.source);
+        self.template.visit_inputs(visit)
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of whole pipelines. The stages that others have recorded cases for are tested with those, too.
+//! End-to-end pipeline tests. The conformance suite also covers the stages that Promtail has.
 
 use std::sync::Arc;
 
@@ -6,43 +6,46 @@ use super::*;
 
 const NOW: Timestamp = 1_700_000_000_000_000_000;
 
-/// Runs lines through stages and returns what comes out: `line {labels} metadata @time`, without the parts that are as before.
+/// Runs lines through a pipeline and formats each output entry as `line {labels} metadata @timestamp`. The
+/// initial label and an unchanged timestamp are omitted.
 fn run(stages: &str, lines: &[&str]) -> Vec<String> {
     run_bytes(stages, &lines.iter().map(|line| line.as_bytes()).collect::<Vec<_>>())
 }
 
 fn run_bytes(stages: &str, lines: &[&[u8]]) -> Vec<String> {
-    let (names, metrics) = (Names::default(), Metrics::new().unwrap());
+    let names = NameInterner::default();
+    let metrics = Metrics::new().unwrap();
     let stages: Vec<Yaml> = serde_yaml_ng::from_str(stages).unwrap();
     let mut pipeline = Pipeline::compile(&stages, &names, &metrics, false).unwrap();
     let target = Arc::new(LabelSet::new(1, &names, [("job", "app")]));
     let mut out = vec![];
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut show = |entry: &Entry<'_>, _: &mut Context<'_>| {
+    let mut emit = |entry: &Entry<'_>, _: &mut Context<'_>| {
         let mut labels: Vec<_> =
-            entry.labels().map(|(name, value)| format!("{}={}", names.text(name), text(value))).collect();
+            entry.labels().map(|(name, value)| format!("{}={}", names.resolve(name), text(value))).collect();
         labels.sort();
         labels.retain(|label| label != "job=app");
-        let metadata = entry.metadata().map(|(name, value)| format!(" {}:{}", names.text(name), text(value)));
+        let metadata =
+            entry.metadata().map(|(name, value)| format!(" {}:{}", names.resolve(name), text(value)));
         let labels = if labels.is_empty() { String::new() } else { format!(" {{{}}}", labels.join(",")) };
         let time = if entry.timestamp == NOW { String::new() } else { format!(" @{}", entry.timestamp) };
         out.push(format!("{}{labels}{}{time}", text(entry.line()), metadata.collect::<String>()));
     };
-    let mut context = Context { now: NOW, metrics: &metrics.lines, released: vec![], wait_until: 0 };
+    let mut context = Context { now: NOW, metrics: &metrics.lines, flushed: vec![], throttled_until: 0 };
     let source = lines.join(&b'\n');
     let mut entry = Entry::new(&source, target, Buffers::default());
     let mut from = 0;
     for line in lines {
-        entry.begin(from, from + line.len(), NOW, Origin::default());
-        pipeline.run(&mut entry, &mut context, &mut show);
+        entry.start_line(from, from + line.len(), NOW, Origin::default());
+        pipeline.run(&mut entry, &mut context, &mut emit);
         from += line.len() + 1;
     }
-    pipeline.release(None, &mut entry, &mut context, &mut show);
+    pipeline.flush(None, &mut entry, &mut context, &mut emit);
     out
 }
 
 #[test]
-fn lines_of_container_runtimes_are_joined() {
+fn cri_joins_partial_lines() {
     let lines = [
         "1970-01-01T00:00:01Z stdout P a-",
         "1970-01-01T00:00:02Z stderr F x",
@@ -55,7 +58,7 @@ fn lines_of_container_runtimes_are_joined() {
 }
 
 #[test]
-fn only_wanted_values_are_taken_out_of_json() {
+fn json_extracts_paths_and_expressions() {
     let stages = "
         - json: {expressions: {level: , user: ctx.user.name, n: 'ctx.n', all: ctx, last: 'list[-1]', unused: x}}
         - labels: {level: , user: , last: }
@@ -68,14 +71,14 @@ fn only_wanted_values_are_taken_out_of_json() {
 }
 
 #[test]
-fn blocks_begin_with_a_first_line() {
+fn multiline_splits_at_firstline_and_max_lines() {
     let stages = "[multiline: {firstline: '^#', max_lines: 3}]";
     let lines = ["stray", "# a", "1", "2", "3", "# b"];
     assert_eq!(run(stages, &lines), ["stray", "# a\n1\n2", "3", "# b"]);
 }
 
 #[test]
-fn entries_go_around_the_stages_of_a_selector_that_they_do_not_pass() {
+fn match_skips_nested_stages_on_mismatch() {
     let stages = r#"
         - regex: {expression: '^(?P<w>\w+)'}
         - labels: {w: }
@@ -87,7 +90,7 @@ fn entries_go_around_the_stages_of_a_selector_that_they_do_not_pass() {
 }
 
 #[test]
-fn a_missing_time_is_guessed_from_the_last_one() {
+fn timestamp_fudges_on_failure() {
     let stages = "
         - regex: {expression: '^t=(?P<t>\\S+)'}
         - timestamp: {source: t, format: Unix}";
@@ -98,7 +101,7 @@ fn a_missing_time_is_guessed_from_the_last_one() {
 }
 
 #[test]
-fn templates_and_replacements_see_the_extracted_map() {
+fn template_and_replace_read_extracted_map() {
     let stages = "
         - regex: {expression: '^(?P<user>\\w+): (?P<rest>.*)$'}
         - template: {source: rest, template: '{{ .job }} {{ ToUpper .Value }} {{ .none }}'}
@@ -108,7 +111,7 @@ fn templates_and_replacements_see_the_extracted_map() {
 }
 
 #[test]
-fn templates_have_the_functions_of_sprig() {
+fn template_supports_sprig_functions() {
     for (template, expected) in [
         (r#"{{ "HTTPServer error-count" | snakecase }}"#, "httpserver_error_count"),
         (
@@ -138,7 +141,7 @@ fn templates_have_the_functions_of_sprig() {
 }
 
 #[test]
-fn logfmt_is_read_up_to_what_is_not_well_formed() {
+fn logfmt_stops_at_malformed_pair() {
     let stages = "
         - logfmt: {mapping: {a: , b: c, d: }}
         - labels: {a: , b: , d: }";
@@ -147,36 +150,36 @@ fn logfmt_is_read_up_to_what_is_not_well_formed() {
 }
 
 #[test]
-fn progress_bars_keep_their_last_state() {
+fn progress_keeps_last_update() {
     let lines = ["\r 10%|#   |\r 50%|##  |\r100%|####|", "a\r\r", "\r", "plain"];
     assert_eq!(run("[progress: ]", &lines), ["100%|####|", "a", "", "plain"]);
 }
 
 #[test]
-fn characters_that_a_runtime_has_torn_are_whole_again() {
-    let pieces: [&[u8]; 2] =
+fn cri_joins_split_utf8_sequence() {
+    let fragments: [&[u8]; 2] =
         [b"1970-01-01T00:00:01Z stdout P caf\xc3", b"1970-01-01T00:00:02Z stdout F \xa9 au lait"];
-    assert_eq!(run_bytes("[cri: {}]", &pieces), ["caf\u{e9} au lait {stream=stdout} @2000000000"]);
+    assert_eq!(run_bytes("[cri: {}]", &fragments), ["caf\u{e9} au lait {stream=stdout} @2000000000"]);
 }
 
 #[test]
-fn addresses_get_the_labels_of_their_places() {
+fn geoip_adds_location_labels() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("city.mmdb");
-    std::fs::write(&file, geoip::tests::database()).unwrap();
+    std::fs::write(&file, geoip::tests::test_database()).unwrap();
     let stages = "
         - regex: {expression: '^(?P<ip>\\S+)'}
         - geoip: {db: FILE, source: ip, db_type: city, custom_lookups: {north: location.latitude}}";
     let stages = stages.replace("FILE", &file.display().to_string());
-    let found = "geoip_city_name=Uppsala,geoip_country_code=SE,geoip_location_latitude=59.5,north=59.5";
+    let labels = "geoip_city_name=Uppsala,geoip_country_code=SE,geoip_location_latitude=59.5,north=59.5";
     assert_eq!(
         run(&stages, &["10.1.2.3 GET /", "200.0.0.1 GET /", "- GET /"]),
-        [&format!("10.1.2.3 GET / {{{found}}}"), "200.0.0.1 GET /", "- GET /"]
+        [&format!("10.1.2.3 GET / {{{labels}}}"), "200.0.0.1 GET /", "- GET /"]
     );
 }
 
 #[test]
-fn prefixes_of_launchers_tell_rank_and_run() {
+fn launcher_extracts_rank_and_run_id() {
     for (line, metadata) in [
         ("[default3]:loss 0.1", " rank:3"),
         ("[rank12]: Traceback", " rank:12"),
@@ -192,9 +195,10 @@ fn prefixes_of_launchers_tell_rank_and_run() {
 }
 
 #[test]
-fn wrong_stages_are_named() {
-    let (names, metrics) = (Names::default(), Metrics::new().unwrap());
-    for (stages, words) in [
+fn rejects_invalid_stage_configs() {
+    let names = NameInterner::default();
+    let metrics = Metrics::new().unwrap();
+    for (stages, expected) in [
         ("[nope: {}]", "nope"),
         ("[{json: {expressions: {a: a}}, labels: {a: }}]", "only one key"),
         ("[json: {expressions: {a: 'b[['}}]", "JMES"),
@@ -209,6 +213,6 @@ fn wrong_stages_are_named() {
     ] {
         let stages: Vec<Yaml> = serde_yaml_ng::from_str(stages).unwrap();
         let error = Pipeline::compile(&stages, &names, &metrics, false).err().unwrap();
-        assert!(error.contains(words), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }

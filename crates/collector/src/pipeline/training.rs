@@ -1,4 +1,4 @@
-//! Stages beyond Promtail's for the logs of training jobs: progress bars, and the prefixes of launchers.
+//! The `progress` and `launcher` stages for logs of ML training jobs. Promtail has no equivalent.
 
 use memchr::{memchr, memrchr};
 use regex_automata::util::captures::Captures;
@@ -6,28 +6,29 @@ use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 use skald_model::regex::{Mode, Regex};
 
-use super::entry::{Entry, Name, Names, Value};
-use super::stage::{Context, Flow, Stage, settings};
+use super::entry::{Entry, NameId, NameInterner, Value};
+use super::stage::{Context, Flow, Stage, parse_config};
 
-/// Keeps the last state of a line that was written over itself: what follows the last carriage return.
+/// Collapses progress bar updates by keeping only the text after the last carriage return.
 pub(super) struct ProgressStage;
 
 impl Stage for ProgressStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        let (line, bytes) = (entry.line_text(), entry.line());
+        let (line, bytes) = (entry.line_span(), entry.line());
         if memchr(b'\r', bytes).is_none() {
             return Flow::Next;
         }
-        // Returns at the end have nothing behind them yet.
+        // Ignore trailing carriage returns: nothing has overwritten the text before them yet.
         let end = bytes.iter().rposition(|byte| *byte != b'\r').map_or(0, |last| last + 1);
-        let start = memrchr(b'\r', &bytes[..end]).map_or(0, |at| at + 1);
-        entry.set_line(line.part(start, end));
+        let start = memrchr(b'\r', &bytes[..end]).map_or(0, |offset| offset + 1);
+        entry.set_line(line.slice(start, end));
         Flow::Next
     }
 }
 
-/// The prefixes by which launchers tell the processes of a job apart. Each has the rank as its only group.
-const PREFIXES: &str = concat!(
+/// Matches the line prefixes that launchers use to identify a job's processes. Each alternative captures only
+/// the rank.
+const RANK_PREFIX_PATTERN: &str = concat!(
     // torchrun: [default0]: text, and PyTorch itself: [rank0]: text
     r"^(?:\[[A-Za-z_]+([0-9]+)\]:",
     // mpirun and horovodrun: [1,0]<stdout>:text, [0]<stderr>:text
@@ -39,65 +40,66 @@ const PREFIXES: &str = concat!(
     r") ?"
 );
 
-/// The name of a run as trackers of experiments write it.
-const RUN: &str = r#"(?:run_id["']?[ =:]+["']?|/runs/)([0-9A-Za-z][0-9A-Za-z_.-]{3,63})"#;
+/// Matches a run ID as experiment trackers log it.
+const RUN_ID_PATTERN: &str = r#"(?:run_id["']?[ =:]+["']?|/runs/)([0-9A-Za-z][0-9A-Za-z_.-]{3,63})"#;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LauncherSettings {
-    /// Takes the prefix out of the line.
+struct LauncherConfig {
+    /// Whether to remove the rank prefix from the line.
     strip: bool,
 }
 
-/// Finds the rank of a process and the name of its run, and adds them as structured metadata.
+/// Extracts the process rank and the run ID, and adds them as structured metadata.
 pub(super) struct LauncherStage {
-    prefixes: Regex,
-    run: Regex,
+    rank_regex: Regex,
+    run_id_regex: Regex,
     captures: [Captures; 2],
-    strips: bool,
-    rank_name: Name,
-    run_name: Name,
+    strip: bool,
+    rank_name: NameId,
+    run_id_name: NameId,
 }
 
 impl LauncherStage {
-    pub(super) fn new(value: Yaml, names: &Names) -> Result<Self, String> {
-        let LauncherSettings { strip } = settings(value)?;
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, String> {
+        let LauncherConfig { strip } = parse_config(value)?;
         let compile = |expression| Regex::new(expression, Mode::Search).map_err(|e| e.to_string());
-        let (prefixes, run) = (compile(PREFIXES)?, compile(RUN)?);
+        let (rank_regex, run_id_regex) = (compile(RANK_PREFIX_PATTERN)?, compile(RUN_ID_PATTERN)?);
         Ok(Self {
-            captures: [prefixes.engine().create_captures(), run.engine().create_captures()],
-            prefixes,
-            run,
-            strips: strip,
-            rank_name: names.number("rank"),
-            run_name: names.number("run_id"),
+            captures: [rank_regex.engine().create_captures(), run_id_regex.engine().create_captures()],
+            rank_regex,
+            run_id_regex,
+            strip,
+            rank_name: names.intern("rank"),
+            run_id_name: names.intern("run_id"),
         })
     }
 }
 
 impl Stage for LauncherStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        let line = entry.line_text();
-        let [of_rank, of_run] = &mut self.captures;
+        let line = entry.line_span();
+        let [rank_captures, run_id_captures] = &mut self.captures;
         let may_have_prefix = entry.line().first().is_some_and(|byte| b"[Rr0123456789".contains(byte));
-        let rank = if may_have_prefix { find(&self.prefixes, of_rank, entry.line()) } else { None };
-        let run = find(&self.run, of_run, entry.line());
-        for (name, found) in [(self.rank_name, rank), (self.run_name, run)] {
+        let rank =
+            if may_have_prefix { find_capture(&self.rank_regex, rank_captures, entry.line()) } else { None };
+        let run_id = find_capture(&self.run_id_regex, run_id_captures, entry.line());
+        for (name, found) in [(self.rank_name, rank), (self.run_id_name, run_id)] {
             if let Some((start, end, _)) = found {
-                let text = line.part(start, end);
-                entry.add_metadata(name, text);
-                entry.set_value(name, Some(Value::Text(text)));
+                let span = line.slice(start, end);
+                entry.add_metadata(name, span);
+                entry.set_value(name, Some(Value::Text(span)));
             }
         }
-        if let Some((.., end)) = rank.filter(|_| self.strips) {
-            entry.set_line(line.part(end, entry.line().len()));
+        if let Some((.., end)) = rank.filter(|_| self.strip) {
+            entry.set_line(line.slice(end, entry.line().len()));
         }
         Flow::Next
     }
 }
 
-/// Returns start and end of the group that took part, and the end of the whole match.
-fn find(regex: &Regex, captures: &mut Captures, text: &[u8]) -> Option<(usize, usize, usize)> {
+/// Returns the start and end of the first participating capture group, and the end of the entire match.
+fn find_capture(regex: &Regex, captures: &mut Captures, text: &[u8]) -> Option<(usize, usize, usize)> {
     regex.engine().captures(text, captures);
     let group = captures.iter().skip(1).flatten().next()?;
     Some((group.start, group.end, captures.get_match()?.end()))

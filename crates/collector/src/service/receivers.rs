@@ -1,4 +1,5 @@
-//! Starts the sources of a job that read no files: servers, and followers of other logs.
+//! Starts a job's sources other than files: the push, syslog and GELF servers, and the journal, Docker and
+//! Kubernetes event readers.
 
 use std::future::Future;
 use std::time::Duration;
@@ -6,9 +7,9 @@ use std::time::Duration;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
 
-use super::{Host, Service};
+use super::{ProcessContext, Service};
+use crate::app::load_server_tls;
 use crate::config::{PushApi, ScrapeConfig, Syslog};
-use crate::program::server_tls;
 use crate::relabel::Relabeling;
 use crate::sources::Outbox;
 use crate::sources::docker::DockerSource;
@@ -18,20 +19,19 @@ use crate::sources::kubernetes_events::EventSource;
 use crate::sources::push::PushServer;
 use crate::sources::syslog::{Socket, SyslogServer};
 
-/// The things that the sources of one job share.
+/// State shared by the receivers of one job.
 pub(super) struct Receivers<'s> {
     pub(super) service: &'s Service,
-    pub(super) host: &'s Host,
-    /// The name of the job.
-    pub(super) name: &'s str,
+    pub(super) process: &'s ProcessContext,
+    pub(super) job_name: &'s str,
     pub(super) relabeling: Relabeling,
     pub(super) outbox: Outbox,
 }
 
 impl Receivers<'_> {
-    /// Starts all sources that the configuration names.
+    /// Starts every receiver that `scrape` configures.
     pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<(), String> {
-        let (positions, metrics) = (&self.service.positions, &self.host.metrics);
+        let (positions, metrics) = (&self.service.positions, &self.process.metrics);
         if let Some(api) = scrape.loki_push_api {
             self.start_push(api).await?;
         }
@@ -41,31 +41,32 @@ impl Receivers<'_> {
         if let Some(config) = scrape.gelf {
             let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
             let server = GelfServer { config, relabeling, outbox, metrics: metrics.clone() };
-            let socket = server.bind().await.map_err(|e| self.error(&e))?;
+            let socket = server.bind().await.map_err(|e| self.job_error(&e))?;
             self.spawn("gelf server", move |stop| server.serve(socket, stop));
         }
         if let Some(config) = scrape.journal {
             let (positions, metrics) = (positions.clone(), metrics.clone());
-            let journal = JournalSource::new(self.name, config, self.relabeling.clone(), positions, metrics);
+            let journal =
+                JournalSource::new(self.job_name, config, self.relabeling.clone(), positions, metrics);
             let outbox = self.outbox.clone();
             self.spawn("journal", move |stop| journal.run(outbox, stop));
         }
         for config in scrape.docker_sd_configs {
             let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
             let docker = DockerSource::new(config, relabeling, outbox, positions.clone(), metrics.clone());
-            let docker = docker.map_err(|e| self.error(&e))?;
+            let docker = docker.map_err(|e| self.job_error(&e))?;
             self.spawn("containers", move |stop| docker.run(stop));
         }
         if let Some(config) = scrape.kubernetes_events {
             let events = EventSource::new(
-                self.name,
+                self.job_name,
                 config,
-                self.host,
+                self.process,
                 self.relabeling.clone(),
                 self.outbox.clone(),
                 positions.clone(),
             );
-            let events = events.map_err(|e| self.error(&format!("kubernetes_events: {e}")))?;
+            let events = events.map_err(|e| self.job_error(&format!("kubernetes_events: {e}")))?;
             self.spawn("events", move |stop| events.run(stop));
         }
         Ok(())
@@ -74,10 +75,11 @@ impl Receivers<'_> {
     async fn start_push(&self, api: PushApi) -> Result<(), String> {
         let (address, port) = (api.server.http_listen_address.clone(), api.server.http_listen_port);
         let server = Server::bind("http", &address, port, "loki_push_api.server.http_listen_port").await;
-        let tls = server_tls("loki_push_api.server.http_tls_config", api.server.http_tls_config.as_ref());
-        let server = server.map_err(|e| self.error(&e.to_string()))?.with_tls(tls?);
+        let tls =
+            load_server_tls("loki_push_api.server.http_tls_config", api.server.http_tls_config.as_ref());
+        let server = server.map_err(|e| self.job_error(&e.to_string()))?.with_tls(tls?);
         let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
-        let (router, metrics) = (push.router(), self.host.server_metrics.clone());
+        let (router, metrics) = (push.router(), self.process.server_metrics.clone());
         self.spawn("push server", move |stop| async move {
             server.serve(router, ConnectionLimits::default(), metrics, stop, Duration::from_secs(1)).await;
         });
@@ -85,22 +87,22 @@ impl Receivers<'_> {
     }
 
     async fn start_syslog(&self, config: Syslog) -> Result<(), String> {
-        let socket = Socket::bind(&config).await.map_err(|e| self.error(&e))?;
+        let socket = Socket::bind(&config).await.map_err(|e| self.job_error(&e))?;
         let (relabeling, outbox) = (self.relabeling.clone(), self.outbox.clone());
-        let server = SyslogServer::new(config, relabeling, outbox, self.host.metrics.clone());
+        let server = SyslogServer::new(config, relabeling, outbox, self.process.metrics.clone());
         self.spawn("syslog server", move |stop| server.serve(socket, stop));
         Ok(())
     }
 
-    fn spawn<F, Fut>(&self, what: &str, task: F)
+    fn spawn<F, Fut>(&self, kind: &str, task: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.service.tasks.spawn(format!("{what} of {}", self.name), task);
+        self.service.tasks.spawn(format!("{kind} for {}", self.job_name), task);
     }
 
-    fn error(&self, text: &str) -> String {
-        format!("job {:?}: {text}", self.name)
+    fn job_error(&self, message: &str) -> String {
+        format!("job {:?}: {message}", self.job_name)
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of whole services with an API server of Kubernetes and a server for pushes, both in this process.
+//! End-to-end tests of the service against an in-process Kubernetes API server and push server.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -18,21 +18,21 @@ use super::*;
 use crate::config::Overrides;
 use crate::sources::PushRequest;
 
-/// The lines that were pushed, with the labels of their streams.
+/// The stream labels and line of each received entry.
 type Received = Arc<Mutex<Vec<(String, String)>>>;
 
-/// The longest wait for something that has to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for [`wait_until`].
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn take_pushes() -> (String, Received) {
-    take_pushes_unless(Arc::default()).await
+async fn start_push_server() -> (String, Received) {
+    start_push_server_with_outage(Arc::default()).await
 }
 
 /// Rejects pushes with `response` while it is set, and records that it did.
 #[derive(Default)]
 struct Outage {
     response: Mutex<Option<(StatusCode, &'static str)>>,
-    has_refused: AtomicBool,
+    has_rejected: AtomicBool,
 }
 
 impl Outage {
@@ -45,45 +45,50 @@ impl Outage {
     }
 }
 
-async fn take_pushes_unless(outage: Arc<Outage>) -> (String, Received) {
+async fn start_push_server_with_outage(outage: Arc<Outage>) -> (String, Received) {
     let received = Received::default();
-    let all = received.clone();
-    let take = post(move |body: Bytes| async move {
+    let sink = received.clone();
+    let handler = post(move |body: Bytes| async move {
         if let Some(response) = *outage.response.lock() {
-            outage.has_refused.store(true, Ordering::Relaxed);
+            outage.has_rejected.store(true, Ordering::Relaxed);
             return response;
         }
         let push = PushRequest::from_snappy(&body, 1 << 24).unwrap();
         for stream in push.streams {
             let lines = stream.entries.into_iter().map(|entry| String::from_utf8(entry.line).unwrap());
-            all.lock().extend(lines.map(|line| (stream.labels.clone(), line)));
+            sink.lock().extend(lines.map(|line| (stream.labels.clone(), line)));
         }
         (StatusCode::NO_CONTENT, "")
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/push", listener.local_addr().unwrap());
-    tokio::spawn(async move { axum::serve(listener, Router::new().route("/push", take)).await });
+    tokio::spawn(async move { axum::serve(listener, Router::new().route("/push", handler)).await });
     (url, received)
 }
 
 /// Starts a collector on the node `one`.
-async fn start(folder: &Path, url: &str, jobs: &str) -> Service {
-    let text = format!(
+async fn start(base_dir: &Path, url: &str, jobs: &str) -> Service {
+    let yaml = format!(
         "{{positions: {{filename: {0}/positions.yaml}}, clients: [{{url: '{url}', batchwait: 50ms}}], scrape_configs: {jobs}}}",
-        folder.display()
+        base_dir.display()
     );
-    let config = Config::parse(&text, &Overrides::default()).unwrap();
+    let config = Config::parse(&yaml, &Overrides::default()).unwrap();
     let metrics = Metrics::new().unwrap();
     let clients = Clients::new(&config.clients, &metrics.clients).unwrap();
-    let plan = Plan::new(config, clients, &metrics, Mode::default()).unwrap();
+    let plan = ServicePlan::new(config, clients, &metrics, RunOptions::default()).unwrap();
     let server_metrics = ServerMetrics::new(&Registry::new()).unwrap();
-    let host = Host { metrics, server_metrics, name: "one".into(), environment: |_| None };
-    plan.start(&host).await.unwrap()
+    let process = ProcessContext { metrics, server_metrics, host_name: "one".into(), environment: |_| None };
+    plan.start(&process).await.unwrap()
 }
 
 async fn wait_for(received: &Received, lines: usize) {
-    let has_come = wait_until(|| received.lock().len() >= lines).await;
-    assert!(has_come, "{} of {lines} lines came: {:?}", received.lock().len(), received.lock().last());
+    let has_arrived = wait_until(|| received.lock().len() >= lines).await;
+    assert!(
+        has_arrived,
+        "received {} of {lines} lines, last: {:?}",
+        received.lock().len(),
+        received.lock().last()
+    );
 }
 
 async fn wait_until(condition: impl Fn() -> bool) -> bool {
@@ -92,12 +97,12 @@ async fn wait_until(condition: impl Fn() -> bool) -> bool {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.is_ok()
+    tokio::time::timeout(TIMEOUT, waiting).await.is_ok()
 }
 
-fn pod(number: usize, status: &Value) -> Value {
+fn pod(index: usize, status: &Value) -> Value {
     json!({
-        "metadata": {"namespace": "n", "name": format!("p{number}"), "uid": format!("u{number}"), "labels": {"app": "x"}},
+        "metadata": {"namespace": "n", "name": format!("p{index}"), "uid": format!("u{index}"), "labels": {"app": "x"}},
         "spec": {"nodeName": "one", "containers": [{"name": "main"}]},
         "status": status,
     })
@@ -109,10 +114,10 @@ fn append(path: &PathBuf, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_that_come_restart_and_go_at_once_lose_no_line() {
+async fn delivers_all_lines_of_short_lived_pods() {
     const PODS: usize = 200;
     let dir = tempfile::tempdir().unwrap();
-    let (url, received) = take_pushes().await;
+    let (url, received) = start_push_server().await;
     let api = TestServer::start().await;
     let path = format!("{}/pods/*$1/*.log", dir.path().display());
     let jobs = format!(
@@ -123,19 +128,19 @@ async fn pods_that_come_restart_and_go_at_once_lose_no_line() {
         api.url()
     );
     let service = start(dir.path(), &url, &jobs).await;
-    for number in 0..PODS {
-        let folder = dir.path().join(format!("pods/n_p{number}_u{number}/main"));
-        append(&folder.join("0.log"), "first\n");
-        api.apply("/api/v1", "pods", pod(number, &json!({"phase": "Running", "podIP": "10.0.0.1"})));
+    for index in 0..PODS {
+        let pod_dir = dir.path().join(format!("pods/n_p{index}_u{index}/main"));
+        append(&pod_dir.join("0.log"), "first\n");
+        api.apply("/api/v1", "pods", pod(index, &json!({"phase": "Running", "podIP": "10.0.0.1"})));
         tokio::time::sleep(Duration::from_millis(20)).await;
-        // The container starts again, and the pod is gone before anybody may have read its second file.
-        append(&folder.join("1.log"), "second\n");
-        api.delete("/api/v1", "pods", "n", &format!("p{number}"));
-        match number % 50 {
+        // The container restarts, and the pod is deleted possibly before its second file has been read.
+        append(&pod_dir.join("1.log"), "second\n");
+        api.delete("/api/v1", "pods", "n", &format!("p{index}"));
+        match index % 50 {
             20 => api.disconnect(),
-            // What the API server forgets before anybody has asked for it, nobody can know.
+            // Catch up first: pods whose watch history expires before it is read cannot be discovered.
             40 => {
-                wait_for(&received, 2 * (number + 1)).await;
+                wait_for(&received, 2 * (index + 1)).await;
                 api.forget();
             }
             _ => {}
@@ -152,31 +157,31 @@ async fn pods_that_come_restart_and_go_at_once_lose_no_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_is_deleted_during_an_outage_arrives_after_a_restart() {
+async fn spools_file_deleted_during_outage() {
     let dir = tempfile::tempdir().unwrap();
     let outage = Outage::start(StatusCode::SERVICE_UNAVAILABLE, "");
-    let (url, received) = take_pushes_unless(outage.clone()).await;
+    let (url, received) = start_push_server_with_outage(outage.clone()).await;
     let log = dir.path().join("logs/a.log");
     append(&log, "one\n");
     let path = dir.path().join("logs/*.log");
     let jobs = format!("[{{job_name: a, static_configs: [{{labels: {{__path__: '{}'}}}}]}}]", path.display());
     let service = start(dir.path(), &url, &jobs).await;
-    assert!(wait_until(|| outage.has_refused.load(Ordering::Relaxed)).await);
+    assert!(wait_until(|| outage.has_rejected.load(Ordering::Relaxed)).await);
     fs::remove_file(&log).unwrap();
-    let kept = dir.path().join("positions.yaml.spool/a.0/0000000001");
-    assert!(wait_until(|| kept.exists()).await);
+    let spool_file = dir.path().join("positions.yaml.spool/a.0/0000000001");
+    assert!(wait_until(|| spool_file.exists()).await);
     service.stop().await;
 
     outage.end();
     let service = start(dir.path(), &url, &jobs).await;
     wait_for(&received, 1).await;
-    assert!(wait_until(|| !kept.exists()).await);
+    assert!(wait_until(|| !spool_file.exists()).await);
     service.stop().await;
     assert_eq!(received.lock().as_slice(), [(format!("{{filename=\"{}\"}}", log.display()), "one".into())]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_is_dropped_only_if_the_error_is_about_the_batch() {
+async fn drops_batch_only_on_permanent_error() {
     for (status, body, expected) in [
         (StatusCode::UNAUTHORIZED, "Authorization Required", &["one", "two"][..]),
         (StatusCode::NOT_FOUND, "", &["one", "two"]),
@@ -185,13 +190,13 @@ async fn a_batch_is_dropped_only_if_the_error_is_about_the_batch() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let outage = Outage::start(status, body);
-        let (url, received) = take_pushes_unless(outage.clone()).await;
+        let (url, received) = start_push_server_with_outage(outage.clone()).await;
         let log = dir.path().join("a.log");
         append(&log, "one\n");
         let jobs =
             format!("[{{job_name: a, static_configs: [{{labels: {{__path__: '{}'}}}}]}}]", log.display());
         let service = start(dir.path(), &url, &jobs).await;
-        assert!(wait_until(|| outage.has_refused.load(Ordering::Relaxed)).await);
+        assert!(wait_until(|| outage.has_rejected.load(Ordering::Relaxed)).await);
         outage.end();
         append(&log, "two\n");
         wait_for(&received, expected.len()).await;
@@ -202,17 +207,21 @@ async fn a_batch_is_dropped_only_if_the_error_is_about_the_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_and_ends_of_containers_stand_in_the_streams_of_their_pods() {
+async fn routes_events_and_terminations_to_pod_streams() {
     let dir = tempfile::tempdir().unwrap();
-    let (url, received) = take_pushes().await;
+    let (url, received) = start_push_server().await;
     let api = TestServer::start().await;
     let now =
         skald_gotext::Time::from_nanos(i128::from(skald_runtime::Clock::now(&skald_runtime::SystemClock)));
     let now = skald_gotext::layout::format(&now, "2006-01-02T15:04:05Z");
-    let end = json!({"terminated": {"containerID": "c", "reason": "OOMKilled", "exitCode": 137, "finishedAt": now}});
-    api.apply("/api/v1", "pods", pod(1, &json!({"containerStatuses": [{"name": "main", "lastState": end}]})));
-    let about = json!({"kind": "Pod", "namespace": "n", "name": "p1", "uid": "u1"});
-    let event = json!({"metadata": {"namespace": "n", "name": "e"}, "involvedObject": about, "reason": "BackOff",
+    let terminated = json!({"terminated": {"containerID": "c", "reason": "OOMKilled", "exitCode": 137, "finishedAt": now}});
+    api.apply(
+        "/api/v1",
+        "pods",
+        pod(1, &json!({"containerStatuses": [{"name": "main", "lastState": terminated}]})),
+    );
+    let involved_object = json!({"kind": "Pod", "namespace": "n", "name": "p1", "uid": "u1"});
+    let event = json!({"metadata": {"namespace": "n", "name": "e"}, "involvedObject": involved_object, "reason": "BackOff",
         "type": "Warning", "message": "again", "lastTimestamp": now});
     api.apply("/api/v1", "events", event);
     let jobs = format!("[{{job_name: events, kubernetes_events: {{api_server: '{}'}}}}]", api.url());
@@ -234,7 +243,7 @@ async fn events_and_ends_of_containers_stand_in_the_streams_of_their_pods() {
             ),
         ]
     );
-    // Another collector finds the lease taken.
+    // The collector holds the leader election lease.
     assert_eq!(api.find("/leases/")[0]["spec"]["leaseTransitions"], 0);
     service.stop().await;
 }

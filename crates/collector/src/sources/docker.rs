@@ -1,7 +1,8 @@
-//! Reads the logs of Docker's containers from Docker itself.
+//! Docker source (`docker_sd_configs`): discovers containers and streams their logs from the Docker Engine
+//! API.
 
 mod containers;
-mod output;
+mod decoder;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
@@ -11,37 +12,37 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
-use skald_push::{Answer, Error, HttpClient, HttpSettings, Request, RetryPolicy};
+use skald_push::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
 use skald_runtime::CancellationToken;
 use skald_runtime::tls::{Trust, client_config};
 use tokio::task::JoinSet;
 use url::Url;
 
-use super::{IncomingLine, Letter, Outbox, Place};
+use super::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::config::DockerDiscovery;
-use crate::feed::Mark;
+use crate::feed::Checkpoint;
 use crate::files::Positions;
 use crate::metrics::Metrics;
 use crate::relabel::{Relabeling, TargetLabels};
-use containers::{Container, Network, labels};
-use output::{Output, OutputLine};
+use containers::{Container, Network, container_labels};
+use decoder::{LogDecoder, LogLine};
 
-/// Logs may be silent for long; broken connections are found by TCP.
+/// Long, because a log stream may be idle for hours. TCP detects broken connections.
 const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// The pause before a container is asked again whose logs could not be read.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Delay before a failed log stream is reopened.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The time between two notes of what was acknowledged.
-const NOTE_PERIOD: Duration = Duration::from_secs(5);
+/// Interval at which the cursor of an idle log stream is updated.
+const CURSOR_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time between two looks if the last lines of a container are acknowledged.
-const ACKNOWLEDGEMENT_LOOKS: Duration = Duration::from_millis(100);
+/// Interval for checking whether the last lines of a stopped container are acknowledged.
+const ACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most containers whose logs are read at a time.
-const CONTAINERS_MAX: usize = 10_000;
+/// Maximum number of containers tailed concurrently.
+const MAX_CONTAINERS: usize = 10_000;
 
-/// Follows the containers of one Docker daemon.
+/// Tails the containers of one Docker daemon.
 pub(crate) struct DockerSource {
     config: DockerDiscovery,
     http: HttpClient,
@@ -60,7 +61,7 @@ impl DockerSource {
         positions: Arc<Positions>,
         metrics: Metrics,
     ) -> Result<Self, String> {
-        let (http, server) = connect(&config)?;
+        let (http, server) = build_client(&config)?;
         Ok(Self { config, http, server, relabeling, outbox, positions, metrics })
     }
 
@@ -68,41 +69,41 @@ impl DockerSource {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let source = Arc::new(self);
         let mut readers = JoinSet::new();
-        let mut read = HashSet::new();
-        let mut next_source = 0;
+        let mut tailed_ids = HashSet::new();
+        let mut last_source_id = 0;
         loop {
-            match source.containers().await {
+            match source.list_containers().await {
                 Ok(containers) => {
                     for (id, labels) in containers {
-                        if read.len() < CONTAINERS_MAX && read.insert(id.clone()) {
-                            next_source += 1;
-                            let (source, number) = (source.clone(), next_source);
+                        if tailed_ids.len() < MAX_CONTAINERS && tailed_ids.insert(id.clone()) {
+                            last_source_id += 1;
+                            let (source, source_id) = (source.clone(), last_source_id);
                             readers.spawn(async move {
-                                source.follow(&id, labels, number).await;
+                                source.tail_container(&id, labels, source_id).await;
                                 id
                             });
                         }
                     }
                 }
-                Err(error) => tracing::warn!(%error, "failed to ask Docker for its containers"),
+                Err(error) => tracing::warn!(%error, "failed to list Docker containers"),
             }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                Some(ended) = readers.join_next(), if !readers.is_empty() => {
-                    if let Ok(id) = ended {
-                        read.remove(&id);
+                Some(result) = readers.join_next(), if !readers.is_empty() => {
+                    if let Ok(id) = result {
+                        tailed_ids.remove(&id);
                     }
                 }
-                () = source.container_started() => {}
+                () = source.wait_for_container_start() => {}
                 () = tokio::time::sleep(source.config.refresh_interval.0) => {}
             }
         }
         readers.shutdown().await;
     }
 
-    /// Returns the running containers and their labels.
-    async fn containers(&self) -> Result<Vec<(String, TargetLabels)>, Error> {
+    /// Returns the ID and meta labels of each running container.
+    async fn list_containers(&self) -> Result<Vec<(String, TargetLabels)>, Error> {
         let filters: BTreeMap<&str, &Vec<String>> =
             self.config.filters.iter().map(|filter| (filter.name.as_str(), &filter.values)).collect();
         let filters = serde_json::to_string(&filters).unwrap_or_default();
@@ -110,44 +111,46 @@ impl DockerSource {
         let networks: Vec<Network> = self.get("/networks", &[]).await?;
         Ok(containers
             .iter()
-            .map(|container| (container.id.clone(), labels(container, &networks, &self.config)))
+            .map(|container| (container.id.clone(), container_labels(container, &networks, &self.config)))
             .collect())
     }
 
-    /// Waits until a container starts. Where Docker does not tell, containers are looked for from time to time.
-    async fn container_started(&self) {
+    /// Waits for a container start event. Never completes if the event stream fails, so that discovery falls
+    /// back to polling.
+    async fn wait_for_container_start(&self) {
         let filters = r#"{"type":["container"],"event":["start"]}"#;
-        let waiting = async {
-            let mut events = self.open("/events", &[("filters", filters)]).await?;
-            events.next_part().await
+        let next_event = async {
+            let mut events = self.get_streaming("/events", &[("filters", filters)]).await?;
+            events.next_chunk().await
         };
-        if waiting.await.is_err() {
+        if next_event.await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Sends the lines of a container until it ends.
-    async fn follow(&self, id: &str, found: TargetLabels, source: u32) {
-        let streams = ["stdout", "stderr"].map(|stream| self.labels(&found, stream));
+    /// Forwards a container's lines until its log stream ends.
+    async fn tail_container(&self, id: &str, discovered: TargetLabels, source_id: u32) {
+        let streams = ["stdout", "stderr"].map(|stream| self.stream_labels(&discovered, stream));
         if streams.iter().all(Option::is_none) {
-            // The rules do not want it. It stays known, so that nobody asks again.
+            // Dropped by relabeling. Stay pending, so that the container is not picked up again.
             return std::future::pending().await;
         }
-        tracing::info!(container = id, "reading the logs of a container");
-        if let Err(error) = self.read(id, &streams, source).await {
-            tracing::warn!(container = id, %error, "the logs of a container ended");
-            tokio::time::sleep(RETRY_PAUSE).await;
+        tracing::info!(container = id, "tailing container logs");
+        if let Err(error) = self.read_logs(id, &streams, source_id).await {
+            tracing::warn!(container = id, %error, "failed to read container logs");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn read(
+    async fn read_logs(
         &self,
         id: &str,
         streams: &[Option<Vec<(String, String)>>; 2],
-        source: u32,
+        source_id: u32,
     ) -> Result<(), Error> {
         let details: containers::Details = self.get(&format!("/containers/{id}/json"), &[]).await?;
-        // Promtail's key, whose value are whole seconds. What was sent within the last one comes again with the same times.
+        // Same key and format as Promtail: whole seconds. Lines from the last second are sent again with the
+        // same timestamps, so Skald deduplicates them.
         let key = format!("cursor-{id}");
         let since = self.positions.cursor(&key).unwrap_or_else(|| "0".into());
         let parameters = [
@@ -157,59 +160,63 @@ impl DockerSource {
             ("timestamps", "1"),
             ("since", since.as_str()),
         ];
-        let mut answer = self.open(&format!("/containers/{id}/logs"), &parameters).await?;
-        let mut output = Output::new(details.config.tty);
-        let (mark, mut last) = (Mark::new(0), 0);
+        let mut response = self.get_streaming(&format!("/containers/{id}/logs"), &parameters).await?;
+        let mut decoder = LogDecoder::new(details.config.tty);
+        let checkpoint = Checkpoint::new(0);
+        let mut last_timestamp = 0;
         loop {
-            let seconds = mark.position() / 1_000_000_000;
+            let seconds = checkpoint.position() / 1_000_000_000;
             if seconds > 0 {
                 self.positions.set_cursor(&key, &seconds.to_string());
             }
-            let part = tokio::select! {
-                part = answer.next_part() => part?,
-                () = tokio::time::sleep(NOTE_PERIOD) => continue,
+            let chunk = tokio::select! {
+                chunk = response.next_chunk() => chunk?,
+                () = tokio::time::sleep(CURSOR_UPDATE_INTERVAL) => continue,
             };
-            let is_end = part.is_none();
-            for line in output.take(&part.unwrap_or_default(), is_end) {
-                let OutputLine { is_error, time, text } = line;
-                let Some(labels) = &streams[usize::from(is_error)] else { continue };
-                last = last.max(time.unwrap_or_default().unsigned_abs());
+            let is_eof = chunk.is_none();
+            for line in decoder.decode(&chunk.unwrap_or_default(), is_eof) {
+                let LogLine { is_stderr, timestamp, text } = line;
+                let Some(labels) = &streams[usize::from(is_stderr)] else { continue };
+                last_timestamp = last_timestamp.max(timestamp.unwrap_or_default().unsigned_abs());
                 self.metrics.docker_entries.inc();
-                let line = IncomingLine { timestamp: time, text, metadata: vec![] };
-                let place = Place { mark: mark.clone(), source, position: last };
-                let letter = Letter { labels: labels.clone(), lines: vec![line], place: Some(place) };
-                self.outbox.send(letter).await;
+                let line = IncomingLine { timestamp, text, metadata: vec![] };
+                let ack = AckPosition { checkpoint: checkpoint.clone(), source_id, position: last_timestamp };
+                let batch = LineBatch { labels: labels.clone(), lines: vec![line], ack: Some(ack) };
+                self.outbox.send(batch).await;
             }
-            if is_end {
-                // The container may be listed once more, or start again. Then reading goes on here.
-                while mark.position() < last {
-                    tokio::time::sleep(ACKNOWLEDGEMENT_LOOKS).await;
+            if is_eof {
+                // The container may be listed again or restart. Store the final cursor, so that tailing
+                // resumes here.
+                while checkpoint.position() < last_timestamp {
+                    tokio::time::sleep(ACK_POLL_INTERVAL).await;
                 }
-                if last > 0 {
-                    self.positions.set_cursor(&key, &(last / 1_000_000_000).to_string());
+                if last_timestamp > 0 {
+                    self.positions.set_cursor(&key, &(last_timestamp / 1_000_000_000).to_string());
                 }
                 return Ok(());
             }
         }
     }
 
-    /// Returns the labels of one of the two outputs of a container, unless the rules drop it.
-    fn labels(&self, found: &TargetLabels, stream: &str) -> Option<Vec<(String, String)>> {
-        let mut labels = found.clone();
+    /// Returns the labels for a container's `stdout` or `stderr`, or `None` if relabeling drops it or leaves
+    /// no labels.
+    fn stream_labels(&self, discovered: &TargetLabels, stream: &str) -> Option<Vec<(String, String)>> {
+        let mut labels = discovered.clone();
         labels.insert("__meta_docker_container_log_stream".into(), stream.to_owned());
-        let keeps = self.relabeling.apply(&mut labels);
+        let is_kept = self.relabeling.apply(&mut labels);
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
-        (keeps && !labels.is_empty()).then(|| labels.into_iter().collect())
+        (is_kept && !labels.is_empty()).then(|| labels.into_iter().collect())
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T, Error> {
         let request = self.request(path, parameters);
-        let body = self.http.fetch(&request, &RetryPolicy::ONCE, |_, _| {}).await?;
-        let wrong = |e: serde_json::Error| Error::Answer { path: path.to_owned(), reason: e.to_string() };
-        serde_json::from_slice(&body).map_err(wrong)
+        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        let invalid_response =
+            |e: serde_json::Error| Error::InvalidResponse { path: path.to_owned(), reason: e.to_string() };
+        serde_json::from_slice(&body).map_err(invalid_response)
     }
 
-    async fn open(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Answer, Error> {
+    async fn get_streaming(&self, path: &str, parameters: &[(&str, &str)]) -> Result<HttpResponse, Error> {
         self.http.open(&self.request(path, parameters)).await
     }
 
@@ -223,21 +230,21 @@ impl DockerSource {
     }
 }
 
-/// Sets up a client for the daemon that the configuration names.
-fn connect(config: &DockerDiscovery) -> Result<(HttpClient, Url), String> {
+/// Returns an HTTP client and the base URL for the configured daemon.
+fn build_client(config: &DockerDiscovery) -> Result<(HttpClient, Url), String> {
     let parse =
         |address: &str| address.parse::<Url>().map_err(|e| format!("docker_sd_configs: host {address}: {e}"));
     if let Some(socket) = config.host.strip_prefix("unix://") {
-        let tls = client_config(Trust::Anybody, None).map_err(|e| e.to_string())?;
+        let tls = client_config(Trust::SkipVerification, None).map_err(|e| e.to_string())?;
         let settings =
-            HttpSettings { headers: HeaderMap::new(), tls, compress_answers: false, timeout: READ_TIMEOUT };
-        let http = HttpClient::over_socket(settings, Path::new(socket));
+            HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
+        let http = HttpClient::with_unix_socket(settings, Path::new(socket));
         return Ok((http.map_err(|e| format!("docker_sd_configs: {e}"))?, parse("http://docker")?));
     }
     let http = config.http();
-    let is_secure = http.tls_config != crate::config::TlsConfig::default();
+    let has_tls = http.tls_config != crate::config::TlsConfig::default();
     let address = match config.host.strip_prefix("tcp://") {
-        Some(rest) if is_secure => format!("https://{rest}"),
+        Some(rest) if has_tls => format!("https://{rest}"),
         Some(rest) => format!("http://{rest}"),
         None => config.host.clone(),
     };

@@ -1,8 +1,9 @@
-//! Reads systemd's journal from its files.
+//! systemd journal source.
 //!
-//! The files are read as they are, and not through systemd's library, since that would have to be installed wherever the
-//! collector runs, and as new as the journald that wrote them. Entries of several files are merged in the order in which journald wrote them, so that one
-//! cursor tells up to where all were sent. It is written as Promtail does.
+//! Parses journal files directly instead of using libsystemd, which would have to be installed wherever the
+//! collector runs and be at least as new as the journald that wrote the files. Entries from all files are
+//! merged in write order, so a single cursor records the delivery progress. The cursor is stored in
+//! Promtail's format.
 
 mod file;
 
@@ -16,59 +17,59 @@ use std::time::Duration;
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock, blocking};
 
-use super::{IncomingLine, Letter, Outbox, Place};
+use super::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::config::Journal;
-use crate::feed::Mark;
+use crate::feed::Checkpoint;
 use crate::files::{FileId, Positions};
 use crate::metrics::Metrics;
 use crate::relabel::{Relabeling, TargetLabels};
-use file::{EntryHead, Header, Id, JournalFile};
+use file::{EntryHeader, Header, Id128, JournalFile};
 
-/// The time between two looks at the files.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time between two looks whether the last entries were delivered, and for how long that is waited for.
-const FINISH_LOOKS: Duration = Duration::from_millis(20);
-const FINISH_PATIENCE: Duration = Duration::from_secs(3);
+/// Interval for checking at shutdown whether the last entries were delivered.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Most entries of one look.
-const ENTRIES_OF_LOOK: usize = 1000;
+/// Maximum wait for that delivery.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The folders of the journal, if the configuration names none.
-const FOLDERS: [&str; 2] = ["/var/log/journal", "/run/log/journal"];
+const MAX_ENTRIES_PER_POLL: usize = 1000;
 
-/// The words for priorities, the most urgent first.
+/// The journal directories to read if `path` is not set.
+const DEFAULT_DIRS: [&str; 2] = ["/var/log/journal", "/run/log/journal"];
+
+/// Priority keywords, indexed by syslog priority.
 const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug"];
 
-/// Follows the journal of a machine.
+/// Tails the systemd journal.
 pub(crate) struct JournalSource {
     config: Journal,
     relabeling: Relabeling,
     positions: Arc<Positions>,
     metrics: Metrics,
-    /// The key of the positions file that holds the cursor.
-    key: String,
+    /// The key of the cursor in the positions file.
+    cursor_key: String,
     files: Vec<JournalFile>,
-    /// Files that were read to their end.
-    done: HashSet<PathBuf>,
-    /// Files that could not be opened when this was tried last.
-    unreadable: HashSet<PathBuf>,
-    /// Where the last run has ended.
-    start: Cursor,
-    /// Entries from before this time, in microseconds, are left out.
-    oldest: u64,
-    /// The entries that are on their way: the numbers of their letters, and their cursors.
-    sent: VecDeque<(u64, String)>,
-    letters: u64,
-    mark: Arc<Mark>,
+    /// Archived files that have no entries left to read.
+    finished_paths: HashSet<PathBuf>,
+    /// Files that failed to open on the last attempt. Tracked to avoid repeated warnings.
+    unreadable_paths: HashSet<PathBuf>,
+    /// The cursor saved by the previous run.
+    start_cursor: Cursor,
+    /// Entries older than this timestamp, in microseconds, are skipped (`max_age`).
+    min_realtime: u64,
+    /// The batch ID and cursor of each unacknowledged entry, oldest first.
+    in_flight: VecDeque<(u64, String)>,
+    last_batch_id: u64,
+    checkpoint: Arc<Checkpoint>,
 }
 
-/// The place of an entry in the journal.
+/// The position of an entry in the journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Cursor {
-    series: Id,
-    number: u64,
-    time: u64,
+    seqnum_id: Id128,
+    seqnum: u64,
+    realtime: u64,
 }
 
 impl JournalSource {
@@ -79,183 +80,196 @@ impl JournalSource {
         positions: Arc<Positions>,
         metrics: Metrics,
     ) -> Self {
-        let key = format!("cursor-{job}");
-        let oldest = SystemClock.now() / 1000 - config.max_age.0.as_micros() as i64;
-        let start = positions.cursor(&key).as_deref().and_then(Cursor::read).unwrap_or_default();
+        let cursor_key = format!("cursor-{job}");
+        let min_realtime = SystemClock.now() / 1000 - config.max_age.0.as_micros() as i64;
+        let start_cursor =
+            positions.cursor(&cursor_key).as_deref().and_then(Cursor::parse).unwrap_or_default();
         Self {
             config,
             relabeling,
             positions,
             metrics,
-            key,
+            cursor_key,
             files: vec![],
-            done: HashSet::new(),
-            unreadable: HashSet::new(),
-            start,
-            oldest: oldest.max(0).unsigned_abs(),
-            sent: VecDeque::new(),
-            letters: 0,
-            mark: Mark::new(0),
+            finished_paths: HashSet::new(),
+            unreadable_paths: HashSet::new(),
+            start_cursor,
+            min_realtime: min_realtime.max(0).unsigned_abs(),
+            in_flight: VecDeque::new(),
+            last_batch_id: 0,
+            checkpoint: Checkpoint::new(0),
         }
     }
 
     /// Reads entries until `stop` is cancelled.
     pub(crate) async fn run(mut self, outbox: Outbox, stop: CancellationToken) {
         loop {
-            let looked = blocking(move || {
-                self.acknowledge();
-                let letters = self.look();
-                (self, letters)
+            let polled = blocking(move || {
+                self.commit_cursor();
+                let batches = self.poll();
+                (self, batches)
             });
-            let Ok((source, letters)) = looked.await else { return };
+            let Ok((source, batches)) = polled.await else { return };
             self = source;
-            let pause = if letters.is_empty() { LOOK_EVERY } else { Duration::ZERO };
+            let delay = if batches.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
             let send = async {
-                for letter in letters {
-                    outbox.send(letter).await;
+                for batch in batches {
+                    outbox.send(batch).await;
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
             };
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return self.finish(outbox).await,
+                () = stop.cancelled() => return self.drain(outbox).await,
                 () = send => {}
             }
         }
     }
 
-    /// Lets the job deliver what it has, and notes the last cursor.
-    async fn finish(mut self, outbox: Outbox) {
+    /// Waits for in-flight entries to be delivered, then commits the final cursor.
+    async fn drain(mut self, outbox: Outbox) {
         outbox.close();
-        let is_delivered = async {
-            // The job has the mark as long as anything is on its way.
-            while Arc::strong_count(&self.mark) > 1 {
-                tokio::time::sleep(FINISH_LOOKS).await;
+        let delivered = async {
+            // The job holds a reference to the checkpoint while any entry is in flight.
+            while Arc::strong_count(&self.checkpoint) > 1 {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(FINISH_PATIENCE, is_delivered).await;
-        self.acknowledge();
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, delivered).await;
+        self.commit_cursor();
     }
 
-    /// Notes the cursor of the last entry that was acknowledged.
-    fn acknowledge(&mut self) {
+    /// Stores the cursor of the last acknowledged entry in the positions.
+    fn commit_cursor(&mut self) {
         let mut last = None;
-        while let Some((_, cursor)) = self.sent.pop_front_if(|(letter, _)| *letter < self.mark.position()) {
+        while let Some((_, cursor)) =
+            self.in_flight.pop_front_if(|(batch_id, _)| *batch_id < self.checkpoint.position())
+        {
             last = Some(cursor);
         }
         if let Some(cursor) = last {
-            self.positions.set_cursor(&self.key, &cursor);
+            self.positions.set_cursor(&self.cursor_key, &cursor);
         }
     }
 
-    /// Returns the next entries, in the order in which journald wrote them.
-    fn look(&mut self) -> Vec<Letter> {
-        self.find_files();
+    /// Returns the next entries in write order, one batch per entry.
+    fn poll(&mut self) -> Vec<LineBatch> {
+        self.refresh_files();
         let headers: Vec<_> = self.files.iter().map(|file| file.header().ok()).collect();
-        // Journald numbers entries over all files. An entry of one file may be older than one that was seen in another, so
-        // only those count whose number was given before all headers were read.
-        let mut newest: HashMap<Id, u64> = HashMap::new();
+        // Sequence numbers span files, and journald may append while the headers are being read. To preserve
+        // order, take the highest sequence number from a first pass, reread the headers, and accept only
+        // entries up to that number.
+        let mut max_seqnums: HashMap<Id128, u64> = HashMap::new();
         for (file, header) in self.files.iter().zip(&headers) {
-            let last = header.map_or(0, |header| header.last_number);
-            let newest = newest.entry(file.series).or_default();
-            *newest = last.max(*newest);
+            let tail_seqnum = header.map_or(0, |header| header.tail_seqnum);
+            let max_seqnum = max_seqnums.entry(file.seqnum_id).or_default();
+            *max_seqnum = tail_seqnum.max(*max_seqnum);
         }
         let headers: Vec<_> = self.files.iter().map(|file| file.header().ok()).collect();
-        let mut letters: Vec<Letter> = vec![];
-        for _ in 0..ENTRIES_OF_LOOK {
-            let mut next: Option<(usize, EntryHead)> = None;
-            for (at, (file, header)) in self.files.iter_mut().zip(&headers).enumerate() {
-                let entry = header.filter(|_| !file.is_damaged).and_then(|known| {
-                    file.peek(&known).unwrap_or_else(|error| {
+        let mut batches: Vec<LineBatch> = vec![];
+        for _ in 0..MAX_ENTRIES_PER_POLL {
+            let mut next: Option<(usize, EntryHeader)> = None;
+            for (index, (file, header)) in self.files.iter_mut().zip(&headers).enumerate() {
+                let entry = header.filter(|_| !file.is_corrupt).and_then(|header| {
+                    file.peek(&header).unwrap_or_else(|error| {
                         let path = file.path.display();
-                        tracing::warn!(%path, %error, "the rest of a file of the journal cannot be read");
-                        file.is_damaged = true;
+                        tracing::warn!(%path, %error, "failed to read journal file, skipping its remaining entries");
+                        file.is_corrupt = true;
                         None
                     })
                 });
-                let Some(entry) = entry.filter(|entry| entry.number <= newest[&file.series]) else {
+                let Some(entry) = entry.filter(|entry| entry.seqnum <= max_seqnums[&file.seqnum_id]) else {
                     continue;
                 };
-                let is_older =
-                    |(_, other): &(usize, EntryHead)| (entry.time, entry.number) < (other.time, other.number);
+                let is_older = |(_, other): &(usize, EntryHeader)| {
+                    (entry.realtime, entry.seqnum) < (other.realtime, other.seqnum)
+                };
                 if next.as_ref().is_none_or(is_older) {
-                    next = Some((at, entry));
+                    next = Some((index, entry));
                 }
             }
-            let Some((at, entry)) = next else { break };
-            self.files[at].advance();
-            let file = &self.files[at];
-            if self.is_old(file.series, entry.number, entry.time) {
+            let Some((index, entry)) = next else { break };
+            self.files[index].advance();
+            let file = &self.files[index];
+            if self.is_skipped(file.seqnum_id, entry.seqnum, entry.realtime) {
                 continue;
             }
-            match self.files[at].fields(&entry) {
+            match self.files[index].read_fields(&entry) {
                 Ok(fields) => {
-                    let series = self.files[at].series;
-                    letters.extend(self.letter(&series, &entry, &fields));
+                    let seqnum_id = self.files[index].seqnum_id;
+                    batches.extend(self.build_batch(&seqnum_id, &entry, &fields));
                 }
-                Err(error) => tracing::warn!(%error, "an entry of the journal cannot be read"),
+                Err(error) => tracing::warn!(%error, "failed to read journal entry"),
             }
         }
-        letters
+        batches
     }
 
-    /// Opens files that are new, and lets go of those that were read to their end.
-    fn find_files(&mut self) {
-        let folders = match self.config.path.as_str() {
-            "" => FOLDERS.map(PathBuf::from).to_vec(),
+    /// Opens new files and closes finished ones.
+    fn refresh_files(&mut self) {
+        let dirs = match self.config.path.as_str() {
+            "" => DEFAULT_DIRS.map(PathBuf::from).to_vec(),
             path => vec![PathBuf::from(path)],
         };
         self.files.retain(|file| {
-            let is_done = file.is_done();
-            if is_done && file.is_archived() {
-                self.done.retain(|path| path.exists());
-                self.done.insert(file.path.clone());
+            let is_finished = file.is_finished();
+            if is_finished && file.is_archived() {
+                self.finished_paths.retain(|path| path.exists());
+                self.finished_paths.insert(file.path.clone());
             }
-            !is_done
+            !is_finished
         });
-        for path in folders.iter().flat_map(|folder| journal_files(folder)) {
+        for path in dirs.iter().flat_map(|dir| list_journal_files(dir)) {
             let Ok(metadata) = fs::metadata(&path) else { continue };
-            let id = FileId::of(&metadata);
-            if let Some(known) = self.files.iter_mut().find(|file| file.id == id) {
-                known.path = path;
+            let id = FileId::from_metadata(&metadata);
+            if let Some(open_file) = self.files.iter_mut().find(|file| file.id == id) {
+                open_file.path = path;
                 continue;
             }
-            if self.done.contains(&path) {
+            if self.finished_paths.contains(&path) {
                 continue;
             }
             match JournalFile::open(&path) {
                 Ok(file) => {
-                    self.unreadable.remove(&path);
-                    let is_old = |last: Header| self.is_old(file.series, last.last_number, last.last_time);
-                    if file.is_archived() && file.header().is_ok_and(is_old) {
-                        self.done.insert(path);
+                    self.unreadable_paths.remove(&path);
+                    let is_skipped = |header: Header| {
+                        self.is_skipped(file.seqnum_id, header.tail_seqnum, header.tail_realtime)
+                    };
+                    if file.is_archived() && file.header().is_ok_and(is_skipped) {
+                        self.finished_paths.insert(path);
                     } else {
                         self.files.push(file);
                     }
                 }
-                // Journald may have made it just now, and not written its head yet.
+                // journald may have just created the file and not yet written its header.
                 Err(error) => {
-                    if self.unreadable.insert(path.clone()) {
-                        tracing::warn!(path = %path.display(), %error, "a file of the journal cannot be read");
+                    if self.unreadable_paths.insert(path.clone()) {
+                        tracing::warn!(path = %path.display(), %error, "failed to open journal file");
                     }
                 }
             }
         }
     }
 
-    /// Returns true if an entry was sent in the last run, or is too old.
-    fn is_old(&self, series: Id, number: u64, time: u64) -> bool {
-        time < self.oldest || !self.start.is_before(series, number, time)
+    /// Returns `true` if an entry is older than `max_age` or was delivered by the previous run.
+    fn is_skipped(&self, seqnum_id: Id128, seqnum: u64, realtime: u64) -> bool {
+        realtime < self.min_realtime || !self.start_cursor.is_before(seqnum_id, seqnum, realtime)
     }
 
-    /// Returns an entry as a letter, unless the configuration does not want it.
-    fn letter(&mut self, series: &Id, entry: &EntryHead, fields: &[Arc<[u8]>]) -> Option<Letter> {
+    /// Converts an entry to a batch. Returns `None` if it fails the `matches` filter, or has no message or no
+    /// labels.
+    fn build_batch(
+        &mut self,
+        seqnum_id: &Id128,
+        entry: &EntryHeader,
+        fields: &[Arc<[u8]>],
+    ) -> Option<LineBatch> {
         let fields: BTreeMap<String, String> = fields
             .iter()
             .filter_map(|field| {
-                let at = field.iter().position(|byte| *byte == b'=')?;
-                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                Some((text(&field[..at]), text(&field[at + 1..])))
+                let separator = field.iter().position(|byte| *byte == b'=')?;
+                let to_string = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+                Some((to_string(&field[..separator]), to_string(&field[separator + 1..])))
             })
             .collect();
         let mut matches = self.config.matches.split_whitespace().filter_map(|pair| pair.split_once('='));
@@ -263,22 +277,27 @@ impl JournalSource {
             return None;
         }
         let labels = self.labels(&fields);
-        let text = match self.config.json {
-            true => serde_json::to_string(&fields).ok(),
-            false => fields.get("MESSAGE").cloned(),
+        let text = if self.config.json {
+            serde_json::to_string(&fields).ok()
+        } else {
+            fields.get("MESSAGE").cloned()
         };
-        let (Some(text), false) = (text, labels.is_empty()) else {
+        let Some(text) = text.filter(|_| !labels.is_empty()) else {
             self.metrics.journal_errors.inc();
             return None;
         };
         self.metrics.journal_lines.inc();
-        self.letters += 1;
-        self.sent.push_back((self.letters, cursor(series, entry)));
-        let time = Timestamp::try_from(entry.time.saturating_mul(1000)).ok();
-        Some(Letter {
+        self.last_batch_id += 1;
+        self.in_flight.push_back((self.last_batch_id, format_cursor(seqnum_id, entry)));
+        let timestamp = Timestamp::try_from(entry.realtime.saturating_mul(1000)).ok();
+        Some(LineBatch {
             labels,
-            lines: vec![IncomingLine { timestamp: time, text: text.into_bytes(), metadata: vec![] }],
-            place: Some(Place { mark: self.mark.clone(), source: 1, position: self.letters }),
+            lines: vec![IncomingLine { timestamp, text: text.into_bytes(), metadata: vec![] }],
+            ack: Some(AckPosition {
+                checkpoint: self.checkpoint.clone(),
+                source_id: 1,
+                position: self.last_batch_id,
+            }),
         })
     }
 
@@ -288,8 +307,8 @@ impl JournalSource {
             labels.insert(format!("__journal_{}", name.to_lowercase()), value.clone());
         }
         let priority = fields.get("PRIORITY").and_then(|text| text.parse::<usize>().ok());
-        if let Some(word) = priority.and_then(|priority| PRIORITIES.get(priority)) {
-            labels.insert("__journal_priority_keyword".into(), (*word).to_owned());
+        if let Some(keyword) = priority.and_then(|priority| PRIORITIES.get(priority)) {
+            labels.insert("__journal_priority_keyword".into(), (*keyword).to_owned());
         }
         if !self.relabeling.apply(&mut labels) {
             return vec![];
@@ -298,47 +317,50 @@ impl JournalSource {
     }
 }
 
-/// Returns the files of the journal in a folder, and in those of machines below it.
-fn journal_files(folder: &Path) -> Vec<PathBuf> {
-    let entries = |folder: &Path| {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Lists the journal files in `dir` and in its per-machine subdirectories.
+fn list_journal_files(dir: &Path) -> Vec<PathBuf> {
+    let entries = |dir: &Path| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).collect::<Vec<_>>()
     };
-    let (folders, files): (Vec<_>, Vec<_>) = entries(folder).into_iter().partition(|path| path.is_dir());
-    let mut files: Vec<_> =
-        files.into_iter().chain(folders.iter().flat_map(|folder| entries(folder))).collect();
-    files.retain(|path| path.extension().is_some_and(|end| end == "journal" || end == "journal~"));
+    let (subdirs, files): (Vec<_>, Vec<_>) = entries(dir).into_iter().partition(|path| path.is_dir());
+    let mut files: Vec<_> = files.into_iter().chain(subdirs.iter().flat_map(|dir| entries(dir))).collect();
+    files.retain(|path| {
+        path.extension().is_some_and(|extension| extension == "journal" || extension == "journal~")
+    });
     files.sort();
     files
 }
 
-/// Returns the cursor of an entry as systemd writes it.
-fn cursor(series: &Id, entry: &EntryHead) -> String {
-    let hex = |id: &Id| {
+/// Formats an entry's cursor in systemd's format.
+fn format_cursor(seqnum_id: &Id128, entry: &EntryHeader) -> String {
+    let hex = |id: &Id128| {
         id.iter().fold(String::new(), |mut text, byte| {
-            // Writing to memory does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{byte:02x}");
             text
         })
     };
-    let EntryHead { number, time, monotonic, boot, hash, .. } = entry;
-    format!("s={};i={number:x};b={};m={monotonic:x};t={time:x};x={hash:x}", hex(series), hex(boot))
+    let EntryHeader { seqnum, realtime, monotonic, boot_id, xor_hash, .. } = entry;
+    format!(
+        "s={};i={seqnum:x};b={};m={monotonic:x};t={realtime:x};x={xor_hash:x}",
+        hex(seqnum_id),
+        hex(boot_id)
+    )
 }
 
 impl Cursor {
-    fn read(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let parts: HashMap<&str, &str> = text.split(';').filter_map(|part| part.split_once('=')).collect();
-        let number = |name: &str| u64::from_str_radix(parts.get(name)?, 16).ok();
-        let series = u128::from_str_radix(parts.get("s")?, 16).ok()?;
-        Some(Self { series: series.to_be_bytes(), number: number("i")?, time: number("t")? })
+        let parse_hex = |name: &str| u64::from_str_radix(parts.get(name)?, 16).ok();
+        let seqnum_id = u128::from_str_radix(parts.get("s")?, 16).ok()?;
+        Some(Self { seqnum_id: seqnum_id.to_be_bytes(), seqnum: parse_hex("i")?, realtime: parse_hex("t")? })
     }
 
-    /// Returns true if an entry comes after the cursor.
-    fn is_before(&self, series: Id, number: u64, time: u64) -> bool {
-        match series == self.series {
-            true => number > self.number,
-            false => time > self.time,
-        }
+    /// Returns `true` if the cursor precedes the given entry. Sequence numbers are comparable only within one
+    /// `seqnum_id`.
+    fn is_before(&self, seqnum_id: Id128, seqnum: u64, realtime: u64) -> bool {
+        if seqnum_id == self.seqnum_id { seqnum > self.seqnum } else { realtime > self.realtime }
     }
 }
 

@@ -1,7 +1,8 @@
-//! Writes what Kubernetes tells about pods into the streams of the pods: events, and how containers ended.
+//! Kubernetes events source: writes events and container exits to the log streams of their pods.
 //!
-//! Each collector tells of the ends of containers on its own node. One of all collectors, chosen by a lease, tells of the
-//! events of the cluster. Both get the time at which it happened, so that what is told twice is one entry in the store.
+//! Every collector reports the container exits on its own node. Cluster events are reported by a single
+//! collector, chosen by leader election. Entries carry the time of the occurrence, so the store deduplicates
+//! those that are sent twice.
 
 mod lines;
 
@@ -14,34 +15,34 @@ use skald_kubernetes::{Change, Client, Metadata, Selection, Watch};
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
-use super::{IncomingLine, Letter, Outbox, Place};
+use super::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
-use crate::feed::Mark;
+use crate::feed::Checkpoint;
 use crate::files::Positions;
-use crate::kubernetes::ApiServer;
-use crate::kubernetes::lease::Candidate;
+use crate::kubernetes::ApiServerConfig;
+use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
 use crate::relabel::{RelabelConfig, Relabeling, TargetLabels};
-use crate::service::Host;
+use crate::service::ProcessContext;
 
-/// Something that happened is told at most so long after it, if nobody knows whether it was told already.
-const LOOK_BACK: i64 = 3_600_000_000_000;
+/// How far back to start if there is no saved watermark (1 hour).
+const LOOKBACK_NANOS: i64 = 3_600_000_000_000;
 
-/// Kubernetes tells of things in another order than they happened, by this much at most.
-const DISORDER: i64 = 300_000_000_000;
+/// How far before the watermark to resume, because Kubernetes reports events out of order (5 minutes).
+const MAX_OUT_OF_ORDER_NANOS: i64 = 300_000_000_000;
 
-/// Most pods whose labels are remembered for further events.
-const PODS_KNOWN_MAX: usize = 10_000;
+/// The pod label cache is cleared when it reaches this size.
+const MAX_CACHED_PODS: usize = 10_000;
 
-/// The time between two notes of what was acknowledged.
-const NOTE_PERIOD: Duration = Duration::from_secs(5);
+/// Idle time after which the cursor is updated.
+const CURSOR_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The numbers of the two sources for their places.
-const EXITS: u32 = 1;
-const EVENTS: u32 = 2;
+/// Source IDs for [`AckPosition`].
+const EXITS_SOURCE_ID: u32 = 1;
+const EVENTS_SOURCE_ID: u32 = 2;
 
-/// Follows the events of a cluster and the pods of a node.
+/// Watches the cluster's events and the pods on this node.
 pub(crate) struct EventSource {
     client: Arc<Client>,
     config: KubernetesEvents,
@@ -49,55 +50,64 @@ pub(crate) struct EventSource {
     relabeling: Relabeling,
     outbox: Outbox,
     positions: Arc<Positions>,
-    /// The key of the positions file that says up to when the ends of containers were told.
-    cursor: String,
+    /// The positions file key of the watermark: the timestamp up to which container exits are acknowledged.
+    cursor_key: String,
 }
 
 impl EventSource {
     pub(crate) fn new(
         job: &str,
         config: KubernetesEvents,
-        host: &Host,
+        process: &ProcessContext,
         rules: Relabeling,
         outbox: Outbox,
         positions: Arc<Positions>,
     ) -> Result<Self, String> {
-        let server = ApiServer {
+        let server = ApiServerConfig {
             api_server: &config.api_server,
             kubeconfig_file: &config.kubeconfig_file,
             http: config.http(),
         };
-        let client = server.client(host.environment)?;
-        let relabeling = if rules.is_empty() { Relabeling::compile(&usual_rules())? } else { rules };
-        let cursor = format!("cursor-{job}-container-ends");
-        Ok(Self { client, config, node: host.name.clone(), relabeling, outbox, positions, cursor })
+        let client = server.client(process.environment)?;
+        let relabeling =
+            if rules.is_empty() { Relabeling::compile(&default_relabel_configs())? } else { rules };
+        let cursor_key = format!("cursor-{job}-container-ends");
+        Ok(Self {
+            client,
+            config,
+            node: process.host_name.clone(),
+            relabeling,
+            outbox,
+            positions,
+            cursor_key,
+        })
     }
 
-    /// Tells what happens until `stop` is cancelled.
+    /// Emits container exits and events until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            ((), ()) = futures::future::join(self.tell_ends(), self.tell_events()) => {}
+            ((), ()) = futures::future::join(self.watch_container_exits(), self.run_leader_election()) => {}
         }
     }
 
-    /// Tells of the ends of containers on this node.
-    async fn tell_ends(&self) {
+    /// Emits the exits of containers on this node.
+    async fn watch_container_exits(&self) {
         let now = SystemClock.now();
-        let told = self.positions.cursor(&self.cursor).and_then(|text| text.parse::<i64>().ok());
-        let since = told.map_or(now - LOOK_BACK, |told| told - DISORDER);
-        let mut teller = Teller::new(EXITS, since);
+        let watermark = self.positions.cursor(&self.cursor_key).and_then(|text| text.parse::<i64>().ok());
+        let since = watermark.map_or(now - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
+        let mut emitter = Emitter::new(EXITS_SOURCE_ID, since);
         let fields = format!("spec.nodeName={}", self.node);
         let selection = Selection { path: "/api/v1/pods".into(), fields, labels: String::new() };
         let mut watch: Watch<Pod> = Watch::new(self.client.clone(), selection);
-        let mut known: HashMap<String, HashSet<String>> = HashMap::new();
+        let mut seen_exits: HashMap<String, HashSet<String>> = HashMap::new();
         loop {
             let change = tokio::select! {
                 change = watch.next() => change,
-                () = tokio::time::sleep(NOTE_PERIOD) => {
-                    if let Some(time) = teller.acknowledged() {
-                        self.positions.set_cursor(&self.cursor, &time.to_string());
+                () = tokio::time::sleep(CURSOR_UPDATE_INTERVAL) => {
+                    if let Some(timestamp) = emitter.watermark() {
+                        self.positions.set_cursor(&self.cursor_key, &timestamp.to_string());
                     }
                     continue;
                 }
@@ -105,131 +115,137 @@ impl EventSource {
             let pods = match change {
                 Change::All(pods) => {
                     let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
-                    known.retain(|uid, _| uids.contains(uid.as_str()));
+                    seen_exits.retain(|uid, _| uids.contains(uid.as_str()));
                     pods
                 }
                 Change::Applied(pod) => vec![pod],
                 Change::Deleted(pod) => {
-                    self.tell_ends_of(&pod, &mut known, &mut teller).await;
-                    known.remove(&pod.metadata.uid);
+                    self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
+                    seen_exits.remove(&pod.metadata.uid);
                     continue;
                 }
             };
             for pod in &pods {
-                self.tell_ends_of(pod, &mut known, &mut teller).await;
+                self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
             }
         }
     }
 
-    async fn tell_ends_of(
+    /// Emits the pod's container exits that are not yet in `seen_exits`, which maps pod UIDs to container
+    /// IDs.
+    async fn emit_new_exits(
         &self,
         pod: &Pod,
-        known: &mut HashMap<String, HashSet<String>>,
-        teller: &mut Teller,
+        seen_exits: &mut HashMap<String, HashSet<String>>,
+        emitter: &mut Emitter,
     ) {
-        let ends = lines::ends(pod);
-        if ends.is_empty() {
+        let exits = lines::container_exits(pod);
+        if exits.is_empty() {
             return;
         }
-        let known = known.entry(pod.metadata.uid.clone()).or_default();
-        // Kubernetes remembers the last two ends of a container.
-        known.retain(|id| ends.iter().any(|end| end.container_id == *id));
-        for end in ends {
-            if known.insert(end.container_id.to_owned()) {
-                let labels = self.labels(pod_labels(pod, end.container));
-                teller.tell(&self.outbox, labels, end.time, end.line).await;
+        let seen_ids = seen_exits.entry(pod.metadata.uid.clone()).or_default();
+        // The pod status holds only the last two exits of each container.
+        seen_ids.retain(|id| exits.iter().any(|exit| exit.container_id == *id));
+        for exit in exits {
+            if seen_ids.insert(exit.container_id.to_owned()) {
+                let labels = self.relabel(pod_labels(pod, exit.container));
+                emitter.emit(&self.outbox, labels, exit.timestamp, exit.line).await;
             }
         }
     }
 
-    /// Tells of events whenever this collector is the chosen one.
-    async fn tell_events(&self) {
+    /// Takes part in leader election, and emits cluster events while this collector is the leader.
+    async fn run_leader_election(&self) {
         let namespace = match (&self.config.lease_namespace, &self.client.namespace) {
             (name, _) if !name.is_empty() => name.clone(),
-            (_, Some(own)) => own.clone(),
+            (_, Some(own_namespace)) => own_namespace.clone(),
             _ => "default".to_owned(),
         };
         let identity = format!("{}-{:08x}", self.node, skald_runtime::random() as u32);
-        let name = self.config.lease_name.clone();
-        let candidate = Candidate { client: self.client.clone(), namespace, name, identity };
+        let lease_name = self.config.lease_name.clone();
+        let elector = LeaderElector { client: self.client.clone(), namespace, lease_name, identity };
         loop {
-            let told = candidate.wait().await;
-            tracing::info!(lease = candidate.name, "this collector writes the events of the cluster");
-            let since = told.map_or(SystemClock.now() - LOOK_BACK, |told| told - DISORDER);
-            let mut teller = Teller::new(EVENTS, since);
-            let mark = teller.mark.clone();
-            let done = || acknowledged(&mark).or(told);
+            let watermark = elector.acquire().await;
+            tracing::info!(lease = elector.lease_name, "elected leader for collecting Kubernetes events");
+            let since = watermark
+                .map_or(SystemClock.now() - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
+            let mut emitter = Emitter::new(EVENTS_SOURCE_ID, since);
+            let checkpoint = emitter.checkpoint.clone();
+            let current_watermark = || checkpoint_timestamp(&checkpoint).or(watermark);
             tokio::select! {
-                () = self.follow_events(&mut teller) => {}
-                () = candidate.keep(done) => {}
+                () = self.watch_events(&mut emitter) => {}
+                () = elector.renew_until_lost(current_watermark) => {}
             }
         }
     }
 
-    async fn follow_events(&self, teller: &mut Teller) {
+    async fn watch_events(&self, emitter: &mut Emitter) {
         let names = &self.config.namespaces;
-        let paths = match names.is_empty() {
-            true => vec!["/api/v1/events".to_owned()],
-            false => names.iter().map(|name| format!("/api/v1/namespaces/{name}/events")).collect(),
+        let paths = if names.is_empty() {
+            vec!["/api/v1/events".to_owned()]
+        } else {
+            names.iter().map(|name| format!("/api/v1/namespaces/{name}/events")).collect()
         };
         let selection = |path| Selection { path, ..Selection::default() };
         let mut watches: Vec<Watch<Event>> =
             paths.into_iter().map(|path| Watch::new(self.client.clone(), selection(path))).collect();
-        let mut pods = HashMap::new();
+        let mut pod_cache = HashMap::new();
         while !watches.is_empty() {
             let next = watches.iter_mut().map(|watch| Box::pin(watch.next()));
             let (change, ..) = futures::future::select_all(next).await;
             let mut events = match change {
                 Change::All(events) => events,
                 Change::Applied(event) => vec![event],
-                // Events are forgotten after an hour; that is no news.
+                // Kubernetes deletes events after an hour. The deletion is not worth reporting.
                 Change::Deleted(_) => continue,
             };
-            events.sort_by_cached_key(lines::event_time);
+            events.sort_by_cached_key(lines::event_timestamp);
             for event in &events {
-                let Some(time) = lines::event_time(event).filter(|time| *time >= teller.since) else {
+                let Some(timestamp) =
+                    lines::event_timestamp(event).filter(|timestamp| *timestamp >= emitter.since)
+                else {
                     continue;
                 };
-                let labels = self.event_labels(event, &mut pods).await;
-                teller.tell(&self.outbox, labels, time, lines::event(event)).await;
+                let labels = self.event_labels(event, &mut pod_cache).await;
+                emitter.emit(&self.outbox, labels, timestamp, lines::format_event(event)).await;
             }
         }
     }
 
-    /// Returns the labels of the stream that an event belongs to: those of its pod, if it is about one.
+    /// Returns the stream labels for an event. An event about a pod gets the pod's labels.
     async fn event_labels(
         &self,
         event: &Event,
-        pods: &mut HashMap<String, TargetLabels>,
+        pod_cache: &mut HashMap<String, TargetLabels>,
     ) -> Vec<(String, String)> {
         let object = &event.involved_object;
         let mut labels = match object.kind.as_str() {
             "Pod" => {
-                if !pods.contains_key(&object.uid) {
-                    if pods.len() >= PODS_KNOWN_MAX {
-                        pods.clear();
+                if !pod_cache.contains_key(&object.uid) {
+                    if pod_cache.len() >= MAX_CACHED_PODS {
+                        pod_cache.clear();
                     }
-                    let labels = self.labels_of_pod(&object.namespace, &object.name, &object.uid).await;
-                    pods.insert(object.uid.clone(), labels);
+                    let labels = self.fetch_pod_labels(&object.namespace, &object.name, &object.uid).await;
+                    pod_cache.insert(object.uid.clone(), labels);
                 }
-                pods.get(&object.uid).cloned().unwrap_or_default()
+                pod_cache.get(&object.uid).cloned().unwrap_or_default()
             }
             _ => TargetLabels::new(),
         };
         labels.extend(lines::event_labels(event));
-        self.labels(labels)
+        self.relabel(labels)
     }
 
-    /// Asks for a pod. If it is gone, its name is all that is known.
-    async fn labels_of_pod(&self, namespace: &str, name: &str, uid: &str) -> TargetLabels {
+    /// Fetches a pod's meta labels. If the pod is unavailable, builds them from its namespace, name and UID.
+    async fn fetch_pod_labels(&self, namespace: &str, name: &str, uid: &str) -> TargetLabels {
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-        let found = self.client.request::<Pod>(Method::GET, &path, None::<&()>).await;
-        let found = found.inspect_err(|error| {
+        let response = self.client.request::<Pod>(Method::GET, &path, None::<&()>).await;
+        let response = response.inspect_err(|error| {
             if error.status() != Some(StatusCode::NOT_FOUND) {
-                tracing::warn!(%error, "failed to ask for the pod of an event");
+                tracing::warn!(%error, "failed to get pod for event");
             }
         });
-        let pod = found.ok().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| Pod {
+        let pod = response.ok().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| Pod {
             metadata: Metadata {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
@@ -241,8 +257,8 @@ impl EventSource {
         pod_labels(&pod, "")
     }
 
-    /// Applies the rules of the job and adds the configured labels.
-    fn labels(&self, mut labels: TargetLabels) -> Vec<(String, String)> {
+    /// Relabels, then adds the configured static labels. Returns no labels if relabeling drops the entry.
+    fn relabel(&self, mut labels: TargetLabels) -> Vec<(String, String)> {
         if !self.relabeling.apply(&mut labels) {
             return vec![];
         }
@@ -253,8 +269,8 @@ impl EventSource {
     }
 }
 
-/// The rules that count if the job has none.
-fn usual_rules() -> Vec<RelabelConfig> {
+/// The rules for a job without `relabel_configs`.
+fn default_relabel_configs() -> Vec<RelabelConfig> {
     let rule = |sources: &[&str], regex: &str, target: &str| RelabelConfig {
         source_labels: sources.iter().map(|name| format!("__meta_kubernetes_{name}")).collect(),
         separator: "/".into(),
@@ -271,36 +287,46 @@ fn usual_rules() -> Vec<RelabelConfig> {
     ]
 }
 
-/// Sends lines, and knows up to which time they are acknowledged.
-struct Teller {
-    source: u32,
-    mark: Arc<Mark>,
-    /// Earlier events are left out: another collector has written them.
+/// Sends lines and tracks the watermark up to which they are acknowledged.
+struct Emitter {
+    source_id: u32,
+    checkpoint: Arc<Checkpoint>,
+    /// Earlier entries are skipped, because they were already sent or are too old.
     since: Timestamp,
-    last: u64,
+    max_timestamp: u64,
 }
 
-impl Teller {
-    fn new(source: u32, since: Timestamp) -> Self {
-        Self { source, mark: Mark::new(0), since, last: 0 }
+impl Emitter {
+    fn new(source_id: u32, since: Timestamp) -> Self {
+        Self { source_id, checkpoint: Checkpoint::new(0), since, max_timestamp: 0 }
     }
 
-    async fn tell(&mut self, outbox: &Outbox, labels: Vec<(String, String)>, time: Timestamp, line: String) {
-        // Without labels, the rules have dropped it.
-        if time < self.since || labels.is_empty() {
+    async fn emit(
+        &mut self,
+        outbox: &Outbox,
+        labels: Vec<(String, String)>,
+        timestamp: Timestamp,
+        line: String,
+    ) {
+        // Empty labels mean that relabeling dropped the entry.
+        if timestamp < self.since || labels.is_empty() {
             return;
         }
-        self.last = self.last.max(time.unsigned_abs());
-        let place = Place { mark: self.mark.clone(), source: self.source, position: self.last };
-        let line = IncomingLine { timestamp: Some(time), text: line.into_bytes(), metadata: vec![] };
-        outbox.send(Letter { labels, lines: vec![line], place: Some(place) }).await;
+        self.max_timestamp = self.max_timestamp.max(timestamp.unsigned_abs());
+        let ack = AckPosition {
+            checkpoint: self.checkpoint.clone(),
+            source_id: self.source_id,
+            position: self.max_timestamp,
+        };
+        let line = IncomingLine { timestamp: Some(timestamp), text: line.into_bytes(), metadata: vec![] };
+        outbox.send(LineBatch { labels, lines: vec![line], ack: Some(ack) }).await;
     }
 
-    fn acknowledged(&self) -> Option<Timestamp> {
-        acknowledged(&self.mark)
+    fn watermark(&self) -> Option<Timestamp> {
+        checkpoint_timestamp(&self.checkpoint)
     }
 }
 
-fn acknowledged(mark: &Mark) -> Option<Timestamp> {
-    i64::try_from(mark.position()).ok().filter(|time| *time > 0)
+fn checkpoint_timestamp(checkpoint: &Checkpoint) -> Option<Timestamp> {
+    i64::try_from(checkpoint.position()).ok().filter(|timestamp| *timestamp > 0)
 }

@@ -1,4 +1,4 @@
-//! A server that takes pushes, and raw lines.
+//! HTTP server for Loki's push API and Promtail's raw lines endpoint (`loki_push_api`).
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode, header};
 
-use super::push_message::{PushRequest, json_letters};
-use super::{IncomingLine, Letter, Outbox};
+use super::push_message::{PushRequest, decode_json};
+use super::{IncomingLine, LineBatch, Outbox};
 use crate::config::PushApi;
 use crate::relabel::{Relabeling, TargetLabels};
 
-/// The largest body, and the largest one when unpacked, in bytes.
-const BODY_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of a request body, before and after decompression.
+const MAX_BODY_BYTES: usize = 64 << 20;
 
-/// The way of lines that come to a push server.
+/// Receives pushes and forwards them to a job.
 pub(crate) struct PushServer {
     config: PushApi,
     relabeling: Relabeling,
@@ -33,80 +33,81 @@ impl PushServer {
     /// Returns the routes of the server.
     pub(crate) fn router(self) -> Router {
         Router::new()
-            .route("/loki/api/v1/push", post(take_push))
-            .route("/api/prom/push", post(take_push))
-            .route("/promtail/api/v1/raw", post(take_raw))
+            .route("/loki/api/v1/push", post(handle_push))
+            .route("/api/prom/push", post(handle_push))
+            .route("/promtail/api/v1/raw", post(handle_raw))
             .route("/ready", get(|| async { "ready" }))
-            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+            .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(Arc::new(self))
     }
 
-    /// Applies the rules for labels to a letter; `None` if they drop it.
-    fn relabel(&self, letter: Letter) -> Option<Letter> {
-        let mut labels: TargetLabels = letter.labels.into_iter().collect();
+    /// Adds the static labels and relabels a batch. Returns `None` if it is dropped.
+    fn relabel(&self, batch: LineBatch) -> Option<LineBatch> {
+        let mut labels: TargetLabels = batch.labels.into_iter().collect();
         labels.extend(self.config.labels.clone());
         if !self.relabeling.apply(&mut labels) {
             return None;
         }
-        let mut lines = letter.lines;
+        let mut lines = batch.lines;
         if !self.config.use_incoming_timestamp {
             lines.iter_mut().for_each(|line| line.timestamp = None);
         }
-        Some(Letter {
+        Some(LineBatch {
             labels: labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect(),
             lines,
-            place: None,
+            ack: None,
         })
     }
 }
 
-async fn take_push(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
+async fn handle_push(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
     let decoded = skald_runtime::blocking(move || decode(&headers, &body)).await;
-    let letters = match decoded {
-        Ok(Ok(letters)) => letters,
+    let batches = match decoded {
+        Ok(Ok(batches)) => batches,
         Ok(Err(error)) => return (StatusCode::BAD_REQUEST, error).into_response(),
         Err(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     };
-    for letter in letters.into_iter().filter_map(|letter| server.relabel(letter)) {
-        if !server.outbox.send(letter).await {
+    for batch in batches.into_iter().filter_map(|batch| server.relabel(batch)) {
+        if !server.outbox.send(batch).await {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         }
     }
     StatusCode::NO_CONTENT.into_response()
 }
 
-fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Vec<Letter>, String> {
-    let value = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let unpacked;
-    let body = match value(header::CONTENT_ENCODING) {
+fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Vec<LineBatch>, String> {
+    let header_value = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let decompressed;
+    let body = match header_value(header::CONTENT_ENCODING) {
         "gzip" => {
-            let mut plain = vec![];
-            let mut reader = flate2::read::MultiGzDecoder::new(body).take(BODY_BYTES_MAX as u64 + 1);
-            reader.read_to_end(&mut plain).map_err(|e| format!("the body is not gzip: {e}"))?;
-            if plain.len() > BODY_BYTES_MAX {
-                return Err(format!("the push has more than {BODY_BYTES_MAX} bytes"));
+            let mut buffer = vec![];
+            let mut reader = flate2::read::MultiGzDecoder::new(body).take(MAX_BODY_BYTES as u64 + 1);
+            reader.read_to_end(&mut buffer).map_err(|e| format!("invalid gzip body: {e}"))?;
+            if buffer.len() > MAX_BODY_BYTES {
+                return Err(format!("decompressed push exceeds the limit of {MAX_BODY_BYTES} bytes"));
             }
-            unpacked = plain;
-            unpacked.as_slice()
+            decompressed = buffer;
+            decompressed.as_slice()
         }
         _ => body,
     };
-    if value(header::CONTENT_TYPE).starts_with("application/json") {
-        return json_letters(body);
+    if header_value(header::CONTENT_TYPE).starts_with("application/json") {
+        return decode_json(body);
     }
-    PushRequest::from_snappy(body, BODY_BYTES_MAX)?.into_letters()
+    PushRequest::from_snappy(body, MAX_BODY_BYTES)?.into_batches()
 }
 
-/// Takes lines as they are, with the configured labels.
-async fn take_raw(State(server): State<Arc<PushServer>>, body: Bytes) -> StatusCode {
+/// Accepts newline-delimited plain text. The lines get the static labels, without relabeling.
+async fn handle_raw(State(server): State<Arc<PushServer>>, body: Bytes) -> StatusCode {
     let lines = body.split(|b| *b == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     let lines: Vec<_> = lines
         .filter(|line| !line.is_empty())
         .map(|line| IncomingLine { text: line.to_vec(), ..IncomingLine::default() })
         .collect();
     let labels = server.config.labels.clone().into_iter().collect();
-    match lines.is_empty() || server.outbox.send(Letter { labels, lines, place: None }).await {
-        true => StatusCode::NO_CONTENT,
-        false => StatusCode::SERVICE_UNAVAILABLE,
+    if lines.is_empty() || server.outbox.send(LineBatch { labels, lines, ack: None }).await {
+        StatusCode::NO_CONTENT
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
     }
 }

@@ -1,4 +1,4 @@
-//! Loki's push message, as others send it to the collector.
+//! Decoding of Loki push requests (protobuf and JSON), and the spool's record format.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use serde::Deserialize;
 use skald_model::Timestamp;
 use skald_model::label_text::parse_label_set;
 
-use super::{IncomingLine, Letter};
+use super::{IncomingLine, LineBatch};
 
-/// The body of a push as protobuf.
+/// Loki's `logproto.PushRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PushRequest {
     #[prost(message, repeated, tag = "1")]
     pub(crate) streams: Vec<PushStream>,
 }
 
-/// A stream of a push.
+/// Loki's `logproto.StreamAdapter`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PushStream {
     #[prost(string, tag = "1")]
@@ -25,11 +25,11 @@ pub(crate) struct PushStream {
     pub(crate) entries: Vec<PushEntry>,
 }
 
-/// An entry of a push.
+/// Loki's `logproto.EntryAdapter`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PushEntry {
     #[prost(message, optional, tag = "1")]
-    time: Option<PushTime>,
+    time: Option<PushTimestamp>,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) line: Vec<u8>,
     #[prost(message, repeated, tag = "3")]
@@ -37,7 +37,7 @@ pub(crate) struct PushEntry {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-struct PushTime {
+struct PushTimestamp {
     #[prost(int64, tag = "1")]
     seconds: i64,
     #[prost(int32, tag = "2")]
@@ -60,61 +60,61 @@ impl PushEntry {
 }
 
 impl PushRequest {
-    /// Reads a raw snappy block that is no larger than `bytes_max` when unpacked.
-    pub(crate) fn from_snappy(body: &[u8], bytes_max: usize) -> Result<Self, String> {
+    /// Decodes a request from a raw Snappy block. Fails if its decompressed size exceeds `max_bytes`.
+    pub(crate) fn from_snappy(body: &[u8], max_bytes: usize) -> Result<Self, String> {
         let len = snap::raw::decompress_len(body).map_err(|e| e.to_string())?;
-        if len > bytes_max {
-            return Err(format!("the push has {len} bytes, more than {bytes_max}"));
+        if len > max_bytes {
+            return Err(format!("decompressed push of {len} bytes exceeds the limit of {max_bytes} bytes"));
         }
-        let plain = snap::raw::Decoder::new().decompress_vec(body).map_err(|e| e.to_string())?;
-        Self::decode(plain.as_slice()).map_err(|e| e.to_string())
+        let decompressed = snap::raw::Decoder::new().decompress_vec(body).map_err(|e| e.to_string())?;
+        Self::decode(decompressed.as_slice()).map_err(|e| e.to_string())
     }
 
-    /// Returns the entries by stream.
-    pub(super) fn into_letters(self) -> Result<Vec<Letter>, String> {
-        let letter = |stream: PushStream| {
+    /// Converts each stream to a batch.
+    pub(super) fn into_batches(self) -> Result<Vec<LineBatch>, String> {
+        let to_batch = |stream: PushStream| {
             let labels =
                 parse_label_set(&stream.labels).map_err(|e| format!("couldn't parse labels: {e}"))?;
-            Ok(Letter {
+            Ok(LineBatch {
                 labels: labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
                 lines: stream.entries.into_iter().map(IncomingLine::from).collect(),
-                place: None,
+                ack: None,
             })
         };
-        self.streams.into_iter().map(letter).collect()
+        self.streams.into_iter().map(to_batch).collect()
     }
 }
 
-/// A letter as it is kept on disk.
+/// The on-disk form of a [`LineBatch`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct SpooledLetter {
+pub(super) struct SpooledBatch {
     #[prost(message, repeated, tag = "1")]
     labels: Vec<PushLabel>,
     #[prost(message, repeated, tag = "2")]
     entries: Vec<PushEntry>,
 }
 
-impl SpooledLetter {
-    /// Lines without a time get `now`.
-    pub(super) fn new(letter: Letter, now: Timestamp) -> Self {
-        let entry = |line: IncomingLine| {
+impl SpooledBatch {
+    /// Lines without a timestamp get `now`.
+    pub(super) fn new(batch: LineBatch, now: Timestamp) -> Self {
+        let to_entry = |line: IncomingLine| {
             let time = line.timestamp.unwrap_or(now);
             let (seconds, nanos) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000) as i32);
             PushEntry {
-                time: Some(PushTime { seconds, nanos }),
+                time: Some(PushTimestamp { seconds, nanos }),
                 line: line.text,
                 metadata: line.metadata.into_iter().map(PushLabel::from).collect(),
             }
         };
         Self {
-            labels: letter.labels.into_iter().map(PushLabel::from).collect(),
-            entries: letter.lines.into_iter().map(entry).collect(),
+            labels: batch.labels.into_iter().map(PushLabel::from).collect(),
+            entries: batch.lines.into_iter().map(to_entry).collect(),
         }
     }
 
-    pub(super) fn into_letter(self) -> Letter {
+    pub(super) fn into_batch(self) -> LineBatch {
         let labels = self.labels.into_iter().map(|label| (label.name, label.value)).collect();
-        Letter { labels, lines: self.entries.into_iter().map(IncomingLine::from).collect(), place: None }
+        LineBatch { labels, lines: self.entries.into_iter().map(IncomingLine::from).collect(), ack: None }
     }
 }
 
@@ -152,24 +152,26 @@ enum JsonEntry {
     WithMetadata(String, String, BTreeMap<String, String>),
 }
 
-/// Reads a push as JSON.
-pub(super) fn json_letters(body: &[u8]) -> Result<Vec<Letter>, String> {
+/// Decodes a JSON push request into one batch per stream.
+pub(super) fn decode_json(body: &[u8]) -> Result<Vec<LineBatch>, String> {
     let push: JsonPush = serde_json::from_slice(body).map_err(|e| e.to_string())?;
-    let line = |entry: JsonEntry| {
+    let to_line = |entry: JsonEntry| {
         let (time, text, metadata) = match entry {
             JsonEntry::Plain(time, text) => (time, text, BTreeMap::new()),
             JsonEntry::WithMetadata(time, text, metadata) => (time, text, metadata),
         };
-        let timestamp = time.parse().map_err(|_| format!("{time:?} is no time in nanoseconds"))?;
+        let timestamp = time
+            .parse()
+            .map_err(|_| format!("invalid timestamp: expected Unix nanoseconds, got {time:?}"))?;
         Ok(IncomingLine {
             timestamp: Some(timestamp),
             text: text.into_bytes(),
             metadata: metadata.into_iter().collect(),
         })
     };
-    let letter = |stream: JsonStream| {
-        let lines = stream.values.into_iter().map(line).collect::<Result<_, String>>()?;
-        Ok(Letter { labels: stream.stream.into_iter().collect(), lines, place: None })
+    let to_batch = |stream: JsonStream| {
+        let lines = stream.values.into_iter().map(to_line).collect::<Result<_, String>>()?;
+        Ok(LineBatch { labels: stream.stream.into_iter().collect(), lines, ack: None })
     };
-    push.streams.into_iter().map(letter).collect()
+    push.streams.into_iter().map(to_batch).collect()
 }

@@ -1,8 +1,9 @@
-//! Keeps lines on disk that cannot wait at their sender, until they are acknowledged.
+//! Disk spool for received lines whose senders do not support backpressure.
 //!
-//! Letters are appended to files of limited size, which are numbered and deleted when all of their lines are acknowledged. So a
-//! server can say yes to a push, or take a syslog message, while nothing can be sent, and a restart loses none of them. Each line
-//! keeps the time at which it came. When the files have reached their limit, senders wait.
+//! Batches are appended to numbered segment files as length-delimited protobuf records. A segment is deleted
+//! once all its lines are acknowledged. Servers can therefore accept pushes and syslog messages during an
+//! outage, and a restart does not lose them. Lines without a timestamp get their arrival time. When the spool
+//! reaches its size limit, senders wait.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -16,116 +17,115 @@ use skald_model::Timestamp;
 use skald_runtime::blocking;
 use tokio::sync::Notify;
 
-use super::push_message::SpooledLetter;
-use super::{IncomingLine, LabelSets, Letter};
-use crate::feed::{Feed, Mark};
+use super::push_message::SpooledBatch;
+use super::{IncomingLine, LabelSetCache, LineBatch};
+use crate::feed::{Checkpoint, Feed};
 use crate::files::Positions;
-use crate::job::{Source, Turn};
+use crate::job::{PollResult, Source};
 use crate::pipeline::Origin;
 
-/// A file ends when it has so many bytes.
-const FILE_BYTES: u64 = 8 << 20;
+/// The writer starts a new segment once the active one reaches this size.
+const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// No letter is larger.
-const LETTER_BYTES_MAX: usize = 256 << 20;
+/// A larger length prefix indicates corruption.
+const MAX_BATCH_BYTES: usize = 256 << 20;
 
-/// Most letters of one turn.
-const LETTERS_OF_TURN: usize = 64;
+const MAX_BATCHES_PER_POLL: usize = 64;
 
-/// The files of one job.
+/// The writing half of a job's spool.
 pub(crate) struct Spool {
-    folder: PathBuf,
-    bytes_max: u64,
-    state: Mutex<State>,
-    /// Tells senders that there is room again.
-    room: Notify,
+    dir: PathBuf,
+    max_bytes: u64,
+    state: Mutex<WriterState>,
+    /// Wakes blocked senders when a segment is deleted.
+    space_freed: Notify,
     /// Wakes the job.
     wake: Arc<Notify>,
 }
 
-struct State {
+struct WriterState {
     file: File,
-    /// The number of the file that is written.
-    number: u32,
-    written: u64,
-    /// The size of all files.
-    bytes: u64,
+    /// The ID of the active segment.
+    segment_id: u32,
+    segment_bytes: u64,
+    /// The size of all segments.
+    total_bytes: u64,
 }
 
-/// Reads the files of a spool for its job.
+/// The reading half of a spool, which is the job's [`Source`].
 pub(crate) struct SpoolReader {
     spool: Arc<Spool>,
     positions: Arc<Positions>,
-    /// The key of the positions file that says up to where all was acknowledged.
-    key: String,
-    /// Files with lines that are not acknowledged, oldest first.
-    files: VecDeque<OpenFile>,
-    next: u32,
-    label_sets: LabelSets,
+    /// The positions file key of the cursor. The value is `segment_id:offset`, up to which all lines are
+    /// acknowledged.
+    cursor_key: String,
+    /// Open segments, oldest first. The last one is being read.
+    segments: VecDeque<SegmentReader>,
+    next_segment_id: u32,
+    label_sets: LabelSetCache,
 }
 
-struct OpenFile {
-    number: u32,
+struct SegmentReader {
+    segment_id: u32,
     file: File,
-    read: u64,
-    mark: Arc<Mark>,
+    offset: u64,
+    checkpoint: Arc<Checkpoint>,
 }
 
 impl Spool {
-    /// Opens the spool of a job. What it holds from earlier runs is read first.
+    /// Opens a job's spool. Batches left by earlier runs are replayed first.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         job: &str,
-        bytes_max: u64,
+        max_bytes: u64,
         positions: Arc<Positions>,
         wake: Arc<Notify>,
     ) -> io::Result<(Arc<Self>, SpoolReader)> {
-        let folder = folder.join(folder_name(job));
-        fs::create_dir_all(&folder)?;
-        let mut known: Vec<(u32, u64)> = vec![];
-        for entry in fs::read_dir(&folder)? {
+        let dir = dir.join(job_dir_name(job));
+        fs::create_dir_all(&dir)?;
+        let mut existing: Vec<(u32, u64)> = vec![];
+        for entry in fs::read_dir(&dir)? {
             let entry = entry?;
-            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            known
-                .extend(number.map(|number| (number, entry.metadata().map_or(0, |metadata| metadata.len()))));
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            existing.extend(id.map(|id| (id, entry.metadata().map_or(0, |metadata| metadata.len()))));
         }
-        known.sort_unstable();
-        // A file whose writer was killed may end within a letter, so nothing is appended to it.
-        let number = known.last().map_or(1, |(last, _)| last + 1);
-        let bytes = known.iter().map(|(_, bytes)| bytes).sum();
-        let file = create(&folder, number)?;
-        let state = Mutex::new(State { file, number, written: 0, bytes });
-        let spool = Arc::new(Self { folder, bytes_max, state, room: Notify::new(), wake });
+        existing.sort_unstable();
+        // Always start a new segment: after a crash, the last one may end with a torn write.
+        let segment_id = existing.last().map_or(1, |(last, _)| last + 1);
+        let total_bytes = existing.iter().map(|(_, size)| size).sum();
+        let file = create_segment(&dir, segment_id)?;
+        let state = Mutex::new(WriterState { file, segment_id, segment_bytes: 0, total_bytes });
+        let spool = Arc::new(Self { dir, max_bytes, state, space_freed: Notify::new(), wake });
         let reader = SpoolReader {
-            next: known.first().map_or(number, |(first, _)| *first),
+            next_segment_id: existing.first().map_or(segment_id, |(first, _)| *first),
             spool: spool.clone(),
             positions,
-            key: format!("cursor-{job}-spool"),
-            files: VecDeque::new(),
-            label_sets: LabelSets::default(),
+            cursor_key: format!("cursor-{job}-spool"),
+            segments: VecDeque::new(),
+            label_sets: LabelSetCache::default(),
         };
         Ok((spool, reader))
     }
 
-    /// Writes a letter. Waits while there is no room. Returns false if it cannot be written.
-    pub(crate) async fn put(self: &Arc<Self>, letter: Letter, now: Timestamp) -> bool {
-        let bytes = SpooledLetter::new(letter, now).encode_length_delimited_to_vec();
+    /// Appends a batch, waiting while the spool is full (backpressure). Returns `false` if the write fails.
+    pub(crate) async fn push(self: &Arc<Self>, batch: LineBatch, now: Timestamp) -> bool {
+        let bytes = SpooledBatch::new(batch, now).encode_length_delimited_to_vec();
         loop {
-            let room = self.room.notified();
-            if self.state.lock().bytes < self.bytes_max {
+            let space_freed = self.space_freed.notified();
+            if self.state.lock().total_bytes < self.max_bytes {
                 break;
             }
-            room.await;
+            space_freed.await;
         }
         let spool = self.clone();
-        let written = blocking(move || spool.append(&bytes)).await;
-        match written {
+        let result = blocking(move || spool.append(&bytes)).await;
+        match result {
             Ok(Ok(())) => {
                 self.wake.notify_one();
                 true
             }
             Ok(Err(error)) => {
-                tracing::error!(%error, folder = %self.folder.display(), "lines cannot be kept on disk");
+                tracing::error!(%error, dir = %self.dir.display(), "failed to write lines to spool");
                 false
             }
             Err(_) => false,
@@ -134,160 +134,170 @@ impl Spool {
 
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.written >= FILE_BYTES {
-            let number = state.number + 1;
-            state.file = create(&self.folder, number)?;
-            (state.number, state.written) = (number, 0);
+        if state.segment_bytes >= SEGMENT_BYTES {
+            let segment_id = state.segment_id + 1;
+            state.file = create_segment(&self.dir, segment_id)?;
+            (state.segment_id, state.segment_bytes) = (segment_id, 0);
         }
         if let Err(error) = state.file.write_all(bytes) {
-            // Half a letter would hide those behind it.
-            state.written = FILE_BYTES;
+            // Force a new segment, because records after a torn write would be unreadable.
+            state.segment_bytes = SEGMENT_BYTES;
             return Err(error);
         }
-        state.written += bytes.len() as u64;
-        state.bytes += bytes.len() as u64;
+        state.segment_bytes += bytes.len() as u64;
+        state.total_bytes += bytes.len() as u64;
         Ok(())
     }
 
-    /// Deletes a file that is not needed any more.
-    fn remove(&self, number: u32, bytes: u64) {
-        if let Err(error) = fs::remove_file(path(&self.folder, number)) {
-            tracing::warn!(%error, number, "failed to remove a file of the spool");
+    /// Deletes a segment of `size` bytes and wakes blocked senders.
+    fn remove_segment(&self, segment_id: u32, size: u64) {
+        if let Err(error) = fs::remove_file(segment_path(&self.dir, segment_id)) {
+            tracing::warn!(%error, segment_id, "failed to remove spool segment");
         }
         let mut state = self.state.lock();
-        state.bytes = state.bytes.saturating_sub(bytes);
-        self.room.notify_waiters();
+        state.total_bytes = state.total_bytes.saturating_sub(size);
+        self.space_freed.notify_waiters();
     }
 }
 
-/// Returns the name of the folder of a job.
-pub(crate) fn folder_name(job: &str) -> String {
+/// Converts a job name to a safe directory name.
+pub(crate) fn job_dir_name(job: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     job.chars().map(|c| if is_plain(c) { c } else { '_' }).collect()
 }
 
-fn path(folder: &Path, number: u32) -> PathBuf {
-    folder.join(format!("{number:010}"))
+fn segment_path(dir: &Path, segment_id: u32) -> PathBuf {
+    dir.join(format!("{segment_id:010}"))
 }
 
-fn create(folder: &Path, number: u32) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path(folder, number))
+fn create_segment(dir: &Path, segment_id: u32) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(segment_path(dir, segment_id))
 }
 
 impl SpoolReader {
-    /// Opens the next file, if there is one. Reading goes on where the last run has ended.
+    /// Opens the next segment, resuming at the saved cursor if it points there. Returns `false` if there is
+    /// none.
     fn open_next(&mut self, feed: &mut Feed) -> io::Result<bool> {
-        let last = self.spool.state.lock().number;
-        while self.next <= last {
-            let number = self.next;
-            self.next += 1;
-            let file = match File::open(path(&self.spool.folder, number)) {
+        let active_segment_id = self.spool.state.lock().segment_id;
+        while self.next_segment_id <= active_segment_id {
+            let segment_id = self.next_segment_id;
+            self.next_segment_id += 1;
+            let file = match File::open(segment_path(&self.spool.dir, segment_id)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 result => result?,
             };
-            let cursor = self.positions.cursor(&self.key);
+            let cursor = self.positions.cursor(&self.cursor_key);
             let cursor = cursor.as_deref().and_then(|text| text.split_once(':'));
-            let known = cursor.filter(|(file, _)| file.parse() == Ok(number));
-            let read = known.and_then(|(_, position)| position.parse().ok()).unwrap_or(0);
-            let mark = Mark::new(read);
-            feed.open_file(number, mark.clone());
-            self.files.push_back(OpenFile { number, file, read, mark });
+            let cursor = cursor.filter(|(id, _)| id.parse() == Ok(segment_id));
+            let offset = cursor.and_then(|(_, position)| position.parse().ok()).unwrap_or(0);
+            let checkpoint = Checkpoint::new(offset);
+            feed.register_file(segment_id, checkpoint.clone());
+            self.segments.push_back(SegmentReader { segment_id, file, offset, checkpoint });
             return Ok(true);
         }
         Ok(false)
     }
 
-    /// Lets go of files whose lines are all acknowledged, and notes how far the oldest one is.
-    fn retire(&mut self, feed: &mut Feed) {
-        let written = self.spool.state.lock().number;
-        while let Some(file) = self.files.front() {
-            let is_done = file.mark.position() >= file.read;
-            if !is_done || self.files.len() == 1 || file.number == written {
-                let place = format!("{}:{}", file.number, file.mark.position());
-                self.positions.set_cursor(&self.key, &place);
+    /// Deletes fully acknowledged segments, and sets the cursor to the checkpoint of the oldest remaining
+    /// one.
+    fn remove_acknowledged(&mut self, feed: &mut Feed) {
+        let active_segment_id = self.spool.state.lock().segment_id;
+        while let Some(segment) = self.segments.front() {
+            let is_acknowledged = segment.checkpoint.position() >= segment.offset;
+            if !is_acknowledged || self.segments.len() == 1 || segment.segment_id == active_segment_id {
+                let cursor = format!("{}:{}", segment.segment_id, segment.checkpoint.position());
+                self.positions.set_cursor(&self.cursor_key, &cursor);
                 return;
             }
-            let bytes = file.file.metadata().map_or(file.read, |metadata| metadata.len());
-            feed.close_file(file.number);
-            self.spool.remove(file.number, bytes);
-            self.files.pop_front();
+            let size = segment.file.metadata().map_or(segment.offset, |metadata| metadata.len());
+            feed.unregister_file(segment.segment_id);
+            self.spool.remove_segment(segment.segment_id, size);
+            self.segments.pop_front();
         }
     }
 
-    /// Takes the next letter. Returns false if there is none.
-    fn take_next(&mut self, feed: &mut Feed, now: Timestamp) -> io::Result<bool> {
-        let Some(file) = self.files.back_mut() else { return self.open_next(feed) };
-        let letter = match file.next()? {
-            Some(letter) => letter,
-            None if self.spool.state.lock().number == file.number => return Ok(false),
+    /// Pushes the next batch into `feed`, or moves to the next segment. Returns `false` if there is nothing
+    /// to read.
+    fn read_next(&mut self, feed: &mut Feed, now: Timestamp) -> io::Result<bool> {
+        let Some(segment) = self.segments.back_mut() else { return self.open_next(feed) };
+        let (start, end, batch) = match segment.next_batch()? {
+            Some(record) => record,
+            None if self.spool.state.lock().segment_id == segment.segment_id => return Ok(false),
             None => return self.open_next(feed),
         };
-        let (start, end, letter) = letter;
-        let origin = Origin { file: file.number, start };
-        file.read = end;
-        let letter = letter.into_letter();
-        let Some(labels) = self.label_sets.find(letter.labels, feed) else { return Ok(true) };
-        for (at, IncomingLine { timestamp, text, metadata }) in letter.lines.iter().enumerate() {
-            // The letter counts as taken with its last line.
-            let next = if at + 1 == letter.lines.len() { end } else { start };
-            feed.lines(text, &labels, now).take_with(*timestamp, metadata, origin, next);
+        let origin = Origin { file: segment.segment_id, start };
+        segment.offset = end;
+        let batch = batch.into_batch();
+        let Some(labels) = self.label_sets.get_or_insert(batch.labels, feed) else { return Ok(true) };
+        for (index, IncomingLine { timestamp, text, metadata }) in batch.lines.iter().enumerate() {
+            // Only the last line advances the position past the batch.
+            let next_position = if index + 1 == batch.lines.len() { end } else { start };
+            feed.line_writer(text, &labels, now).push_with_metadata(
+                *timestamp,
+                metadata,
+                origin,
+                next_position,
+            );
         }
         Ok(true)
     }
 }
 
-impl OpenFile {
-    /// Reads the next letter. Returns it with its start and its end.
-    fn next(&mut self) -> io::Result<Option<(u64, u64, SpooledLetter)>> {
-        let mut head = [0; 10];
-        self.file.seek(SeekFrom::Start(self.read))?;
+impl SegmentReader {
+    /// Reads the batch at `offset`. Returns its start offset, its end offset, and the batch.
+    fn next_batch(&mut self) -> io::Result<Option<(u64, u64, SpooledBatch)>> {
+        let mut length_prefix = [0; 10];
+        self.file.seek(SeekFrom::Start(self.offset))?;
         let mut len = 0;
-        while len < head.len() {
-            match self.file.read(&mut head[len..])? {
+        while len < length_prefix.len() {
+            match self.file.read(&mut length_prefix[len..])? {
                 0 => break,
                 read => len += read,
             }
         }
-        let Ok(size) = prost::decode_length_delimiter(&head[..len]) else { return Ok(None) };
-        if size > LETTER_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a file of the spool is damaged"));
+        let Ok(size) = prost::decode_length_delimiter(&length_prefix[..len]) else { return Ok(None) };
+        if size > MAX_BATCH_BYTES {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "corrupt spool segment"));
         }
-        let start = self.read + prost::length_delimiter_len(size) as u64;
-        let mut letter = vec![0; size];
+        let start = self.offset + prost::length_delimiter_len(size) as u64;
+        let mut buffer = vec![0; size];
         self.file.seek(SeekFrom::Start(start))?;
-        match self.file.read_exact(&mut letter) {
-            // The rest is still being written, or never will be.
+        match self.file.read_exact(&mut buffer) {
+            // The record is still being written, or the write was torn.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             result => result?,
         }
-        let stream = SpooledLetter::decode(letter.as_slice()).map_err(io::Error::other)?;
-        Ok(Some((self.read, start + size as u64, stream)))
+        let batch = SpooledBatch::decode(buffer.as_slice()).map_err(io::Error::other)?;
+        Ok(Some((self.offset, start + size as u64, batch)))
     }
 }
 
 impl Source for SpoolReader {
-    fn turn(&mut self, feed: &mut Feed, now: Timestamp) -> Turn {
-        self.retire(feed);
-        for _ in 0..LETTERS_OF_TURN {
-            if feed.is_full() || feed.wait_until() > now {
-                return Turn::More;
+    fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
+        self.remove_acknowledged(feed);
+        for _ in 0..MAX_BATCHES_PER_POLL {
+            if feed.is_full() || feed.throttled_until() > now {
+                return PollResult::More;
             }
-            match self.take_next(feed, now) {
+            match self.read_next(feed, now) {
                 Ok(true) => {}
-                Ok(false) => return Turn::Idle(now + 1_000_000_000),
+                Ok(false) => return PollResult::Idle(now + 1_000_000_000),
                 Err(error) => {
-                    tracing::error!(%error, "the rest of a file of the spool is lost");
+                    tracing::error!(%error, "failed to read spool segment, dropping its remaining lines");
                     let _ = self.open_next(feed);
-                    return Turn::Idle(now + 1_000_000_000);
+                    return PollResult::Idle(now + 1_000_000_000);
                 }
             }
         }
-        Turn::More
+        PollResult::More
     }
 
     fn finish(&mut self) {
-        if let Some(file) = self.files.front() {
-            self.positions.set_cursor(&self.key, &format!("{}:{}", file.number, file.mark.position()));
+        if let Some(segment) = self.segments.front() {
+            self.positions.set_cursor(
+                &self.cursor_key,
+                &format!("{}:{}", segment.segment_id, segment.checkpoint.position()),
+            );
         }
     }
 }
@@ -296,37 +306,37 @@ impl Source for SpoolReader {
 mod tests {
     use super::*;
     use crate::config::PositionsConfig;
-    use crate::feed::{BatchRules, ClientLabels, Delivery};
+    use crate::feed::{BatchConfig, ClientLabels, Delivery};
     use crate::metrics::Metrics;
-    use crate::pipeline::{Names, Pipeline};
+    use crate::pipeline::{NameInterner, Pipeline};
     use crate::sources::PushRequest;
 
-    /// Opens the spool in a folder, and a feed that takes its lines.
-    fn open(folder: &Path, bytes_max: u64) -> (Arc<Spool>, SpoolReader, Feed, Arc<Positions>) {
-        let filename = folder.join("positions.yaml").display().to_string();
+    /// Opens a spool in `dir`, and a feed for its lines.
+    fn open(dir: &Path, max_bytes: u64) -> (Arc<Spool>, SpoolReader, Feed, Arc<Positions>) {
+        let filename = dir.join("positions.yaml").display().to_string();
         let positions =
             Positions::load(&PositionsConfig { filename, ..PositionsConfig::default() }, false).unwrap();
         let (spool, reader) =
-            Spool::open(&folder.join("spool"), "j", bytes_max, positions.clone(), Arc::default()).unwrap();
-        let (names, metrics) = (Names::default(), Metrics::new().unwrap());
+            Spool::open(&dir.join("spool"), "j", max_bytes, positions.clone(), Arc::default()).unwrap();
+        let (names, metrics) = (NameInterner::default(), Metrics::new().unwrap());
         let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
-        let rules = BatchRules {
+        let config = BatchConfig {
             clients: vec![ClientLabels::default()],
-            bytes_max: 1 << 20,
-            ..BatchRules::default()
+            max_bytes: 1 << 20,
+            ..BatchConfig::default()
         };
-        (spool, reader, Feed::new(pipeline, names, Arc::new(rules), None, metrics), positions)
+        (spool, reader, Feed::new(pipeline, names, Arc::new(config), None, metrics), positions)
     }
 
-    fn letter(text: &str) -> Letter {
+    fn batch(text: &str) -> LineBatch {
         let line = IncomingLine { text: text.into(), ..IncomingLine::default() };
-        Letter { labels: vec![("a".into(), "b".into())], lines: vec![line], place: None }
+        LineBatch { labels: vec![("a".into(), "b".into())], lines: vec![line], ack: None }
     }
 
-    fn read(reader: &mut SpoolReader, feed: &mut Feed) -> (Vec<String>, Vec<Delivery>) {
-        while reader.turn(feed, 0) == Turn::More {}
+    fn read_all(reader: &mut SpoolReader, feed: &mut Feed) -> (Vec<String>, Vec<Delivery>) {
+        while reader.poll(feed, 0) == PollResult::More {}
         feed.finish(0);
-        let deliveries: Vec<Delivery> = std::iter::from_fn(|| feed.take()).collect();
+        let deliveries: Vec<Delivery> = std::iter::from_fn(|| feed.pop_delivery()).collect();
         let pushes = deliveries.iter().flat_map(|delivery| &delivery.pushes[0]);
         let requests = pushes.map(|push| PushRequest::from_snappy(&push.batch.body, 1 << 24).unwrap());
         let entries = requests.flat_map(|request| request.streams).flat_map(|stream| stream.entries);
@@ -336,37 +346,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_that_were_not_acknowledged_come_again_with_their_times() {
+    async fn replays_unacknowledged_lines_with_original_timestamps() {
         let dir = tempfile::tempdir().unwrap();
         let (spool, mut reader, mut feed, positions) = open(dir.path(), 1 << 20);
-        assert!(spool.put(letter("one"), 1).await);
-        let (lines, deliveries) = read(&mut reader, &mut feed);
+        assert!(spool.push(batch("one"), 1).await);
+        let (lines, deliveries) = read_all(&mut reader, &mut feed);
         assert_eq!(lines, ["1 one"]);
         deliveries.iter().for_each(Delivery::acknowledge);
-        assert!(spool.put(letter("two"), 2).await);
-        assert_eq!(read(&mut reader, &mut feed).0, ["2 two"]);
+        assert!(spool.push(batch("two"), 2).await);
+        assert_eq!(read_all(&mut reader, &mut feed).0, ["2 two"]);
         reader.finish();
         positions.save();
         drop((spool, reader));
 
         let (spool, mut reader, mut feed, _) = open(dir.path(), 1 << 20);
-        assert!(spool.put(letter("three"), 3).await);
-        let (lines, deliveries) = read(&mut reader, &mut feed);
+        assert!(spool.push(batch("three"), 3).await);
+        let (lines, deliveries) = read_all(&mut reader, &mut feed);
         assert_eq!(lines, ["2 two", "3 three"]);
         deliveries.iter().for_each(Delivery::acknowledge);
-        reader.turn(&mut feed, 0);
+        reader.poll(&mut feed, 0);
         assert_eq!(fs::read_dir(dir.path().join("spool/j")).unwrap().count(), 1);
     }
 
     #[tokio::test]
-    async fn senders_wait_while_there_is_no_room() {
+    async fn applies_backpressure_when_full() {
         let dir = tempfile::tempdir().unwrap();
         let (spool, ..) = open(dir.path(), 10);
-        assert!(spool.put(letter("fills it up"), 1).await);
+        assert!(spool.push(batch("fills it up"), 1).await);
         let second =
-            tokio::time::timeout(std::time::Duration::from_millis(20), spool.put(letter("waits"), 2));
+            tokio::time::timeout(std::time::Duration::from_millis(20), spool.push(batch("waits"), 2));
         assert!(second.await.is_err());
-        spool.remove(1, 100);
-        assert!(spool.put(letter("waits"), 2).await);
+        spool.remove_segment(1, 100);
+        assert!(spool.push(batch("waits"), 2).await);
     }
 }

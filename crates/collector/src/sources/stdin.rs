@@ -1,31 +1,31 @@
-//! Lines on standard input.
+//! Standard input source.
 
 use std::io::{BufRead as _, BufReader, Read};
 
 use tokio::sync::mpsc;
 
-use super::{IncomingLine, Letter};
+use super::{IncomingLine, LineBatch};
 
-/// The most bytes of one letter. Lines that are longer than this arrive in pieces.
-const LETTER_BYTES: usize = 1 << 20;
+/// A batch is sent once it reaches this size. Longer lines are split.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Sends all lines of `input`, without empty ones and without carriage returns at their end.
+/// Sends the lines of `input` until EOF. Strips line endings and skips empty lines.
 pub(crate) fn send_lines(
     input: impl Read,
     labels: &[(String, String)],
-    outbox: &mpsc::Sender<Letter>,
+    sender: &mpsc::Sender<LineBatch>,
 ) -> std::io::Result<()> {
     let mut input = BufReader::with_capacity(64 << 10, input);
     loop {
-        let mut letter = Letter { labels: labels.to_vec(), ..Letter::default() };
+        let mut batch = LineBatch { labels: labels.to_vec(), ..LineBatch::default() };
         let mut bytes = 0;
-        // What is there already travels together; then the letter does not wait for more.
+        // Batch the lines that are already buffered, without waiting for more input.
         loop {
             let mut text = vec![];
-            let read = (&mut input).take(LETTER_BYTES as u64).read_until(b'\n', &mut text)?;
+            let read = (&mut input).take(MAX_BATCH_BYTES as u64).read_until(b'\n', &mut text)?;
             if read == 0 {
-                if !letter.lines.is_empty() {
-                    let _ = outbox.blocking_send(letter);
+                if !batch.lines.is_empty() {
+                    let _ = sender.blocking_send(batch);
                 }
                 return Ok(());
             }
@@ -37,13 +37,13 @@ pub(crate) fn send_lines(
                 text.pop();
             }
             if !text.is_empty() {
-                letter.lines.push(IncomingLine { text, ..IncomingLine::default() });
+                batch.lines.push(IncomingLine { text, ..IncomingLine::default() });
             }
-            if bytes >= LETTER_BYTES || !input.buffer().contains(&b'\n') {
+            if bytes >= MAX_BATCH_BYTES || !input.buffer().contains(&b'\n') {
                 break;
             }
         }
-        if !letter.lines.is_empty() && outbox.blocking_send(letter).is_err() {
+        if !batch.lines.is_empty() && sender.blocking_send(batch).is_err() {
             return Ok(());
         }
     }

@@ -1,4 +1,4 @@
-//! A server that takes syslog messages over TCP and UDP.
+//! Syslog server over TCP (optionally with TLS) and UDP.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,20 +11,19 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::syslog_message::{SyslogMessage, rfc3164, rfc5424};
-use super::{IncomingLine, Letter, Outbox};
+use super::syslog_message::{SyslogMessage, parse_rfc3164, parse_rfc5424};
+use super::{IncomingLine, LineBatch, Outbox};
+use crate::app::load_server_tls;
 use crate::config::Syslog;
 use crate::metrics::Metrics;
-use crate::program::server_tls;
 use crate::relabel::{Relabeling, TargetLabels};
 
-/// Most connections at a time.
-const CONNECTIONS_MAX: usize = 1000;
+/// Maximum number of concurrent TCP connections.
+const MAX_CONNECTIONS: usize = 1000;
 
-/// The longest time for the handshake of TLS.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes syslog messages.
+/// Receives syslog messages and forwards them to a job.
 pub(crate) struct SyslogServer {
     config: Syslog,
     relabeling: Relabeling,
@@ -34,13 +33,13 @@ pub(crate) struct SyslogServer {
 
 /// A bound socket.
 pub(crate) enum Socket {
-    /// With certificates if senders speak TLS.
+    /// A listener, and its certificates if TLS is enabled.
     Tcp(TcpListener, Option<Arc<ServerTls>>),
     Udp(UdpSocket),
 }
 
 impl Socket {
-    /// Binds the socket that a configuration asks for.
+    /// Binds the configured address and protocol.
     pub(crate) async fn bind(config: &Syslog) -> Result<Self, String> {
         let address = match config.listen_address.strip_prefix(':') {
             Some(port) => format!("0.0.0.0:{port}"),
@@ -50,18 +49,21 @@ impl Socket {
             cert_file: tls.cert_file.clone(),
             key_file: tls.key_file.clone(),
             client_ca_file: tls.ca_file.clone(),
-            client_auth_type: match tls.ca_file.as_os_str().is_empty() {
-                true => ClientAuth::NoClientCert,
-                false => ClientAuth::RequireAndVerifyClientCert,
+            client_auth_type: if tls.ca_file.as_os_str().is_empty() {
+                ClientAuth::NoClientCert
+            } else {
+                ClientAuth::RequireAndVerifyClientCert
             },
         });
-        let tls = server_tls("syslog.tls_config", Some(&tls))?.map(Arc::new);
+        let tls = load_server_tls("syslog.tls_config", Some(&tls))?.map(Arc::new);
         let error = |e: std::io::Error| format!("error setting up syslog target on {address}: {e}");
         match config.listen_protocol.as_str() {
             "tcp" => {
                 TcpListener::bind(&address).await.map(|listener| Self::Tcp(listener, tls)).map_err(error)
             }
-            "udp" if tls.is_some() => Err("syslog over UDP has no TLS; use listen_protocol: tcp".into()),
+            "udp" if tls.is_some() => {
+                Err("syslog over UDP does not support TLS; use listen_protocol: tcp".into())
+            }
             "udp" => UdpSocket::bind(&address).await.map(Self::Udp).map_err(error),
             other => Err(format!("invalid listen protocol {other:?} for syslog: use tcp or udp")),
         }
@@ -73,7 +75,7 @@ impl SyslogServer {
         Arc::new(Self { config, relabeling, outbox, metrics })
     }
 
-    /// Takes messages until `stop` is cancelled.
+    /// Receives messages until `stop` is cancelled.
     pub(crate) async fn serve(self: Arc<Self>, socket: Socket, stop: CancellationToken) {
         match socket {
             Socket::Tcp(listener, tls) => self.serve_tcp(listener, tls, stop).await,
@@ -93,10 +95,10 @@ impl SyslogServer {
                 Ok((len, from)) => {
                     for message in buffer[..len].split(|b| *b == b'\n').filter(|message| !message.is_empty())
                     {
-                        self.take(message, from.ip()).await;
+                        self.handle_message(message, from.ip()).await;
                     }
                 }
-                Err(error) => tracing::warn!(%error, "failed to receive a syslog message"),
+                Err(error) => tracing::warn!(%error, "failed to receive syslog message"),
             }
         }
     }
@@ -107,7 +109,7 @@ impl SyslogServer {
         tls: Option<Arc<ServerTls>>,
         stop: CancellationToken,
     ) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -115,26 +117,26 @@ impl SyslogServer {
                 () = stop.cancelled() => break,
                 _ = connections.join_next(), if !connections.is_empty() => continue,
                 accepted = async {
-                    let place = places.clone().acquire_owned().await;
-                    (place, listener.accept().await)
+                    let permit = permits.clone().acquire_owned().await;
+                    (permit, listener.accept().await)
                 } => accepted,
             };
             match accepted {
-                (Ok(place), Ok((stream, from))) => {
+                (Ok(permit), Ok((stream, from))) => {
                     let (server, tls, stop) = (self.clone(), tls.clone(), stop.clone());
                     connections.spawn(async move {
-                        let _place = place;
+                        let _permit = permit;
                         tokio::select! {
                             biased;
                             () = stop.cancelled() => {}
-                            result = server.greet(stream, tls, from.ip()) => if let Err(error) = result {
-                                tracing::debug!(%error, %from, "a syslog connection ended");
+                            result = server.handle_connection(stream, tls, from.ip()) => if let Err(error) = result {
+                                tracing::debug!(%error, %from, "syslog connection closed");
                             }
                         }
                     });
                 }
                 (_, Err(error)) => {
-                    tracing::warn!(%error, "failed to accept a syslog connection");
+                    tracing::warn!(%error, "failed to accept syslog connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
                 (Err(_), _) => break,
@@ -143,53 +145,54 @@ impl SyslogServer {
         connections.shutdown().await;
     }
 
-    async fn greet(
+    async fn handle_connection(
         &self,
         stream: TcpStream,
         tls: Option<Arc<ServerTls>>,
         from: IpAddr,
     ) -> std::io::Result<()> {
-        let Some(tls) = tls else { return self.read(stream, from).await };
-        let stream = tokio::time::timeout(HANDSHAKE_MAX, tls.handshake(stream)).await??;
-        self.read(stream, from).await
+        let Some(tls) = tls else { return self.read_messages(stream, from).await };
+        let stream = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.handshake(stream)).await??;
+        self.read_messages(stream, from).await
     }
 
-    /// Reads the messages of a connection. Its first byte tells how they are separated.
-    async fn read(&self, stream: impl AsyncRead + Unpin, from: IpAddr) -> std::io::Result<()> {
+    /// Reads the messages of a connection. The first byte determines the framing (RFC 6587): octet counting
+    /// if it is a digit, otherwise newline-delimited.
+    async fn read_messages(&self, stream: impl AsyncRead + Unpin, from: IpAddr) -> std::io::Result<()> {
         let mut stream = BufReader::new(stream);
-        let idle = self.config.idle_timeout.0;
-        let first = tokio::time::timeout(idle, stream.fill_buf()).await??.first().copied();
-        let Some(first) = first else { return Ok(()) };
-        let bytes_max = self.config.max_message_length.0;
+        let idle_timeout = self.config.idle_timeout.0;
+        let first_byte = tokio::time::timeout(idle_timeout, stream.fill_buf()).await??.first().copied();
+        let Some(first_byte) = first_byte else { return Ok(()) };
+        let max_bytes = self.config.max_message_length.0;
         let mut message = vec![];
         loop {
             message.clear();
             let next = async {
-                if first.is_ascii_digit() {
-                    read_counted(&mut stream, &mut message, bytes_max).await
+                if first_byte.is_ascii_digit() {
+                    read_octet_counted(&mut stream, &mut message, max_bytes).await
                 } else {
-                    read_line(&mut stream, &mut message, bytes_max).await
+                    read_line(&mut stream, &mut message, max_bytes).await
                 }
             };
-            if !tokio::time::timeout(idle, next).await?? {
+            if !tokio::time::timeout(idle_timeout, next).await?? {
                 return Ok(());
             }
             if !message.is_empty() {
-                self.take(&message, from).await;
+                self.handle_message(&message, from).await;
             }
         }
     }
 
-    async fn take(&self, bytes: &[u8], from: IpAddr) {
+    async fn handle_message(&self, bytes: &[u8], from: IpAddr) {
         let text = String::from_utf8_lossy(bytes);
         let text = text.trim_end_matches(['\r', '\n', '\0']);
         let message = match self.config.syslog_format.as_str() {
-            "rfc3164" => rfc3164(text, SystemClock.now()),
-            _ => rfc5424(text),
+            "rfc3164" => parse_rfc3164(text, SystemClock.now()),
+            _ => parse_rfc5424(text),
         };
         let Some(message) = message else {
             self.metrics.syslog_errors.inc();
-            tracing::warn!(%from, "a message is no syslog message");
+            tracing::warn!(%from, "failed to parse syslog message");
             return;
         };
         if message.text.is_empty() {
@@ -201,7 +204,7 @@ impl SyslogServer {
         let line = if self.config.use_rfc5424_message { text.to_owned() } else { message.text };
         let timestamp = message.timestamp.filter(|_| self.config.use_incoming_timestamp);
         let line = IncomingLine { timestamp, text: line.into_bytes(), metadata: vec![] };
-        self.outbox.send(Letter { labels, lines: vec![line], place: None }).await;
+        self.outbox.send(LineBatch { labels, lines: vec![line], ack: None }).await;
     }
 
     fn labels(&self, message: &SyslogMessage, from: IpAddr) -> Vec<(String, String)> {
@@ -219,13 +222,13 @@ impl SyslogServer {
             fields.into_iter().filter(|(_, v)| !v.is_empty()).map(|(name, value)| (name.to_owned(), value)),
         );
         if self.config.label_structured_data {
-            for (id, name, value) in &message.structured {
+            for (id, name, value) in &message.structured_data {
                 let name = format!("__syslog_message_sd_{id}_{name}");
                 let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "_");
                 labels.insert(name, value.clone());
             }
         }
-        // A rule that drops takes the labels away, and the entry is sent without any, as Promtail does.
+        // As in Promtail, an entry dropped by relabeling is still sent, without labels.
         if !self.relabeling.apply(&mut labels) {
             return vec![];
         }
@@ -233,43 +236,43 @@ impl SyslogServer {
     }
 }
 
-/// Reads a message after its length. Returns false at the end.
-async fn read_counted(
+/// Reads a length-prefixed message. Returns `false` at EOF.
+async fn read_octet_counted(
     stream: &mut (impl AsyncRead + Unpin),
     message: &mut Vec<u8>,
-    bytes_max: usize,
+    max_bytes: usize,
 ) -> std::io::Result<bool> {
-    let invalid = |text: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, text.to_owned());
+    let invalid = |reason: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, reason.to_owned());
     let mut len = 0usize;
     loop {
         match stream.read_u8().await {
             Ok(digit @ b'0'..=b'9') if len < 1 << 30 => len = len * 10 + usize::from(digit - b'0'),
             Ok(b' ') => break,
             Ok(b'\n' | b'\r') if len == 0 => {}
-            Ok(_) => return Err(invalid("a message has no length")),
+            Ok(_) => return Err(invalid("invalid message length prefix")),
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(false),
             Err(error) => return Err(error),
         }
     }
-    if len > bytes_max {
-        return Err(invalid("a message is longer than max_message_length"));
+    if len > max_bytes {
+        return Err(invalid("message exceeds max_message_length"));
     }
     message.resize(len, 0);
     stream.read_exact(message).await?;
     Ok(true)
 }
 
-/// Reads a message up to the end of its line. Returns false at the end.
+/// Reads a newline-terminated message. Returns `false` at EOF.
 async fn read_line(
     stream: &mut BufReader<impl AsyncRead + Unpin>,
     message: &mut Vec<u8>,
-    bytes_max: usize,
+    max_bytes: usize,
 ) -> std::io::Result<bool> {
-    let read = stream.take(bytes_max as u64 + 2).read_until(b'\n', message).await?;
-    if read > bytes_max + 1 {
+    let read = stream.take(max_bytes as u64 + 2).read_until(b'\n', message).await?;
+    if read > max_bytes + 1 {
         return Err(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
-            "a message is longer than max_message_length",
+            "message exceeds max_message_length",
         ));
     }
     Ok(read > 0)

@@ -1,10 +1,10 @@
-//! Syslog messages of RFC 5424 and RFC 3164, read as far as they can be.
+//! Best-effort parsers for RFC 5424 and RFC 3164 syslog messages.
 
 use chrono_tz::Tz;
 use skald_gotext::layout;
 use skald_model::Timestamp;
 
-use crate::pipeline::rfc3339;
+use crate::pipeline::parse_rfc3339;
 
 const SEVERITIES: [&str; 8] =
     ["emergency", "alert", "critical", "error", "warning", "notice", "informational", "debug"];
@@ -36,7 +36,7 @@ const FACILITIES: [&str; 24] = [
     "local7",
 ];
 
-/// A message.
+/// A parsed syslog message. Absent header fields are empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SyslogMessage {
     pub(super) severity: &'static str,
@@ -46,44 +46,47 @@ pub(super) struct SyslogMessage {
     pub(super) app_name: String,
     pub(super) proc_id: String,
     pub(super) msg_id: String,
-    /// Identifier, name and value of each parameter.
-    pub(super) structured: Vec<(String, String, String)>,
+    /// The SD-ID, name and value of each structured data parameter.
+    pub(super) structured_data: Vec<(String, String, String)>,
     pub(super) text: String,
 }
 
-/// Reads the number in angle brackets. Returns the message with its severity and facility, and the rest.
-fn priority(text: &str) -> Option<(SyslogMessage, &str)> {
-    let (number, rest) = text.strip_prefix('<')?.split_once('>')?;
-    let number: usize = number.parse().ok().filter(|_| number.len() <= 3)?;
-    let facility = FACILITIES.get(number / 8)?;
-    Some((SyslogMessage { severity: SEVERITIES[number % 8], facility, ..SyslogMessage::default() }, rest))
+/// Parses the `<PRI>` prefix. Returns a message with severity and facility set, and the remaining input.
+fn parse_priority(text: &str) -> Option<(SyslogMessage, &str)> {
+    let (priority, rest) = text.strip_prefix('<')?.split_once('>')?;
+    let priority: usize = priority.parse().ok().filter(|_| priority.len() <= 3)?;
+    let facility = FACILITIES.get(priority / 8)?;
+    Some((SyslogMessage { severity: SEVERITIES[priority % 8], facility, ..SyslogMessage::default() }, rest))
 }
 
-/// Reads a message of RFC 5424.
-pub(super) fn rfc5424(text: &str) -> Option<SyslogMessage> {
-    let (mut message, rest) = priority(text)?;
+/// Parses an RFC 5424 message. Returns `None` if it is malformed.
+pub(super) fn parse_rfc5424(text: &str) -> Option<SyslogMessage> {
+    let (mut message, rest) = parse_priority(text)?;
     let (version, mut rest) = rest.split_once(' ')?;
     if version.is_empty() || !version.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    let mut field = || {
+    let mut next_field = || {
         let (field, after) = rest.split_once(' ').unwrap_or((rest, ""));
         rest = after;
         if field == "-" { String::new() } else { field.to_owned() }
     };
-    message.timestamp = rfc3339(field().as_bytes());
-    (message.hostname, message.app_name) = (field(), field());
-    (message.proc_id, message.msg_id) = (field(), field());
+    message.timestamp = parse_rfc3339(next_field().as_bytes());
+    (message.hostname, message.app_name) = (next_field(), next_field());
+    (message.proc_id, message.msg_id) = (next_field(), next_field());
     let rest = match rest.strip_prefix('-') {
         Some(after) => after,
-        None => structured_data(rest, &mut message.structured)?,
+        None => parse_structured_data(rest, &mut message.structured_data)?,
     };
     message.text = rest.strip_prefix(' ').unwrap_or(rest).trim_start_matches('\u{feff}').to_owned();
     Some(message)
 }
 
-/// Reads `[id name="value" …]…` and returns the rest.
-fn structured_data<'t>(mut text: &'t str, found: &mut Vec<(String, String, String)>) -> Option<&'t str> {
+/// Parses `[id name="value" …]…` into `parameters`, and returns the remaining input.
+fn parse_structured_data<'t>(
+    mut text: &'t str,
+    parameters: &mut Vec<(String, String, String)>,
+) -> Option<&'t str> {
     while let Some(element) = text.strip_prefix('[') {
         let end = element.find([' ', ']'])?;
         let (id, mut rest) = element.split_at(end);
@@ -94,8 +97,10 @@ fn structured_data<'t>(mut text: &'t str, found: &mut Vec<(String, String, Strin
                 break;
             }
             let (name, after) = rest.split_once("=\"")?;
-            let (mut value, mut escaped, mut end) = (String::new(), false, None);
-            for (at, c) in after.char_indices() {
+            let mut value = String::new();
+            let mut escaped = false;
+            let mut end = None;
+            for (index, c) in after.char_indices() {
                 match c {
                     _ if escaped => {
                         if !matches!(c, '"' | '\\' | ']') {
@@ -106,32 +111,33 @@ fn structured_data<'t>(mut text: &'t str, found: &mut Vec<(String, String, Strin
                     }
                     '\\' => escaped = true,
                     '"' => {
-                        end = Some(at + 1);
+                        end = Some(index + 1);
                         break;
                     }
                     c => value.push(c),
                 }
             }
-            found.push((id.to_owned(), name.to_owned(), value));
+            parameters.push((id.to_owned(), name.to_owned(), value));
             rest = &after[end?..];
         }
     }
     Some(text)
 }
 
-/// Reads a message of RFC 3164. Its time has no year and no zone: it is of the last twelve months, in UTC.
-pub(super) fn rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage> {
-    let (mut message, mut rest) = priority(text)?;
+/// Parses an RFC 3164 message. Its timestamp has no year or time zone, so it is assumed to be in UTC and
+/// within the last twelve months.
+pub(super) fn parse_rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage> {
+    let (mut message, mut rest) = parse_priority(text)?;
     if let Some(time) = rest.get(..15) {
         let year =
             |nanos: Timestamp| layout::format(&skald_gotext::Time::from_nanos(i128::from(nanos)), "2006");
-        let read = |year: &str| {
+        let parse_in_year = |year: &str| {
             let time = layout::parse("2006 Jan _2 15:04:05", &format!("{year} {time}"), Tz::UTC)?;
             Timestamp::try_from(time.unix_nanos()).ok()
         };
-        const DAY: i64 = 86_400_000_000_000;
-        let this_year = read(&year(now)).filter(|time| *time <= now + DAY);
-        message.timestamp = this_year.or_else(|| read(&year(now - 300 * DAY)));
+        const NANOS_PER_DAY: i64 = 86_400_000_000_000;
+        let this_year = parse_in_year(&year(now)).filter(|time| *time <= now + NANOS_PER_DAY);
+        message.timestamp = this_year.or_else(|| parse_in_year(&year(now - 300 * NANOS_PER_DAY)));
         if message.timestamp.is_some() {
             rest = rest[15..].trim_start_matches(' ');
             let (host, after) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -139,14 +145,14 @@ pub(super) fn rfc3164(text: &str, now: Timestamp) -> Option<SyslogMessage> {
             rest = after;
         }
     }
-    let tag = rest.bytes().take_while(|b| b.is_ascii_graphic() && !matches!(b, b':' | b'[')).count();
-    let (name, after) = rest.split_at(tag);
-    let (process, after) = match after.strip_prefix('[').and_then(|inside| inside.split_once(']')) {
-        Some((process, after)) => (process, after),
+    let tag_len = rest.bytes().take_while(|b| b.is_ascii_graphic() && !matches!(b, b':' | b'[')).count();
+    let (name, after) = rest.split_at(tag_len);
+    let (proc_id, after) = match after.strip_prefix('[').and_then(|inside| inside.split_once(']')) {
+        Some((proc_id, after)) => (proc_id, after),
         None => ("", after),
     };
     if let Some(content) = after.strip_prefix(':').filter(|_| !name.is_empty()) {
-        (message.app_name, message.proc_id) = (name.to_owned(), process.to_owned());
+        (message.app_name, message.proc_id) = (name.to_owned(), proc_id.to_owned());
         rest = content.strip_prefix(' ').unwrap_or(content);
     }
     message.text = rest.to_owned();
@@ -158,34 +164,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_rfc_5424_have_structured_data() {
+    fn parses_rfc5424_with_structured_data() {
         let text = r#"<165>1 2024-01-01T00:00:00.003Z web01 nginx 812 ID47 [a@1 x="1" y="q \"z\""][b] first"#;
-        let message = rfc5424(text).unwrap();
+        let message = parse_rfc5424(text).unwrap();
         assert_eq!(
             (message.severity, message.facility, message.timestamp),
-            ("notice", "local4", rfc3339(b"2024-01-01T00:00:00.003Z"))
+            ("notice", "local4", parse_rfc3339(b"2024-01-01T00:00:00.003Z"))
         );
         assert_eq!(
             (message.hostname.as_str(), message.proc_id.as_str(), message.text.as_str()),
             ("web01", "812", "first")
         );
-        assert_eq!(message.structured[1], ("a@1".into(), "y".into(), "q \"z\"".into()));
-        assert_eq!(rfc5424("<191>1 - - - - - - third").unwrap().text, "third");
+        assert_eq!(message.structured_data[1], ("a@1".into(), "y".into(), "q \"z\"".into()));
+        assert_eq!(parse_rfc5424("<191>1 - - - - - - third").unwrap().text, "third");
         for garbage in ["", "<", "<1>", "<999>1 - - - - - - x", "<13>1 - - - - - [a x=", "hello"] {
-            assert_eq!(rfc5424(garbage), None, "{garbage}");
+            assert_eq!(parse_rfc5424(garbage), None, "{garbage}");
         }
     }
 
     #[test]
-    fn messages_of_rfc_3164_have_a_tag() {
-        let now = rfc3339(b"2024-01-02T00:00:00Z").unwrap();
-        let message = rfc3164("<34>Dec 31 22:14:15 db su[42]: 'su root' failed", now).unwrap();
-        assert_eq!(message.timestamp, rfc3339(b"2023-12-31T22:14:15Z"));
+    fn parses_rfc3164_with_tag() {
+        let now = parse_rfc3339(b"2024-01-02T00:00:00Z").unwrap();
+        let message = parse_rfc3164("<34>Dec 31 22:14:15 db su[42]: 'su root' failed", now).unwrap();
+        assert_eq!(message.timestamp, parse_rfc3339(b"2023-12-31T22:14:15Z"));
         assert_eq!(
             (message.hostname.as_str(), message.app_name.as_str(), message.proc_id.as_str()),
             ("db", "su", "42")
         );
         assert_eq!(message.text, "'su root' failed");
-        assert_eq!(rfc3164("<13>no header at all", now).unwrap().text, "no header at all");
+        assert_eq!(parse_rfc3164("<13>no header at all", now).unwrap().text, "no header at all");
     }
 }

@@ -1,10 +1,10 @@
-//! Gives the values of a tree to serde.
+//! A serde [`Deserializer`] for [`Node`] trees.
 
 use serde::de::value::SeqDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::{Content, Error, Node, Scalar};
+use super::{Error, Node, NodeKind, Scalar};
 
 impl de::Error for Error {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
@@ -18,40 +18,40 @@ impl de::Error for Error {
 }
 
 impl Error {
-    /// Adds the line if an inner value has not done so.
-    fn at(self, node: &Node) -> Self {
+    /// Attaches the node's line number, unless a nested value already attached one.
+    fn with_line(self, node: &Node) -> Self {
         Self { line: self.line.or(Some(node.line)), ..self }
     }
 }
 
 impl Node {
-    fn wrong(&self, wanted: &str) -> Error {
-        let found = match &self.content {
-            Content::Scalar { text, .. } => format!("{text:?}"),
-            Content::Sequence(_) => "a sequence".to_owned(),
-            Content::Mapping(_) => "a map".to_owned(),
+    fn type_error(&self, expected: &str) -> Error {
+        let found = match &self.kind {
+            NodeKind::Scalar { text, .. } => format!("{text:?}"),
+            NodeKind::Sequence(_) => "a sequence".to_owned(),
+            NodeKind::Mapping(_) => "a map".to_owned(),
         };
-        Error::new(self.line, format!("cannot read {found} as {wanted}"))
+        Error::new(self.line, format!("invalid value: expected {expected}, got {found}"))
     }
 
-    fn value(&self) -> Option<Scalar> {
-        match &self.content {
-            Content::Scalar { text, plain: true } => Some(Scalar::read(text)),
+    fn resolve_scalar(&self) -> Option<Scalar> {
+        match &self.kind {
+            NodeKind::Scalar { text, plain: true } => Some(Scalar::resolve(text)),
             _ => None,
         }
     }
 }
 
-macro_rules! numbers {
+macro_rules! deserialize_integers {
     ($($method:ident => $visit:ident, $type:ty;)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            let wrong = || self.wrong("a number of type int");
-            let number = match self.value() {
+            let invalid = || self.type_error("an int");
+            let number = match self.resolve_scalar() {
                 Some(Scalar::Int(i)) => i,
                 Some(Scalar::Float(f)) if f.fract() == 0.0 && f.abs() < 9e15 => f as i64,
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             };
-            visitor.$visit(<$type>::try_from(number).map_err(|_| wrong())?)
+            visitor.$visit(<$type>::try_from(number).map_err(|_| invalid())?)
         })*
     };
 }
@@ -60,26 +60,26 @@ impl<'de> Deserializer<'de> for &'de Node {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match &self.content {
-            Content::Scalar { text, plain } => match plain.then(|| Scalar::read(text)) {
+        match &self.kind {
+            NodeKind::Scalar { text, plain } => match plain.then(|| Scalar::resolve(text)) {
                 Some(Scalar::Null) => visitor.visit_unit(),
                 Some(Scalar::Bool(b)) => visitor.visit_bool(b),
                 Some(Scalar::Int(i)) => visitor.visit_i64(i),
                 Some(Scalar::Float(f)) => visitor.visit_f64(f),
-                Some(Scalar::Text) | None => visitor.visit_borrowed_str(text),
+                Some(Scalar::String) | None => visitor.visit_borrowed_str(text),
             },
-            Content::Sequence(_) => self.deserialize_seq(visitor),
-            Content::Mapping(_) => self.deserialize_map(visitor),
+            NodeKind::Sequence(_) => self.deserialize_seq(visitor),
+            NodeKind::Mapping(_) => self.deserialize_map(visitor),
         }
-        .map_err(|e: Error| e.at(self))
+        .map_err(|e: Error| e.with_line(self))
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.is_null() {
             return visitor.visit_borrowed_str("");
         }
-        let text = self.text().ok_or_else(|| self.wrong("a text"))?;
-        visitor.visit_borrowed_str(text).map_err(|e: Error| e.at(self))
+        let text = self.as_str().ok_or_else(|| self.type_error("a string"))?;
+        visitor.visit_borrowed_str(text).map_err(|e: Error| e.with_line(self))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -91,14 +91,14 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.value() {
+        match self.resolve_scalar() {
             Some(Scalar::Bool(b)) => visitor.visit_bool(b),
             Some(Scalar::Null) => visitor.visit_bool(false),
-            _ => Err(self.wrong("a bool")),
+            _ => Err(self.type_error("a bool")),
         }
     }
 
-    numbers! {
+    deserialize_integers! {
         deserialize_i32 => visit_i32, i32;
         deserialize_i64 => visit_i64, i64;
         deserialize_u16 => visit_u16, u16;
@@ -107,10 +107,10 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.value() {
+        match self.resolve_scalar() {
             Some(Scalar::Int(i)) => visitor.visit_f64(i as f64),
             Some(Scalar::Float(f)) => visitor.visit_f64(f),
-            _ => Err(self.wrong("a number of type float")),
+            _ => Err(self.type_error("a float")),
         }
     }
 
@@ -119,21 +119,21 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let items = match &self.content {
-            Content::Sequence(items) => items.as_slice(),
+        let items = match &self.kind {
+            NodeKind::Sequence(items) => items.as_slice(),
             _ if self.is_null() => &[],
-            _ => return Err(self.wrong("a sequence")),
+            _ => return Err(self.type_error("a sequence")),
         };
-        visitor.visit_seq(SeqDeserializer::new(items.iter())).map_err(|e: Error| e.at(self))
+        visitor.visit_seq(SeqDeserializer::new(items.iter())).map_err(|e: Error| e.with_line(self))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let pairs = match &self.content {
-            Content::Mapping(pairs) => pairs.as_slice(),
+        let pairs = match &self.kind {
+            NodeKind::Mapping(pairs) => pairs.as_slice(),
             _ if self.is_null() => &[],
-            _ => return Err(self.wrong("a map")),
+            _ => return Err(self.type_error("a map")),
         };
-        visitor.visit_map(Pairs { rest: pairs, value: None }).map_err(|e: Error| e.at(self))
+        visitor.visit_map(MappingAccess { rest: pairs, value: None }).map_err(|e: Error| e.with_line(self))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -159,8 +159,8 @@ impl<'de> Deserializer<'de> for &'de Node {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let text = self.text().ok_or_else(|| self.wrong("a text"))?;
-        visitor.visit_enum(text.into_deserializer()).map_err(|e: Error| e.at(self))
+        let text = self.as_str().ok_or_else(|| self.type_error("a string"))?;
+        visitor.visit_enum(text.into_deserializer()).map_err(|e: Error| e.with_line(self))
     }
 
     forward_to_deserialize_any! {
@@ -175,23 +175,24 @@ impl<'de> IntoDeserializer<'de, Error> for &'de Node {
     }
 }
 
-/// Goes through the pairs of a mapping. An error in a key is the line of that key.
-struct Pairs<'de> {
+/// Iterates over the pairs of a mapping. An error in a key reports the line of that key.
+struct MappingAccess<'de> {
     rest: &'de [(Node, Node)],
     value: Option<&'de Node>,
 }
 
-impl<'de> MapAccess<'de> for Pairs<'de> {
+impl<'de> MapAccess<'de> for MappingAccess<'de> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
         let Some(((key, value), rest)) = self.rest.split_first() else { return Ok(None) };
         (self.rest, self.value) = (rest, Some(value));
-        seed.deserialize(key).map(Some).map_err(|e| e.at(key))
+        seed.deserialize(key).map(Some).map_err(|e| e.with_line(key))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        let value = self.value.take().ok_or_else(|| de::Error::custom("a value was asked for twice"))?;
-        seed.deserialize(value).map_err(|e| e.at(value))
+        let value =
+            self.value.take().ok_or_else(|| de::Error::custom("next_value called before next_key"))?;
+        seed.deserialize(value).map_err(|e| e.with_line(value))
     }
 }

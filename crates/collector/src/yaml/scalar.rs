@@ -1,18 +1,18 @@
-//! Reads plain scalars where the settings want a number or a truth value.
+//! YAML 1.1 type resolution for plain (unquoted) scalars.
 
-/// The meaning of a plain scalar.
+/// The resolved type and value of a plain scalar.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scalar {
     Null,
     Bool(bool),
     Int(i64),
     Float(f64),
-    Text,
+    String,
 }
 
 impl Scalar {
-    /// Reads a plain scalar by the rules of YAML 1.1.
-    pub(crate) fn read(text: &str) -> Self {
+    /// Resolves a plain scalar by the rules of YAML 1.1.
+    pub(crate) fn resolve(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => return Scalar::Null,
             "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
@@ -27,14 +27,17 @@ impl Scalar {
             _ => {}
         }
         if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
-            return Scalar::Text;
+            return Scalar::String;
         }
-        let plain = text.replace('_', "");
-        integer(&plain).map(Scalar::Int).or_else(|| float(&plain).map(Scalar::Float)).unwrap_or(Scalar::Text)
+        let number = text.replace('_', "");
+        parse_int(&number)
+            .map(Scalar::Int)
+            .or_else(|| parse_float(&number).map(Scalar::Float))
+            .unwrap_or(Scalar::String)
     }
 }
 
-fn integer(text: &str) -> Option<i64> {
+fn parse_int(text: &str) -> Option<i64> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(rest) => ("-", rest),
         None => ("", text.strip_prefix('+').unwrap_or(text)),
@@ -52,9 +55,9 @@ fn integer(text: &str) -> Option<i64> {
     i64::from_str_radix(&format!("{sign}{digits}"), radix).ok()
 }
 
-fn float(text: &str) -> Option<f64> {
-    let known = |c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | 'e' | 'E');
-    (text.chars().all(known) && text.contains(|c: char| c.is_ascii_digit()))
+fn parse_float(text: &str) -> Option<f64> {
+    let is_float_char = |c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | 'e' | 'E');
+    (text.chars().all(is_float_char) && text.contains(|c: char| c.is_ascii_digit()))
         .then(|| text.parse().ok())
         .flatten()
 }
@@ -64,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_scalars_have_the_types_of_yaml_1_1() {
+    fn resolves_yaml_1_1_types() {
         for (text, expected) in [
             ("~", Scalar::Null),
             ("n", Scalar::Bool(false)),
@@ -75,13 +78,13 @@ mod tests {
             ("1e3", Scalar::Float(1000.0)),
             (".5", Scalar::Float(0.5)),
             ("089", Scalar::Float(89.0)),
-            ("12:30:45", Scalar::Text),
-            ("2024-01-01", Scalar::Text),
-            ("-", Scalar::Text),
-            ("1s", Scalar::Text),
-            ("é", Scalar::Text),
+            ("12:30:45", Scalar::String),
+            ("2024-01-01", Scalar::String),
+            ("-", Scalar::String),
+            ("1s", Scalar::String),
+            ("é", Scalar::String),
         ] {
-            assert_eq!(Scalar::read(text), expected, "{text}");
+            assert_eq!(Scalar::resolve(text), expected, "{text}");
         }
     }
 }

@@ -1,161 +1,163 @@
-//! The instruments of retention and deletes, under the names that dashboards and alerts for Loki have. Where Loki marks
-//! chunks of a day's index, Skald counts blocks of a day; where Loki sweeps chunks, Skald counts files that vacuum removes.
+//! Metrics for retention and delete requests.
+//!
+//! The names are those that Loki dashboards and alerts expect. Loki's "marker" metrics count blocks of a day
+//! instead of chunks of a day's index. Its "sweeper" metrics count files deleted by vacuum.
 
 use std::time::Duration;
 
 use prometheus::{Gauge, HistogramVec, IntCounter, IntCounterVec, IntGauge, exponential_buckets};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-use super::outcome;
+use super::status_label;
 
-/// The instruments of retention and deletes; see the documentation of the module.
 #[derive(Clone, Debug)]
 pub(crate) struct RemovalMetrics {
-    /// Blocks that were removed or rewritten because entries had to go, by day.
-    pub(crate) marked: IntCounterVec,
-    tables: IntCounterVec,
+    /// Blocks dropped or rewritten to remove entries, by day.
+    pub(crate) blocks_marked: IntCounterVec,
+    tables_processed: IntCounterVec,
     table_seconds: HistogramVec,
     file_seconds: HistogramVec,
-    /// Files that wait to be removed.
-    pub(crate) files_waiting: IntGauge,
-    /// The time since which the first of them waits.
-    pub(crate) waiting_since: Gauge,
+    /// Unreferenced files whose deletion delay has not passed yet.
+    pub(crate) files_pending: IntGauge,
+    /// Unix time at which the oldest of those files was marked.
+    pub(crate) pending_since: Gauge,
     rounds: IntCounterVec,
     round_seconds: Gauge,
     last_success: Gauge,
-    /// Lines that left the tables, by tenant.
-    pub(crate) lines: IntCounterVec,
-    /// Their bytes.
-    pub(crate) bytes: IntCounter,
-    /// Delete requests that were carried out for good, by tenant.
-    pub(crate) requests_done: IntCounterVec,
-    /// Delete requests that are not carried out yet.
-    pub(crate) requests_open: IntGauge,
-    /// Seconds since the oldest of them was accepted.
-    pub(crate) oldest_request: Gauge,
-    loads: IntCounterVec,
+    pub(crate) lines_removed: IntCounterVec,
+    pub(crate) bytes_removed: IntCounter,
+    pub(crate) requests_processed: IntCounterVec,
+    pub(crate) requests_pending: IntGauge,
+    /// Seconds since the oldest pending delete request was accepted.
+    pub(crate) oldest_request_age: Gauge,
+    request_loads: IntCounterVec,
 }
 
 /// The effect of a pass on a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// No entry went.
+    /// No entries were removed.
     None,
-    /// Some entries went.
+    /// Some entries were removed.
     Modified,
-    /// All entries went.
+    /// All entries were removed.
     Deleted,
 }
 
-/// Creates a histogram of seconds by `status`, with eight buckets, each four times as large as the one before.
-fn seconds(r: &Instruments<'_>, name: &str, help: &str, first: f64) -> prometheus::Result<HistogramVec> {
-    r.histograms(name, help, &["status"], &exponential_buckets(first, 4.0, 8)?)
+/// Registers a histogram of seconds by `status`, with eight exponential buckets (factor 4).
+fn duration_histogram(
+    factory: &MetricFactory<'_>,
+    name: &str,
+    help: &str,
+    first_bucket: f64,
+) -> prometheus::Result<HistogramVec> {
+    factory.histogram_vec(name, help, &["status"], &exponential_buckets(first_bucket, 4.0, 8)?)
 }
 
 impl RemovalMetrics {
-    pub(super) fn new(r: &Instruments<'_>) -> prometheus::Result<Self> {
+    pub(super) fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
         Ok(Self {
-            marked: r.counters(
+            blocks_marked: factory.counter_vec(
                 "loki_boltdb_shipper_retention_marker_count_total",
-                "Blocks that retention or a delete request removed or had rewritten, by day.",
+                "Blocks dropped or rewritten by retention or delete requests, by day.",
                 &["table"],
             )?,
-            tables: r.counters(
+            tables_processed: factory.counter_vec(
                 "loki_boltdb_shipper_retention_marker_table_processed_total",
-                "Looks at a table, by what was done: none, modified, or deleted when nothing was left.",
+                "Passes over a table, by action: none, modified, or deleted if no entries remain.",
                 &["action"],
             )?,
-            table_seconds: seconds(
-                r,
+            table_seconds: duration_histogram(
+                factory,
                 "loki_boltdb_shipper_retention_marker_table_processed_duration_seconds",
-                "Seconds that looks at a table took, merges included.",
+                "Duration of passes over a table in seconds, including merges.",
                 0.01,
             )?,
-            file_seconds: seconds(
-                r,
+            file_seconds: duration_histogram(
+                factory,
                 "loki_boltdb_shipper_retention_sweeper_chunk_deleted_duration_seconds",
-                "Seconds that it took to remove a file which no table names.",
+                "Time to delete an unreferenced file, in seconds.",
                 0.001,
             )?,
-            files_waiting: r.gauge(
+            files_pending: factory.gauge(
                 "loki_boltdb_shipper_retention_sweeper_marker_files_current",
-                "Files that no table names and that are kept until their delay is over.",
+                "Unreferenced files whose deletion delay has not passed yet.",
             )?,
-            waiting_since: r.seconds(
+            pending_since: factory.float_gauge(
                 "loki_boltdb_shipper_retention_sweeper_marker_file_processing_current_time",
-                "Unix timestamp since which the first of these files waits; 0 without any.",
+                "Unix timestamp at which the oldest file pending deletion was marked; 0 if there is none.",
             )?,
-            rounds: r.counters(
+            rounds: factory.counter_vec(
                 "loki_compactor_apply_retention_operation_total",
-                "Rounds over all tables to apply retention and delete requests, by outcome.",
+                "Rounds over all tables to apply retention and delete requests, by status.",
                 &["status"],
             )?,
-            round_seconds: r.seconds(
+            round_seconds: factory.float_gauge(
                 "loki_compactor_apply_retention_operation_duration_seconds",
-                "Seconds that the last of these rounds took.",
+                "Duration of the last retention round in seconds.",
             )?,
-            last_success: r.seconds(
+            last_success: factory.float_gauge(
                 "loki_compactor_apply_retention_last_successful_run_timestamp_seconds",
-                "Unix timestamp of the last of these rounds without an error.",
+                "Unix timestamp of the last successful retention round.",
             )?,
-            lines: r.counters(
+            lines_removed: factory.counter_vec(
                 "loki_compactor_deleted_lines",
-                "Lines that retention and delete requests took out of the tables, by tenant.",
+                "Lines removed by retention and delete requests, by tenant.",
                 &["user"],
             )?,
-            bytes: r.counter(
+            bytes_removed: factory.counter(
                 "skald_compactor_removed_bytes_total",
-                "Bytes of the lines that retention and delete requests took out of the tables.",
+                "Bytes of lines removed by retention and delete requests.",
             )?,
-            requests_done: r.counters(
+            requests_processed: factory.counter_vec(
                 "loki_compactor_delete_requests_processed_total",
-                "Delete requests that were carried out for good, by tenant.",
+                "Delete requests that were fully processed, by tenant.",
                 &["user"],
             )?,
-            requests_open: r.gauge(
+            requests_pending: factory.gauge(
                 "loki_compactor_pending_delete_requests_count",
-                "Delete requests that are not carried out yet.",
+                "Delete requests that are not processed yet.",
             )?,
-            oldest_request: r.seconds(
+            oldest_request_age: factory.float_gauge(
                 "loki_compactor_oldest_pending_delete_request_age_seconds",
-                "Seconds since the oldest delete request was accepted that is not carried out yet.",
+                "Age of the oldest pending delete request in seconds.",
             )?,
-            loads: r.counters(
+            request_loads: factory.counter_vec(
                 "loki_compactor_load_pending_requests_attempts_total",
-                "Attempts to read a tenant's delete requests, by outcome.",
+                "Attempts to load a tenant's delete requests, by status.",
                 &["status"],
             )?,
         })
     }
 
-    /// Records the end of a pass over a table.
-    pub(crate) fn looked_at(&self, took: Duration, action: Option<Action>) {
-        self.table_seconds.with_label_values(&[outcome(action.is_some())]).observe(took.as_secs_f64());
+    /// Records a pass over a table. `action` is `None` if the pass failed.
+    pub(crate) fn record_pass(&self, duration: Duration, action: Option<Action>) {
+        self.table_seconds
+            .with_label_values(&[status_label(action.is_some())])
+            .observe(duration.as_secs_f64());
         let action = match action {
             None => return,
             Some(Action::None) => "none",
             Some(Action::Modified) => "modified",
             Some(Action::Deleted) => "deleted",
         };
-        self.tables.with_label_values(&[action]).inc();
+        self.tables_processed.with_label_values(&[action]).inc();
     }
 
-    /// Records that a file was removed, or could not be.
-    pub(crate) fn swept(&self, took: Duration, is_removed: bool) {
-        self.file_seconds.with_label_values(&[outcome(is_removed)]).observe(took.as_secs_f64());
+    pub(crate) fn record_file_deletion(&self, duration: Duration, is_success: bool) {
+        self.file_seconds.with_label_values(&[status_label(is_success)]).observe(duration.as_secs_f64());
     }
 
-    /// Records the end of a round over all tables, at `now` (seconds since the Unix epoch).
-    pub(crate) fn round(&self, took: Duration, is_success: bool, now: f64) {
-        self.rounds.with_label_values(&[outcome(is_success)]).inc();
-        self.round_seconds.set(took.as_secs_f64());
+    /// Records a round over all tables that ended at `now` (Unix seconds).
+    pub(crate) fn record_round(&self, duration: Duration, is_success: bool, now: f64) {
+        self.rounds.with_label_values(&[status_label(is_success)]).inc();
+        self.round_seconds.set(duration.as_secs_f64());
         if is_success {
             self.last_success.set(now);
         }
     }
 
-    /// Records a read of a tenant's delete requests.
-    pub(crate) fn loaded(&self, is_success: bool) {
-        self.loads.with_label_values(&[outcome(is_success)]).inc();
+    pub(crate) fn record_request_load(&self, is_success: bool) {
+        self.request_loads.with_label_values(&[status_label(is_success)]).inc();
     }
 }

@@ -1,11 +1,10 @@
-//! Goal: the plan ends, and rewrites each entry a few times only. Method: a table without files that is flushed to and
-//! compacted.
+//! Checks that the planner converges with bounded write amplification, on a simulated table without files.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use skald_model::time::DAY;
-use skald_storage::block::{BlockSummary, PushesPlace};
+use skald_storage::block::{BlockSummary, PushListLocation};
 use skald_storage::table::BlockOrigin;
 
 use super::*;
@@ -16,108 +15,118 @@ const START: i64 = DATE as i64 * 24 * HOUR;
 
 fn settings() -> PlanSettings {
     PlanSettings {
-        slice: 4 * HOUR * SECOND,
-        slice_bytes_min: 0,
+        slice_nanos: 4 * HOUR * SECOND,
+        min_slice_bytes: 0,
         target_bytes: 128 << 20,
         min_blocks: 8,
-        runs_max: 32,
-        settle: 45 * 60,
+        max_runs: 32,
+        push_list_retention: 45 * 60,
         close_after: HOUR,
         late_after: 24 * HOUR,
     }
 }
 
-/// The bytes of a block by slice, each with the number of times that they were rewritten.
-type Pieces = BTreeMap<i64, (u64, u32)>;
+/// Per slice: the size of a block's data in bytes, and how often it has been rewritten.
+type BlockContents = BTreeMap<i64, (u64, u32)>;
 
-struct Table {
+struct SimulatedTable {
     settings: PlanSettings,
     blocks: Vec<Arc<BlockEntry>>,
-    /// The content of each block, by path.
-    contents: BTreeMap<String, Pieces>,
-    number: u64,
-    flushed: u64,
-    rewritten: u64,
+    /// The contents of each block, by path.
+    contents: BTreeMap<String, BlockContents>,
+    last_block_id: u64,
+    flushed_bytes: u64,
+    rewritten_bytes: u64,
 }
 
-impl Table {
+impl SimulatedTable {
     fn new(settings: PlanSettings) -> Self {
-        Self { settings, blocks: vec![], contents: BTreeMap::new(), number: 0, flushed: 0, rewritten: 0 }
+        Self {
+            settings,
+            blocks: vec![],
+            contents: BTreeMap::new(),
+            last_block_id: 0,
+            flushed_bytes: 0,
+            rewritten_bytes: 0,
+        }
     }
 
-    fn add(&mut self, pieces: Pieces, origin: BlockOrigin, times: (i64, i64)) {
-        self.number += 1;
-        let path = format!("date={DATE}/{:08}", self.number);
-        let size = pieces.values().map(|p| p.0).sum();
+    fn add(&mut self, contents: BlockContents, origin: BlockOrigin, times: (i64, i64)) {
+        self.last_block_id += 1;
+        let path = format!("date={DATE}/{:08}", self.last_block_id);
+        let size = contents.values().map(|p| p.0).sum();
         let summary =
             BlockSummary { rows: 1, min_ts: times.0, max_ts: times.1, file_size: size, ..Default::default() };
-        self.contents.insert(path.clone(), pieces);
+        self.contents.insert(path.clone(), contents);
         self.blocks.push(Arc::new(BlockEntry { path, date: DATE, summary, origin }));
         self.blocks.sort_by(|a, b| a.path.cmp(&b.path));
     }
 
-    /// Flushes at second `now` of the day. The entries have a second of the day and a number of bytes.
-    fn flush(&mut self, now: i64, entries: &[(i64, u64)], with_list: bool) {
-        let mut pieces = Pieces::new();
+    /// Flushes a block at second `now` of the day. Each entry is `(second of the day, bytes)`.
+    fn flush(&mut self, now: i64, entries: &[(i64, u64)], has_push_list: bool) {
+        let mut contents = BlockContents::new();
         for (second, bytes) in entries {
-            pieces.entry(slice_of(second * SECOND, self.settings.slice)).or_default().0 += bytes;
-            self.flushed += bytes;
+            contents.entry(slice_index(second * SECOND, self.settings.slice_nanos)).or_default().0 += bytes;
+            self.flushed_bytes += bytes;
         }
         let day = i64::from(DATE) * DAY;
         let first = entries.iter().map(|e| e.0).min().unwrap() * SECOND + day;
         let last = entries.iter().map(|e| e.0).max().unwrap() * SECOND + day;
-        let pushes = with_list.then_some(PushesPlace { offset: 0, length: 0, crc: 0 });
+        let pushes = has_push_list.then_some(PushListLocation { offset: 0, length: 0, crc: 0 });
         let origin = BlockOrigin {
             received_min: START + now - 300,
             received_max: START + now,
             pushes,
             ..BlockOrigin::default()
         };
-        self.add(pieces, origin, (first, last));
+        self.add(contents, origin, (first, last));
     }
 
-    /// Carries out the jobs that are due at second `now` of the day until none is.
+    /// Executes jobs at second `now` of the day until none is due.
     fn compact(&mut self, now: i64) {
         for round in 0.. {
-            assert!(round < 200, "it does not end");
+            assert!(round < 200, "compaction does not converge");
             let jobs = plan(&self.blocks, START + now, &self.settings);
             let mut inputs: Vec<&str> = jobs.iter().flat_map(Job::inputs).map(|b| b.path.as_str()).collect();
-            let all = inputs.len();
+            let input_count = inputs.len();
             inputs.sort_unstable();
             inputs.dedup();
-            assert_eq!(inputs.len(), all, "a block is in two jobs");
+            assert_eq!(inputs.len(), input_count, "a block is in two jobs");
             if jobs.is_empty() {
                 return;
             }
             for job in jobs {
-                self.carry_out(&job, START + now);
+                self.execute(&job, START + now);
             }
         }
     }
 
-    fn carry_out(&mut self, job: &Job, now: i64) {
-        assert!(!job.runs.is_empty() && job.runs.len() <= self.settings.runs_max);
-        let mut slices: BTreeMap<i64, Pieces> = BTreeMap::new();
+    fn execute(&mut self, job: &Job, now: i64) {
+        assert!(!job.runs.is_empty() && job.runs.len() <= self.settings.max_runs);
+        let mut slices: BTreeMap<i64, BlockContents> = BTreeMap::new();
         for block in job.inputs() {
-            let settled = block.origin.received_max + self.settings.settle <= now;
-            assert!(settled || block.origin.pushes.is_none(), "its list is still needed");
-            for (slice, (bytes, times)) in self.contents.remove(&block.path).unwrap() {
-                let piece = slices
-                    .entry(slice / (job.slice / self.settings.slice))
+            let is_mergeable = block.origin.received_max + self.settings.push_list_retention <= now;
+            assert!(
+                is_mergeable || block.origin.pushes.is_none(),
+                "merged a block whose push list is still needed"
+            );
+            for (slice, (bytes, rewrites)) in self.contents.remove(&block.path).unwrap() {
+                let totals = slices
+                    .entry(slice / (job.slice_nanos / self.settings.slice_nanos))
                     .or_default()
                     .entry(slice)
                     .or_default();
-                *piece = (piece.0 + bytes, piece.1.max(times + 1));
-                self.rewritten += bytes;
+                *totals = (totals.0 + bytes, totals.1.max(rewrites + 1));
+                self.rewritten_bytes += bytes;
             }
         }
         let min = job.inputs().map(|b| b.origin.received_min).min().unwrap();
         let max = job.inputs().map(|b| b.origin.received_max).max().unwrap();
-        let gone: Vec<String> = job.inputs().map(|b| b.path.clone()).collect();
-        self.blocks.retain(|b| !gone.contains(&b.path));
-        let run = self.number + 1;
-        for (slice, pieces) in slices {
-            let at = i64::from(DATE) * DAY + slice * job.slice;
+        let input_paths: Vec<String> = job.inputs().map(|b| b.path.clone()).collect();
+        self.blocks.retain(|b| !input_paths.contains(&b.path));
+        let run = self.last_block_id + 1;
+        for (slice, contents) in slices {
+            let start = i64::from(DATE) * DAY + slice * job.slice_nanos;
             let origin = BlockOrigin {
                 level: job.level,
                 received_min: min,
@@ -125,72 +134,73 @@ impl Table {
                 run,
                 ..BlockOrigin::default()
             };
-            self.add(pieces, origin, (at, at + job.slice - 1));
+            self.add(contents, origin, (start, start + job.slice_nanos - 1));
         }
     }
 
-    fn rewrites_max(&self) -> u32 {
+    fn max_rewrites(&self) -> u32 {
         self.contents.values().flat_map(|p| p.values()).map(|p| p.1).max().unwrap_or(0)
     }
 
     fn amplification(&self) -> f64 {
-        self.rewritten as f64 / self.flushed as f64
+        self.rewritten_bytes as f64 / self.flushed_bytes as f64
     }
 }
 
 #[test]
-fn a_day_ends_as_one_run_for_each_slice_and_no_entry_is_rewritten_more_than_twice() {
-    for (every, bytes) in [(300, 8 << 20), (1800, 20_000)] {
-        let mut table = Table::new(settings());
-        for now in (every..=24 * HOUR).step_by(every as usize) {
-            table.flush(now, &[(now - every, bytes), (now - 1, 1000)], true);
+fn converges_to_one_run_per_slice_in_two_rewrites() {
+    for (interval, bytes) in [(300, 8 << 20), (1800, 20_000)] {
+        let mut table = SimulatedTable::new(settings());
+        for now in (interval..=24 * HOUR).step_by(interval as usize) {
+            table.flush(now, &[(now - interval, bytes), (now - 1, 1000)], true);
             table.compact(now);
             assert!(table.blocks.len() < 100, "{} blocks at {now}", table.blocks.len());
         }
         table.compact(30 * HOUR);
-        assert_eq!(table.blocks.len(), 6, "every {every} seconds");
-        assert!(table.rewrites_max() <= 2, "{}", table.rewrites_max());
+        assert_eq!(table.blocks.len(), 6, "every {interval} seconds");
+        assert!(table.max_rewrites() <= 2, "{}", table.max_rewrites());
         assert!(table.amplification() <= 2.0, "{}", table.amplification());
     }
 }
 
 #[test]
-fn slices_with_few_bytes_become_one() {
+fn coalesces_small_slices() {
     // The day has 14 MB.
-    for (slice_bytes_min, blocks) in [(20 << 20, 1), (6 << 20, 1), (4 << 20, 3), (2 << 20, 6)] {
-        let mut table = Table::new(PlanSettings { slice_bytes_min, ..settings() });
+    for (min_slice_bytes, blocks) in [(20 << 20, 1), (6 << 20, 1), (4 << 20, 3), (2 << 20, 6)] {
+        let mut table = SimulatedTable::new(PlanSettings { min_slice_bytes, ..settings() });
         for now in (300..=24 * HOUR).step_by(300) {
             table.flush(now, &[(now - 300, 50_000)], true);
             table.compact(now);
         }
-        assert!(table.blocks.len() > 5, "the day is not over");
+        assert!(table.blocks.len() > 5, "slices must not be coalesced before the day closes");
         table.compact(30 * HOUR);
-        assert_eq!(table.blocks.len(), blocks, "{slice_bytes_min}");
-        // Late entries may make the day larger. Its slices stay as they are.
+        assert_eq!(table.blocks.len(), blocks, "{min_slice_bytes}");
+        // Coalesced slices are not split when late entries make the day larger.
         table.flush(31 * HOUR, &[(10, 9 << 20)], false);
         table.compact(60 * HOUR);
-        assert_eq!(table.blocks.len(), blocks, "{slice_bytes_min}");
-        assert!(table.rewrites_max() <= 4, "{}", table.rewrites_max());
+        assert_eq!(table.blocks.len(), blocks, "{min_slice_bytes}");
+        assert!(table.max_rewrites() <= 4, "{}", table.max_rewrites());
     }
 }
 
 #[test]
-fn slices_with_many_bytes_get_larger_blocks() {
+fn raises_target_size_for_large_slices() {
     for (megabytes, target) in [(1, 128), (100, 175), (1000, 512)] {
-        let mut table = Table::new(PlanSettings { runs_max: 4, ..settings() });
+        let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));
-        let last = std::iter::repeat_with(|| {
+        let job_batches = std::iter::repeat_with(|| {
             let jobs = plan(&table.blocks, START + 9 * HOUR, &table.settings);
-            jobs.iter().for_each(|job| table.carry_out(job, START + 9 * HOUR));
+            jobs.iter().for_each(|job| table.execute(job, START + 9 * HOUR));
             jobs
         });
-        let job = last.take(9).flatten().find(|job| job.level == FINAL).expect("the slice closes");
+        let job =
+            job_batches.take(9).flatten().find(|job| job.level == FINAL_LEVEL).expect("the slice closes");
         assert_eq!(job.target_bytes >> 20, target, "{megabytes} MB");
     }
 }
 
 #[test]
-fn slice_lengths_divide_a_day() {
+fn slice_lengths_divide_day() {
     let hours = |hours: i64| {
         let lengths = slice_lengths(hours * HOUR * SECOND).map(|slice| slice / HOUR / SECOND);
         lengths.collect::<Vec<_>>()
@@ -201,8 +211,8 @@ fn slice_lengths_divide_a_day() {
 }
 
 #[test]
-fn few_late_entries_wait_and_many_do_not() {
-    let mut table = Table::new(settings());
+fn merges_late_entries_by_size_or_age() {
+    let mut table = SimulatedTable::new(settings());
     for now in (300..=4 * HOUR).step_by(300) {
         table.flush(now, &[(now - 300, 1 << 20)], false);
     }
@@ -210,33 +220,33 @@ fn few_late_entries_wait_and_many_do_not() {
     assert_eq!(table.blocks.len(), 1);
     table.flush(6 * HOUR, &[(10, 1 << 20)], false);
     table.compact(8 * HOUR);
-    assert_eq!(table.blocks.len(), 2, "a forty-eighth is few");
+    assert_eq!(table.blocks.len(), 2, "1/48 of the slice size must not trigger a merge");
     table.compact(31 * HOUR);
-    assert_eq!(table.blocks.len(), 1, "but it does not lie there for ever");
+    assert_eq!(table.blocks.len(), 1, "late entries must be merged after `late_after`");
     table.flush(31 * HOUR, &[(10, 50 << 20)], false);
     table.compact(33 * HOUR);
-    assert_eq!(table.blocks.len(), 1, "as much again is not few");
+    assert_eq!(table.blocks.len(), 1, "doubling the slice must trigger a merge");
 }
 
 #[test]
-fn late_entries_that_keep_coming_are_gathered_without_touching_the_final_blocks() {
-    let mut table = Table::new(settings());
+fn gathers_late_entries_without_rewriting_final_blocks() {
+    let mut table = SimulatedTable::new(settings());
     for now in (300..=4 * HOUR).step_by(300) {
         table.flush(now, &[(now - 300, 8 << 20)], false);
     }
     table.compact(6 * HOUR);
-    let before = table.rewritten;
+    let before = table.rewritten_bytes;
     for now in (6 * HOUR..20 * HOUR).step_by(300) {
         table.flush(now, &[(10, 1000)], false);
         table.compact(now);
         assert!(table.blocks.len() < 40, "{} blocks", table.blocks.len());
     }
-    assert!(table.rewritten - before < 1 << 20, "{}", table.rewritten - before);
+    assert!(table.rewritten_bytes - before < 1 << 20, "{}", table.rewritten_bytes - before);
 }
 
 #[test]
-fn blocks_whose_lists_may_be_needed_are_left_alone() {
-    let mut table = Table::new(settings());
+fn defers_merge_during_push_list_retention() {
+    let mut table = SimulatedTable::new(settings());
     for n in 0..20 {
         table.flush(600 + n, &[(n, 1000)], true);
     }
@@ -245,66 +255,70 @@ fn blocks_whose_lists_may_be_needed_are_left_alone() {
 }
 
 #[test]
-fn blocks_that_are_final_already_are_left_alone() {
-    let mut table = Table::new(settings());
+fn skips_final_blocks() {
+    let mut table = SimulatedTable::new(settings());
     table.flush(600, &[(0, 1000)], false);
     table.compact(48 * HOUR);
-    assert_eq!((table.rewritten, table.blocks.len()), (1000, 1), "it gets what compaction adds");
+    assert_eq!(
+        (table.rewritten_bytes, table.blocks.len()),
+        (1000, 1),
+        "one rewrite must add the count index"
+    );
     table.flush(48 * HOUR, &[(10, 1000)], false);
     table.compact(50 * HOUR);
     assert_eq!(table.blocks.len(), 1);
-    let rewritten = table.rewritten;
+    let rewritten = table.rewritten_bytes;
     table.compact(500 * HOUR);
-    assert_eq!(table.rewritten, rewritten);
+    assert_eq!(table.rewritten_bytes, rewritten);
 }
 
 proptest! {
-    /// Entries that came in order stay in order: no two pieces overlap in time.
+    /// If entries arrive in order, no two blocks overlap in receive time.
     #[test]
-    fn pieces_of_what_comes_in_order_are_apart(
-        sizes in proptest::collection::vec(1u64..(20 << 20), 1..80), runs_max in 2usize..6, min_blocks in 1usize..6,
+    fn in_order_input_yields_disjoint_runs(
+        sizes in proptest::collection::vec(1u64..(20 << 20), 1..80), max_runs in 2usize..6, min_blocks in 1usize..6,
     ) {
-        let mut table = Table::new(PlanSettings { min_blocks, runs_max, slice: 24 * HOUR * SECOND, ..settings() });
-        for (number, bytes) in sizes.into_iter().enumerate() {
-            let now = 300 * (number as i64 + 1);
+        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_runs, slice_nanos: 24 * HOUR * SECOND, ..settings() });
+        for (index, bytes) in sizes.into_iter().enumerate() {
+            let now = 300 * (index as i64 + 1);
             table.flush(now, &[(now - 1, bytes)], false);
             table.compact(now);
-            let mut pieces: Vec<_> =
+            let mut ranges: Vec<_> =
                 table.blocks.iter().map(|b| (b.origin.received_min, b.origin.received_max)).collect();
-            pieces.sort_unstable();
-            for pair in pieces.windows(2) {
+            ranges.sort_unstable();
+            for pair in ranges.windows(2) {
                 prop_assert!(pair[0].1 <= pair[1].0, "{:?} and {:?}", pair[0], pair[1]);
             }
         }
     }
 
-    /// Whenever entries come, the plan ends, blocks become few, and write amplification stays within its bound.
+    /// For any arrival pattern, compaction converges to few blocks within the write amplification bound.
     #[test]
-    fn any_day_is_compacted_within_the_bound(
+    fn bounds_write_amplification(
         flushes in proptest::collection::vec(
             (60i64..3000, 1u64..(10 << 20), proptest::collection::vec((0i64..24 * HOUR, 1u64..(1 << 20)), 0..3), any::<bool>()),
             1..120,
         ),
-        min_blocks in 2usize..12, few in any::<bool>(), slice_bytes_min in prop::sample::select(vec![0, 5 << 20, 20 << 20, u64::MAX]),
+        min_blocks in 2usize..12, is_low_memory in any::<bool>(), min_slice_bytes in prop::sample::select(vec![0, 5 << 20, 20 << 20, u64::MAX]),
     ) {
-        // With memory for a few inputs only it takes more rewrites, but ends as well.
-        let runs_max = if few { 3 } else { 32 };
-        let mut table = Table::new(PlanSettings { min_blocks, runs_max, slice_bytes_min, ..settings() });
+        // A small fan-in needs more rewrites, but must still converge.
+        let max_runs = if is_low_memory { 3 } else { 32 };
+        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_runs, min_slice_bytes, ..settings() });
         let mut now = 0;
-        for (pause, bytes, late, with_list) in flushes {
-            now += pause;
+        for (delay, bytes, late, has_push_list) in flushes {
+            now += delay;
             let mut entries: Vec<_> = late.into_iter().filter(|(at, _)| *at < now).collect();
-            entries.push(((now - pause).min(24 * HOUR - 1), bytes));
-            table.flush(now, &entries, with_list);
+            entries.push(((now - delay).min(24 * HOUR - 1), bytes));
+            table.flush(now, &entries, has_push_list);
             table.compact(now);
         }
-        // A day later everything has come to rest.
+        // One day later, compaction has converged.
         let end = now.max(24 * HOUR) + 30 * HOUR;
         table.compact(end);
         prop_assert!(table.blocks.len() <= 6, "{} blocks", table.blocks.len());
-        // The merge of small slices is one more.
-        let most = if slice_bytes_min == 0 { 4.0 } else { 5.0 };
-        prop_assert!(few || table.amplification() < most, "{}", table.amplification());
+        // Coalescing small slices costs one more rewrite.
+        let max_amplification = if min_slice_bytes == 0 { 4.0 } else { 5.0 };
+        prop_assert!(is_low_memory || table.amplification() < max_amplification, "{}", table.amplification());
         prop_assert!(plan(&table.blocks, START + end + 100 * HOUR, &table.settings).is_empty());
     }
 }

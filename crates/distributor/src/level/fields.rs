@@ -1,42 +1,42 @@
-//! Finds the field of a JSON or logfmt line that holds the level.
+//! Extracts the level field from JSON and logfmt lines.
 //!
-//! It does not parse lines: it searches for the names of fields, and tells by the bytes around a name whether it is a field.
-//! Only for a name behind nested objects it has to count braces.
+//! Lines are not parsed. A substring search finds the field names, and the surrounding bytes show whether a
+//! match is a key. Braces are counted only to check the nesting depth of a JSON key.
 
 use aho_corasick::packed::{Config, MatchKind, Searcher};
 use aho_corasick::{AhoCorasick, Span};
 
-/// Finds the value of the first field that has one of the names.
+/// Finds the value of the first field with one of the configured names.
 #[derive(Debug)]
 pub(super) struct FieldFinder {
-    /// Finds `"name"`, as JSON writes keys.
-    json: Option<Finder>,
-    /// Finds `name=`, as logfmt writes keys.
-    logfmt: Option<Finder>,
-    /// The greatest depth in JSON; 0 means no limit.
-    depth_max: usize,
+    /// Matches `"name"`.
+    json: Option<MultiSearcher>,
+    /// Matches `name=`.
+    logfmt: Option<MultiSearcher>,
+    /// Maximum JSON nesting depth; 0 means unlimited.
+    max_depth: usize,
 }
 
-/// Finds the first occurrence of one of some texts.
+/// Multi-pattern substring search with leftmost-longest semantics.
 #[derive(Debug)]
-enum Finder {
-    /// Searches many bytes at a time. It needs a suitable processor and few texts.
+enum MultiSearcher {
+    /// SIMD search. Requires CPU support and a small number of patterns.
     Packed(Searcher),
     Automaton(Box<AhoCorasick>),
 }
 
-impl Finder {
-    /// Creates a finder; `None` if there are no texts.
-    fn new(texts: &[String]) -> Option<Self> {
-        if texts.is_empty() {
+impl MultiSearcher {
+    /// Returns `None` if `patterns` is empty.
+    fn new(patterns: &[String]) -> Option<Self> {
+        if patterns.is_empty() {
             return None;
         }
-        let packed = Config::new().match_kind(MatchKind::LeftmostLongest).builder().extend(texts).build();
+        let packed = Config::new().match_kind(MatchKind::LeftmostLongest).builder().extend(patterns).build();
         match packed {
             Some(searcher) => Some(Self::Packed(searcher)),
             None => AhoCorasick::builder()
                 .match_kind(aho_corasick::MatchKind::LeftmostLongest)
-                .build(texts)
+                .build(patterns)
                 .ok()
                 .map(|a| Self::Automaton(Box::new(a))),
         }
@@ -44,57 +44,60 @@ impl Finder {
 
     fn find(&self, line: &[u8], from: usize) -> Option<(usize, usize)> {
         let found = match self {
-            Finder::Packed(searcher) => searcher.find_in(line, Span { start: from, end: line.len() }),
-            Finder::Automaton(automaton) => automaton.find(aho_corasick::Input::new(line).range(from..)),
+            MultiSearcher::Packed(searcher) => searcher.find_in(line, Span { start: from, end: line.len() }),
+            MultiSearcher::Automaton(automaton) => {
+                automaton.find(aho_corasick::Input::new(line).range(from..))
+            }
         };
         found.map(|m| (m.start(), m.end()))
     }
 }
 
 impl FieldFinder {
-    pub(super) fn new(names: &[String], depth_max: usize) -> Self {
+    pub(super) fn new(names: &[String], max_depth: usize) -> Self {
         let names: Vec<&String> = names.iter().filter(|n| !n.is_empty()).collect();
         let quoted: Vec<String> = names.iter().map(|n| format!("\"{n}\"")).collect();
         let assigned: Vec<String> = names.iter().map(|n| format!("{n}=")).collect();
-        Self { json: Finder::new(&quoted), logfmt: Finder::new(&assigned), depth_max }
+        Self { json: MultiSearcher::new(&quoted), logfmt: MultiSearcher::new(&assigned), max_depth }
     }
 
-    /// Returns the value of the first such field; `None` if there is none or the line is neither JSON nor logfmt.
-    pub(super) fn value<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
+    /// Returns the value of the first matching field, or `None` if there is none or the line is neither JSON
+    /// nor logfmt.
+    pub(super) fn find_value<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
         let line = line.trim_ascii();
         match line.first()? {
-            b'{' if line.last() == Some(&b'}') => self.of_json(line),
-            _ if is_logfmt(line) => self.of_logfmt(line),
+            b'{' if line.last() == Some(&b'}') => self.find_in_json(line),
+            _ if is_logfmt(line) => self.find_in_logfmt(line),
             _ => None,
         }
     }
 
-    fn of_json<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
-        let finder = self.json.as_ref()?;
+    fn find_in_json<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
+        let searcher = self.json.as_ref()?;
         let mut from = 1;
-        while let Some((start, end)) = finder.find(line, from) {
+        while let Some((start, end)) = searcher.find(line, from) {
             from = end - 1;
-            // Quotes inside of texts have a backslash before them, so a quote behind a brace or a comma begins a key.
+            // Quotes inside strings are escaped, so a quote that follows a brace or a comma can start a key.
             let before = line[..start].trim_ascii_end().last();
             if !matches!(before, Some(b'{' | b',')) {
                 continue;
             }
             let Some(value) = line[end..].trim_ascii_start().strip_prefix(b":") else { continue };
-            if self.depth_max == 0 || depth_of(&line[..start]).is_some_and(|d| d <= self.depth_max) {
-                return Some(scalar(value.trim_ascii_start()));
+            if self.max_depth == 0 || json_depth(&line[..start]).is_some_and(|d| d <= self.max_depth) {
+                return Some(json_scalar(value.trim_ascii_start()));
             }
         }
         None
     }
 
-    fn of_logfmt<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
-        let finder = self.logfmt.as_ref()?;
+    fn find_in_logfmt<'a>(&self, line: &'a [u8]) -> Option<&'a [u8]> {
+        let searcher = self.logfmt.as_ref()?;
         let mut from = 0;
-        while let Some((start, end)) = finder.find(line, from) {
+        while let Some((start, end)) = searcher.find(line, from) {
             from = end;
-            let begins = start == 0 || line[start - 1].is_ascii_whitespace();
-            // The text between an odd quote and the next one is a value.
-            if !begins || memchr::memchr_iter(b'"', &line[..start]).count() % 2 == 1 {
+            let at_key_start = start == 0 || line[start - 1].is_ascii_whitespace();
+            // After an odd number of quotes, the match is inside a quoted value.
+            if !at_key_start || memchr::memchr_iter(b'"', &line[..start]).count() % 2 == 1 {
                 continue;
             }
             let value = &line[end..];
@@ -106,32 +109,33 @@ impl FieldFinder {
     }
 }
 
-/// Returns true if a line begins with `name=`.
+/// Returns `true` if the line starts with `key=`.
 fn is_logfmt(line: &[u8]) -> bool {
-    memchr::memchr2(b'=', b' ', line).is_some_and(|at| at > 0 && line[at] == b'=')
+    memchr::memchr2(b'=', b' ', line).is_some_and(|pos| pos > 0 && line[pos] == b'=')
 }
 
-/// Returns the text at the start of `rest` without its quotes, or else everything up to the next comma or brace.
-fn scalar(rest: &[u8]) -> &[u8] {
-    let (rest, ends): (&[u8], &[u8]) = match rest.strip_prefix(b"\"") {
-        Some(text) => (text, b"\""),
+/// Returns the JSON scalar at the start of `rest`: a string without its quotes, or an unquoted token.
+fn json_scalar(rest: &[u8]) -> &[u8] {
+    let (rest, terminators): (&[u8], &[u8]) = match rest.strip_prefix(b"\"") {
+        Some(unquoted) => (unquoted, b"\""),
         None => (rest, b",} \t"),
     };
-    &rest[..rest.iter().take_while(|b| !ends.contains(b)).count()]
+    &rest[..rest.iter().take_while(|b| !terminators.contains(b)).count()]
 }
 
-/// Returns the number of objects that are open at the end of the beginning of a JSON text; `None` inside of an array.
-fn depth_of(beginning: &[u8]) -> Option<usize> {
-    // Braces in texts usually come in pairs. If they do not, the texts have to be skipped one by one.
-    let (objects, arrays) = open_braces(beginning);
-    if arrays == 0 && (1..=2).contains(&objects) { Some(objects as usize) } else { exact_depth(beginning) }
+/// Returns the object nesting depth at the end of a JSON prefix, or `None` if that position is inside an
+/// array.
+fn json_depth(prefix: &[u8]) -> Option<usize> {
+    // Fast path: braces inside strings are usually balanced. Otherwise, the slow path skips over each string.
+    let (objects, arrays) = bracket_balance(prefix);
+    if arrays == 0 && (1..=2).contains(&objects) { Some(objects as usize) } else { exact_depth(prefix) }
 }
 
-/// Returns the number of opening braces less that of closing ones, and the same for brackets, texts included. The compiler
-/// makes it work on many bytes at a time.
-fn open_braces(bytes: &[u8]) -> (i32, i32) {
+/// Returns the number of opening minus closing braces, and the same for brackets, including those inside
+/// strings. The loop is written to be auto-vectorized.
+fn bracket_balance(bytes: &[u8]) -> (i32, i32) {
     let (mut objects, mut arrays) = (0, 0);
-    // Counters of eight bits cannot overflow in so short a chunk.
+    // An `i8` counter cannot overflow within 127 bytes.
     for chunk in bytes.chunks(127) {
         let (mut o, mut a) = (0i8, 0i8);
         for b in chunk {
@@ -144,31 +148,31 @@ fn open_braces(bytes: &[u8]) -> (i32, i32) {
     (objects, arrays)
 }
 
-fn exact_depth(beginning: &[u8]) -> Option<usize> {
-    let (mut objects, mut arrays, mut at) = (0usize, 0usize, 0);
-    while let Some(b) = beginning.get(at) {
-        at += 1;
+fn exact_depth(prefix: &[u8]) -> Option<usize> {
+    let (mut objects, mut arrays, mut pos) = (0usize, 0usize, 0);
+    while let Some(b) = prefix.get(pos) {
+        pos += 1;
         match b {
             b'{' => objects += 1,
             b'}' => objects = objects.saturating_sub(1),
             b'[' => arrays += 1,
             b']' => arrays = arrays.saturating_sub(1),
-            b'"' => at += text_len(&beginning[at..]),
+            b'"' => pos += json_string_len(&prefix[pos..]),
             _ => {}
         }
     }
     (arrays == 0).then_some(objects)
 }
 
-/// Returns the length of a text after its first quote, the last quote included.
-fn text_len(rest: &[u8]) -> usize {
-    let mut at = 0;
-    while let Some(next) = memchr::memchr2(b'"', b'\\', &rest[at..]) {
-        at += next + 1;
-        if rest[at - 1] == b'"' {
-            return at;
+/// Returns the length of a JSON string, including its closing quote. `rest` starts after the opening quote.
+fn json_string_len(rest: &[u8]) -> usize {
+    let mut pos = 0;
+    while let Some(next) = memchr::memchr2(b'"', b'\\', &rest[pos..]) {
+        pos += next + 1;
+        if rest[pos - 1] == b'"' {
+            return pos;
         }
-        at = (at + 1).min(rest.len());
+        pos = (pos + 1).min(rest.len());
     }
     rest.len()
 }

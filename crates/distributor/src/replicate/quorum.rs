@@ -1,7 +1,9 @@
-//! Decides which streams of a push have their quorum, and which ingesters may still help the others. It does no I/O.
+//! Write quorum state machine for one push. Tracks deliveries and chooses hedged requests and retries,
+//! without doing I/O.
 //!
-//! A stream has its quorum when enough ingesters have it. The table is as good as a quorum: if there are too few ingesters,
-//! one that has the stream is asked to *write it through*, which is to answer when the table has it.
+//! A stream has a quorum when it is stored in enough failure domains. A commit to the table is equally
+//! durable. So if too few ingesters are available, one of them receives a *write-through* request, to which
+//! it responds only after flushing the stream to the table.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -9,283 +11,309 @@ use std::sync::Arc;
 use skald_cluster::View;
 use skald_model::{Error, Kind, Result, StreamId};
 
-/// The most times that one ingester is tried with a part of a push, and then again to write it through.
-const TRIES: usize = 3;
+/// Maximum attempts per stream and ingester. Write-through gets the same number of additional attempts.
+const MAX_ATTEMPTS: usize = 3;
 
-/// A part of a push for one ingester.
+/// A request that sends some streams of a push to one ingester.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
-    /// The number of the delivery in its push.
-    pub(super) number: usize,
-    /// The ingester's position in the view.
+    /// Sequential ID within the push.
+    pub(super) id: usize,
+    /// Index into [`View::ingesters`].
     pub(super) ingester: usize,
-    /// Tells for each stream of the push whether it belongs to this delivery.
-    pub(super) streams: Vec<bool>,
-    /// True if a delivery to this ingester has failed before.
+    /// For each stream of the push, whether this delivery includes it.
+    pub(super) stream_mask: Vec<bool>,
+    /// Whether an earlier delivery to this ingester failed.
     pub(super) is_retry: bool,
-    /// The ingester answers when the table has the part.
-    pub(super) writes_through: bool,
+    /// Whether the ingester must commit the streams to the table before it responds.
+    pub(super) write_through: bool,
 }
 
-/// A delivery, as the quorum remembers it.
+/// A delivery that has been issued, and its current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Sent {
+struct DeliveryRecord {
     ingester: usize,
-    writes_through: bool,
-    state: State,
+    write_through: bool,
+    state: DeliveryState,
 }
 
-/// An ingester that should get a stream.
+/// An ingester chosen for a stream, and the write mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Choice {
+struct Destination {
     ingester: usize,
-    writes_through: bool,
+    write_through: bool,
 }
 
-/// The state of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum DeliveryState {
     Pending,
-    /// The ingester has not answered for long. Others are asked, too, if there are any.
+    /// No response at the first hedge timeout. Other ingesters are tried as well, if there are any.
     Slow,
-    /// The ingester has not answered for even longer. The quorum no longer waits for it.
-    Lost,
+    /// No response at the second hedge timeout. The delivery no longer holds off write-through.
+    Unresponsive,
     Stored,
-    /// The ingester stored everything but some entries, which it refuses.
-    Refused,
+    /// The ingester rejected some entries and stored the rest.
+    Rejected,
     Failed,
 }
 
-/// The progress of a push towards its quorum.
+/// Tracks the progress of a push toward a write quorum for each stream.
 pub(super) struct Quorum {
     view: Arc<View>,
     streams: Vec<StreamId>,
     replicas: Vec<Vec<usize>>,
-    /// Ingesters may be asked to write through.
-    may_write_through: bool,
-    /// The table did not get a part in time, so there is no point in going on.
-    is_late: bool,
-    sends: Vec<Sent>,
-    /// For each stream the deliveries that it is in.
-    tried: Vec<Vec<usize>>,
-    /// The reason why entries were refused.
-    refusal: Option<Error>,
-    /// The reason why a delivery failed.
+    write_through_enabled: bool,
+    /// Set when a write-through request times out. No further deliveries are issued.
+    write_through_timed_out: bool,
+    deliveries: Vec<DeliveryRecord>,
+    /// For each stream, the IDs of the deliveries that include it.
+    stream_deliveries: Vec<Vec<usize>>,
+    /// The first error with which an ingester rejected entries.
+    rejection: Option<Error>,
+    /// The error to report if no quorum is reached.
     failure: Option<Error>,
 }
 
 impl Quorum {
-    /// Begins with streams that have these replicas.
+    /// `replicas[i]` holds the ingester indexes for `streams[i]`.
     pub(super) fn new(
         view: Arc<View>,
         streams: Vec<StreamId>,
         replicas: Vec<Vec<usize>>,
-        may_write_through: bool,
+        write_through_enabled: bool,
     ) -> Self {
         Self {
             view,
             replicas,
-            may_write_through,
-            is_late: false,
-            sends: Vec::new(),
-            tried: vec![Vec::new(); streams.len()],
+            write_through_enabled,
+            write_through_timed_out: false,
+            deliveries: Vec::new(),
+            stream_deliveries: vec![Vec::new(); streams.len()],
             streams,
-            refusal: None,
+            rejection: None,
             failure: None,
         }
     }
 
-    /// Returns the deliveries to the replicas.
-    pub(super) fn begin(&mut self) -> Vec<Delivery> {
-        let wanted = std::mem::take(&mut self.replicas);
-        let (may_write_through, quorum) = (self.may_write_through, self.view.write_quorum());
-        let choices = wanted.into_iter().map(|replicas| {
-            // Fewer replicas than a quorum are all ingesters that there are.
-            let is_short = may_write_through && replicas.len() < quorum;
-            let choice = move |(n, ingester)| Choice { ingester, writes_through: is_short && n == 0 };
-            replicas.into_iter().enumerate().map(choice)
+    /// Returns the first round of deliveries, one per replica.
+    pub(super) fn initial_deliveries(&mut self) -> Vec<Delivery> {
+        let replica_sets = std::mem::take(&mut self.replicas);
+        let (write_through_enabled, quorum) = (self.write_through_enabled, self.view.write_quorum());
+        let destinations = replica_sets.into_iter().map(|replicas| {
+            // With fewer replicas than a quorum there are no other ingesters to try, so write through
+            // immediately.
+            let below_quorum = write_through_enabled && replicas.len() < quorum;
+            let destination =
+                move |(n, ingester)| Destination { ingester, write_through: below_quorum && n == 0 };
+            replicas.into_iter().enumerate().map(destination)
         });
-        self.sends_to(choices.enumerate())
+        self.create_deliveries(destinations.enumerate())
     }
 
-    /// Records the answer to a delivery.
-    pub(super) fn take(&mut self, number: usize, outcome: Result<()>) {
-        let Sent { ingester, writes_through, state } = &mut self.sends[number];
-        *state = match outcome {
-            Ok(()) => State::Stored,
+    /// Records the ingester's response to delivery `id`.
+    pub(super) fn record_result(&mut self, id: usize, result: Result<()>) {
+        let DeliveryRecord { ingester, write_through, state } = &mut self.deliveries[id];
+        *state = match result {
+            Ok(()) => DeliveryState::Stored,
             Err(e) if e.kind == Kind::InvalidArgument => {
-                self.refusal.get_or_insert(e);
-                State::Refused
+                self.rejection.get_or_insert(e);
+                DeliveryState::Rejected
             }
             Err(e) => {
                 let name = &self.view.ingesters()[*ingester].name;
-                let is_late = *writes_through && e.kind == Kind::Timeout;
-                // The client may try again later: to it this is like any missing quorum.
-                let e = if is_late { Error { kind: Kind::Unavailable, ..e } } else { e };
-                self.is_late |= is_late;
-                if !is_of_ingester(&e) {
-                    // Its words are for the client.
+                let timed_out = *write_through && e.kind == Kind::Timeout;
+                // Report the timeout like any other missing quorum, so that the client retries.
+                let e = if timed_out { Error { kind: Kind::Unavailable, ..e } } else { e };
+                self.write_through_timed_out |= timed_out;
+                if !is_ingester_failure(&e) {
+                    // The message is meant for the client, so pass it on unchanged.
                     self.failure = Some(e);
-                } else if self.failure.as_ref().is_none_or(is_of_ingester) {
+                } else if self.failure.as_ref().is_none_or(is_ingester_failure) {
                     self.failure = Some(e.context(name));
                 }
-                State::Failed
+                DeliveryState::Failed
             }
         };
     }
 
-    /// Counts less on the ingesters that have not answered since this was called last. The table may take its time. Returns
-    /// true if this should be called again later.
-    pub(super) fn pending_are_slow(&mut self) -> bool {
-        let mut is_open = false;
-        for sent in self.sends.iter_mut().filter(|s| !s.writes_through) {
-            sent.state = match sent.state {
-                State::Pending => State::Slow,
-                State::Slow => State::Lost,
+    /// Handles a hedge timeout: pending deliveries become slow, and slow ones become unresponsive.
+    /// Write-through deliveries are exempt because commits take longer. Returns `true` if the timer should be
+    /// rearmed.
+    pub(super) fn age_pending(&mut self) -> bool {
+        let mut any_slow = false;
+        for delivery in self.deliveries.iter_mut().filter(|d| !d.write_through) {
+            delivery.state = match delivery.state {
+                DeliveryState::Pending => DeliveryState::Slow,
+                DeliveryState::Slow => DeliveryState::Unresponsive,
                 other => other,
             };
-            is_open |= sent.state == State::Slow;
+            any_slow |= delivery.state == DeliveryState::Slow;
         }
-        is_open
+        any_slow
     }
 
-    /// Returns the answer to the push once it is known. The push is stored if every stream has a quorum of ingesters that
-    /// took all of it. It is refused if every stream has a quorum only together with ingesters that refused some of it.
+    /// Returns the result of the push once it is decided. The push succeeds if every stream has a quorum of
+    /// ingesters that stored all entries. It is rejected if a quorum requires ingesters that rejected some
+    /// entries.
     pub(super) fn outcome(&self) -> Option<Result<()>> {
-        let all = |states: &[State]| self.tried.iter().all(|tried| self.has_quorum(tried, states));
-        if all(&[State::Stored]) {
+        let all_have_quorum = |states: &[DeliveryState]| {
+            self.stream_deliveries.iter().all(|delivery_ids| self.has_quorum(delivery_ids, states))
+        };
+        if all_have_quorum(&[DeliveryState::Stored]) {
             return Some(Ok(()));
         }
-        if all(&[State::Stored, State::Refused]) && !all(&[State::Stored, State::Pending]) {
-            return self.refusal.clone().map(Err);
+        if all_have_quorum(&[DeliveryState::Stored, DeliveryState::Rejected])
+            && !all_have_quorum(&[DeliveryState::Stored, DeliveryState::Pending])
+        {
+            return self.rejection.clone().map(Err);
         }
         None
     }
 
-    /// Returns the answer to the push if all deliveries have ended without a quorum.
-    pub(super) fn failure(&self) -> Result<()> {
-        let too_few = || Error::unavailable("fewer ingesters than a write quorum; the push can be repeated");
+    /// Returns the error for a push whose deliveries all completed without reaching a quorum.
+    pub(super) fn failure_result(&self) -> Result<()> {
+        let too_few = || Error::unavailable("too few ingesters for a write quorum; retry the push");
         Err(self.failure.clone().unwrap_or_else(too_few))
     }
 
-    /// Returns deliveries for the streams that would miss their quorum: to ingesters that were not tried, or else again to
-    /// those that failed, or else to one that has the stream, which then writes it through.
-    pub(super) fn replace(&mut self) -> Vec<Delivery> {
-        // A push that meets a limit must not go to another ingester where the limit is not reached yet.
-        let is_refused = self.failure.as_ref().is_some_and(|e| !is_of_ingester(e));
-        if is_refused || self.is_late || self.outcome().is_some() {
+    /// Returns further deliveries for the streams that would otherwise miss their quorum. Prefers hedged
+    /// requests to untried ingesters, then retries of failed ones, then write-through.
+    pub(super) fn next_deliveries(&mut self) -> Vec<Delivery> {
+        // A push that hit a limit must not evade it on an ingester that has not reached the limit yet.
+        let is_rejected = self.failure.as_ref().is_some_and(|e| !is_ingester_failure(e));
+        if is_rejected || self.write_through_timed_out || self.outcome().is_some() {
             return Vec::new();
         }
-        let counted_on = [State::Stored, State::Refused, State::Pending];
-        let mut wanted = Vec::new();
-        for (stream, tried) in self.tried.iter().enumerate() {
-            if self.has_quorum(tried, &counted_on) {
+        let viable = [DeliveryState::Stored, DeliveryState::Rejected, DeliveryState::Pending];
+        let mut assignments = Vec::new();
+        for (stream, delivery_ids) in self.stream_deliveries.iter().enumerate() {
+            if self.has_quorum(delivery_ids, &viable) {
                 continue;
             }
-            let mut places: HashSet<&str> = self.places(tried, &counted_on).collect();
+            let mut covered_domains: HashSet<&str> = self.failure_domains(delivery_ids, &viable).collect();
             let mut chosen = Vec::new();
-            while places.len() < self.view.write_quorum() {
-                let Some(next) = self.next_for(stream, &places, &chosen) else { break };
-                places.insert(self.place(next));
-                chosen.push(Choice { ingester: next, writes_through: false });
+            while covered_domains.len() < self.view.write_quorum() {
+                let Some(next) = self.next_candidate(stream, &covered_domains, &chosen) else { break };
+                covered_domains.insert(self.failure_domain(next));
+                chosen.push(Destination { ingester: next, write_through: false });
             }
-            // It would burden a busy cluster even more to write through as soon as somebody is slow.
-            places.extend(self.places(tried, &[State::Slow]));
-            if self.may_write_through && places.len() < self.view.write_quorum() {
-                match (self.holder(stream), chosen.first_mut()) {
-                    (Some(ingester), _) => chosen.push(Choice { ingester, writes_through: true }),
-                    (None, Some(first)) => first.writes_through = true,
+            // Slow replicas still count here: write-through would add load to a cluster that is already busy.
+            covered_domains.extend(self.failure_domains(delivery_ids, &[DeliveryState::Slow]));
+            if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
+                match (self.write_through_candidate(stream), chosen.first_mut()) {
+                    (Some(ingester), _) => chosen.push(Destination { ingester, write_through: true }),
+                    (None, Some(first)) => first.write_through = true,
                     (None, None) => {}
                 }
             }
             if !chosen.is_empty() {
-                wanted.push((stream, chosen));
+                assignments.push((stream, chosen));
             }
         }
-        self.sends_to(wanted.into_iter())
+        self.create_deliveries(assignments.into_iter())
     }
 
-    /// Returns the ingester that should get a stream next. Copies in one zone count once, so zones that have a copy are left
-    /// out.
-    fn next_for(&self, stream: usize, places: &HashSet<&str>, chosen: &[Choice]) -> Option<usize> {
-        let tries = |i: &usize| self.sent(stream).filter(|s| s.ingester == *i).count();
-        let is_open = |i: &usize| {
-            let at_work = |s: &Sent| s.ingester == *i && s.state != State::Failed;
+    /// Returns the eligible ingester with the fewest attempts for `stream`. Skips `covered_domains`, because
+    /// copies in the same failure domain count only once.
+    fn next_candidate(
+        &self,
+        stream: usize,
+        covered_domains: &HashSet<&str>,
+        chosen: &[Destination],
+    ) -> Option<usize> {
+        let attempts = |i: &usize| self.deliveries_for(stream).filter(|d| d.ingester == *i).count();
+        let is_eligible = |i: &usize| {
+            let is_active = |d: &DeliveryRecord| d.ingester == *i && d.state != DeliveryState::Failed;
             !chosen.iter().any(|c| c.ingester == *i)
-                && !places.contains(self.place(*i))
-                && !self.sent(stream).any(|s| at_work(&s))
+                && !covered_domains.contains(self.failure_domain(*i))
+                && !self.deliveries_for(stream).any(|d| is_active(&d))
         };
-        let order = self.view.spares(self.streams[stream]);
-        let open = order.into_iter().filter(is_open);
-        open.map(|i| (tries(&i), i))
-            .filter(|(tries, _)| *tries < TRIES)
-            .min_by_key(|(tries, _)| *tries)
+        let candidates = self.view.replica_candidates(self.streams[stream]);
+        let eligible = candidates.into_iter().filter(is_eligible);
+        eligible
+            .map(|i| (attempts(&i), i))
+            .filter(|(attempts, _)| *attempts < MAX_ATTEMPTS)
+            .min_by_key(|(attempts, _)| *attempts)
             .map(|(_, i)| i)
     }
 
-    /// Returns an ingester that has all of a stream, or at least what it does not refuse, and that may write it through.
-    fn holder(&self, stream: usize) -> Option<usize> {
-        let tries = |i: usize| self.sent(stream).filter(|s| s.writes_through && s.ingester == i).count();
-        let holder = |state| {
-            self.sent(stream).find(|s| s.state == state && tries(s.ingester) < TRIES).map(|s| s.ingester)
+    /// Returns an ingester that has stored `stream` and has write-through attempts left. Prefers one that
+    /// rejected no entries.
+    fn write_through_candidate(&self, stream: usize) -> Option<usize> {
+        let attempts =
+            |i: usize| self.deliveries_for(stream).filter(|d| d.write_through && d.ingester == i).count();
+        let find_in_state = |state| {
+            self.deliveries_for(stream)
+                .find(|d| d.state == state && attempts(d.ingester) < MAX_ATTEMPTS)
+                .map(|d| d.ingester)
         };
-        holder(State::Stored).or_else(|| holder(State::Refused))
+        find_in_state(DeliveryState::Stored).or_else(|| find_in_state(DeliveryState::Rejected))
     }
 
-    /// Returns the deliveries that a stream was in.
-    fn sent(&self, stream: usize) -> impl Iterator<Item = Sent> {
-        self.tried[stream].iter().map(|s| self.sends[*s])
+    /// Returns the deliveries that include `stream`.
+    fn deliveries_for(&self, stream: usize) -> impl Iterator<Item = DeliveryRecord> {
+        self.stream_deliveries[stream].iter().map(|id| self.deliveries[*id])
     }
 
-    /// Returns one delivery for each ingester, with the streams that want it. Those that are written through go by
-    /// themselves.
-    fn sends_to<C: IntoIterator<Item = Choice>>(
+    /// Groups `(stream, destinations)` pairs into one delivery per destination, and records each as pending.
+    /// Write-through streams get a separate delivery.
+    fn create_deliveries<C: IntoIterator<Item = Destination>>(
         &mut self,
-        wanted: impl Iterator<Item = (usize, C)>,
+        assignments: impl Iterator<Item = (usize, C)>,
     ) -> Vec<Delivery> {
-        let mut by_choice: BTreeMap<Choice, Vec<bool>> = BTreeMap::new();
-        for (stream, choices) in wanted {
-            for choice in choices {
-                by_choice.entry(choice).or_insert_with(|| vec![false; self.streams.len()])[stream] = true;
+        let mut by_destination: BTreeMap<Destination, Vec<bool>> = BTreeMap::new();
+        for (stream, destinations) in assignments {
+            for destination in destinations {
+                by_destination.entry(destination).or_insert_with(|| vec![false; self.streams.len()])
+                    [stream] = true;
             }
         }
-        let mut out = Vec::with_capacity(by_choice.len());
-        for (Choice { ingester, writes_through }, streams) in by_choice {
-            let number = self.sends.len();
-            let is_retry = self.sends.iter().any(|s| s.ingester == ingester && s.state == State::Failed);
-            self.sends.push(Sent { ingester, writes_through, state: State::Pending });
-            for (tried, _) in self.tried.iter_mut().zip(&streams).filter(|(_, mine)| **mine) {
-                tried.push(number);
+        let mut out = Vec::with_capacity(by_destination.len());
+        for (Destination { ingester, write_through }, stream_mask) in by_destination {
+            let id = self.deliveries.len();
+            let is_retry =
+                self.deliveries.iter().any(|d| d.ingester == ingester && d.state == DeliveryState::Failed);
+            self.deliveries.push(DeliveryRecord { ingester, write_through, state: DeliveryState::Pending });
+            for (delivery_ids, _) in
+                self.stream_deliveries.iter_mut().zip(&stream_mask).filter(|(_, included)| **included)
+            {
+                delivery_ids.push(id);
             }
-            out.push(Delivery { number, ingester, streams, is_retry, writes_through });
+            out.push(Delivery { id, ingester, stream_mask, is_retry, write_through });
         }
         out
     }
 
-    /// Returns true if those deliveries that are in one of `states` are a quorum, or if one of them writes through.
-    fn has_quorum(&self, tried: &[usize], states: &[State]) -> bool {
-        let writes_through =
-            |s: &usize| self.sends[*s].writes_through && states.contains(&self.sends[*s].state);
-        tried.iter().any(writes_through)
-            || self.places(tried, states).collect::<HashSet<_>>().len() >= self.view.write_quorum()
+    /// Returns `true` if the deliveries in one of `states` form a write quorum or include a write-through.
+    fn has_quorum(&self, delivery_ids: &[usize], states: &[DeliveryState]) -> bool {
+        let is_write_through =
+            |id: &usize| self.deliveries[*id].write_through && states.contains(&self.deliveries[*id].state);
+        delivery_ids.iter().any(is_write_through)
+            || self.failure_domains(delivery_ids, states).collect::<HashSet<_>>().len()
+                >= self.view.write_quorum()
     }
 
-    /// Returns the places of those deliveries that are in one of `states`.
-    fn places<'a>(&'a self, tried: &'a [usize], states: &'a [State]) -> impl Iterator<Item = &'a str> {
-        let sends = tried.iter().map(|s| self.sends[*s]);
-        sends.filter(|s| states.contains(&s.state)).map(|s| self.place(s.ingester))
+    /// Returns the failure domains of the deliveries in one of `states`.
+    fn failure_domains<'a>(
+        &'a self,
+        delivery_ids: &'a [usize],
+        states: &'a [DeliveryState],
+    ) -> impl Iterator<Item = &'a str> {
+        let deliveries = delivery_ids.iter().map(|id| self.deliveries[*id]);
+        deliveries.filter(|d| states.contains(&d.state)).map(|d| self.failure_domain(d.ingester))
     }
 
-    /// Returns the unit that may be lost as one: a zone if there are enough zones, or else an ingester.
-    fn place(&self, ingester: usize) -> &str {
-        match self.view.is_zoned() {
-            true => self.view.zone(ingester),
-            false => &self.view.ingesters()[ingester].name,
+    /// Returns the ingester's zone if replication is zone-aware, and its name otherwise.
+    fn failure_domain(&self, ingester: usize) -> &str {
+        if self.view.is_zone_aware() {
+            self.view.zone(ingester)
+        } else {
+            &self.view.ingesters()[ingester].name
         }
     }
 }
 
-/// Returns true if an error is about the state of the ingester, and not about the push.
-fn is_of_ingester(error: &Error) -> bool {
+/// Returns `true` if `error` is caused by the ingester's health rather than by the push.
+fn is_ingester_failure(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::Timeout | Kind::Internal | Kind::Cancelled)
 }

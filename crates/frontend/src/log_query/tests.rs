@@ -1,4 +1,4 @@
-//! Log queries over replicas: every entry once, in order, no more than the limit.
+//! Tests that log queries over replicas return deduplicated, ordered results within the limit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,81 +26,81 @@ fn query(range: TimeRange, limit: usize, direction: Direction, interval: i64) ->
     }
 }
 
-/// Time and line of each entry.
-async fn ask(f: &Frontend, query: RangeQuery) -> Result<Vec<(i64, String)>> {
-    match f.query_range(query).await?.data {
+/// Returns the timestamp and line of each result entry.
+async fn run_query(frontend: &Frontend, query: RangeQuery) -> Result<Vec<(i64, String)>> {
+    match frontend.query_range(query).await?.data {
         QueryData::Streams(entries) => {
-            let text = |line: &[u8]| String::from_utf8(line.to_vec()).unwrap();
-            Ok(entries.iter().map(|e| (e.timestamp, text(&e.line))).collect())
+            let to_string = |line: &[u8]| String::from_utf8(line.to_vec()).unwrap();
+            Ok(entries.iter().map(|e| (e.timestamp, to_string(&e.line))).collect())
         }
         other => panic!("{other:?}"),
     }
 }
 
-fn item() -> impl Strategy<Value = FakeEntry> {
-    (0u8..3, 0i64..20, 0u8..2).prop_map(|(stream, time, number)| FakeEntry { stream, time, number })
+fn arb_entry() -> impl Strategy<Value = FakeEntry> {
+    (0u8..3, 0i64..20, 0u8..2).prop_map(|(stream, timestamp, number)| FakeEntry { stream, timestamp, number })
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// However entries lie on two or three of three ingesters and in blocks, the answer is that of one list, also when one
-    /// of the ingesters does not answer.
+    /// Each entry is on two or three of three ingesters, and in any of two blocks. The result must match a
+    /// single sorted list, even if one ingester is unavailable.
     #[test]
-    fn replicas_give_the_answer_of_one_list(
-        items in prop::collection::btree_map(item(), (0usize..4, any::<[bool; 2]>()), 0..40),
-        range in (0i64..10, 10i64..21), limit in 1usize..12, backward in any::<bool>(), interval in 0i64..4, lost in 0usize..4,
+    fn replicated_result_matches_model(
+        entries in prop::collection::btree_map(arb_entry(), (0usize..4, any::<[bool; 2]>()), 0..40),
+        range in (0i64..10, 10i64..21), limit in 1usize..12, backward in any::<bool>(), interval in 0i64..4, unavailable in 0usize..4,
         with_ties in any::<bool>(),
     ) {
-        let missing_at = |n: usize| items.iter().filter(move |(_, (missing, _))| *missing != n).map(|(i, _)| *i);
-        let nodes: Vec<_> = (0..3).map(|n| FakeIngester::with(missing_at(n))).collect();
-        if let Some(node) = nodes.get(lost) {
-            *node.answers_left.lock() = Some(0);
+        let ingester_entries = |n: usize| entries.iter().filter(move |(_, (missing, _))| *missing != n).map(|(i, _)| *i);
+        let ingesters: Vec<_> = (0..3).map(|n| FakeIngester::new(ingester_entries(n))).collect();
+        if let Some(ingester) = ingesters.get(unavailable) {
+            *ingester.remaining_responses.lock() = Some(0);
         }
         let blocks: Vec<Vec<FakeEntry>> = (0..2)
-            .map(|b| items.iter().filter(|(_, (_, blocks))| blocks[b]).map(|(i, _)| *i).collect())
+            .map(|b| entries.iter().filter(|(_, (_, blocks))| blocks[b]).map(|(i, _)| *i).collect())
             .collect();
         let range = TimeRange::new(range.0, range.1);
         let direction = if backward { Direction::Backward } else { Direction::Forward };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        let got = runtime.block_on(async {
-            let (f, _) = cluster(&nodes, &blocks, 3).await;
-            ask(&f, RangeQuery { with_ties, ..query(range, limit, direction, interval) }).await
+        let actual = runtime.block_on(async {
+            let (frontend, _) = cluster(&ingesters, &blocks, 3).await;
+            run_query(&frontend, RangeQuery { with_ties, ..query(range, limit, direction, interval) }).await
         });
-        let got = got.unwrap();
+        let actual = actual.unwrap();
 
-        let mut times: Vec<i64> = items.keys().map(|i| i.time).filter(|t| range.contains(*t)).collect();
-        times.sort_unstable();
+        let mut timestamps: Vec<i64> = entries.keys().map(|i| i.timestamp).filter(|t| range.contains(*t)).collect();
+        timestamps.sort_unstable();
         if backward {
-            times.reverse();
+            timestamps.reverse();
         }
         let mut expected: Vec<i64> = Vec::new();
-        for t in times {
-            let is_due = expected.last().is_none_or(|last| last.abs_diff(t) >= interval as u64);
+        for t in timestamps {
+            let is_spaced = expected.last().is_none_or(|last| last.abs_diff(t) >= interval as u64);
             let is_tied = with_ties && interval == 0 && expected.last() == Some(&t);
-            if is_tied || (expected.len() < limit && (interval == 0 || is_due)) {
+            if is_tied || (expected.len() < limit && (interval == 0 || is_spaced)) {
                 expected.push(t);
             }
         }
-        prop_assert_eq!(got.iter().map(|(t, _)| *t).collect::<Vec<_>>(), expected);
-        let lines: BTreeSet<_> = got.iter().map(|(_, line)| line).collect();
-        prop_assert_eq!(lines.len(), got.len(), "each once: {:?}", got);
-        for pair in got.windows(2).filter(|p| p[0].0 == p[1].0) {
-            // The stream is the first letter of the line.
-            prop_assert!(pair[0].1[..1] <= pair[1].1[..1], "at one time in order of labels: {:?}", got);
+        prop_assert_eq!(actual.iter().map(|(t, _)| *t).collect::<Vec<_>>(), expected);
+        let lines: BTreeSet<_> = actual.iter().map(|(_, line)| line).collect();
+        prop_assert_eq!(lines.len(), actual.len(), "duplicate entries: {:?}", actual);
+        for pair in actual.windows(2).filter(|p| p[0].0 == p[1].0) {
+            // The first character of a line identifies its stream.
+            prop_assert!(pair[0].1[..1] <= pair[1].1[..1], "ties must be ordered by labels: {:?}", actual);
         }
     }
 }
 
 #[tokio::test]
-async fn too_few_ingesters_are_an_error_also_for_logs() {
-    let item = FakeEntry { stream: 0, time: 1, number: 0 };
-    let nodes: [Arc<FakeIngester>; 3] = [(); 3].map(|()| FakeIngester::with([item]));
-    let (f, _) = cluster(&nodes, &[], 3).await;
+async fn fails_without_read_quorum() {
+    let entry = FakeEntry { stream: 0, timestamp: 1, number: 0 };
+    let ingesters: [Arc<FakeIngester>; 3] = [(); 3].map(|()| FakeIngester::new([entry]));
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
     let all = || query(TimeRange::new(0, 9), 10, Direction::Forward, 0);
-    *nodes[0].answers_left.lock() = Some(0);
-    assert_eq!(ask(&f, all()).await.unwrap().len(), 1);
-    *nodes[2].answers_left.lock() = Some(0);
-    let e = ask(&f, all()).await.unwrap_err();
-    assert!(e.message.contains("i0 (connection refused), i2 (connection refused)"), "{e}");
+    *ingesters[0].remaining_responses.lock() = Some(0);
+    assert_eq!(run_query(&frontend, all()).await.unwrap().len(), 1);
+    *ingesters[2].remaining_responses.lock() = Some(0);
+    let error = run_query(&frontend, all()).await.unwrap_err();
+    assert!(error.message.contains("i0 (connection refused), i2 (connection refused)"), "{error}");
 }

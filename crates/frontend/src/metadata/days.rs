@@ -1,4 +1,4 @@
-//! Finds the streams of blocks, and keeps those of each day, so that a new block costs only itself.
+//! Incremental stream lookup: caches the streams of each day, so that only new blocks are queried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,136 +8,144 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use skald_cluster::View;
 use skald_model::{Error, Result, Selector, TimeRange};
 use skald_rpc::Querier;
-use skald_rpc::tasks::{HeldStream, StreamsTask};
+use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::block::{StreamIndex, StreamInfo};
 use skald_storage::day_index::{DayIndexName, DayIndexes, is_indexed};
 use skald_storage::table::{BlockEntry, Snapshot};
 
-use super::{by_querier, held_bytes};
+use super::{fan_out_to_queriers, streams_memory_bytes};
 use crate::Frontend;
 use crate::removals::RemainingBlocks;
-use crate::table_cache::{TableAnswer, TableKey};
+use crate::table_cache::{TableKey, TableResult};
 
-/// Most days whose blocks are asked at a time.
-const DAYS_AT_ONCE: usize = 8;
+/// Maximum number of days looked up concurrently.
+const DAY_CONCURRENCY: usize = 8;
 
-/// The streams of some blocks of one day.
+/// The matching streams of a set of blocks from one day.
 pub(crate) struct DayStreams {
-    /// The blocks, with the generation of the delete requests that have been carried out on them.
+    /// The path of each block, with the generation of the delete requests already applied to it.
     blocks: BTreeSet<(String, u64)>,
     /// Sorted by labels.
-    streams: Vec<HeldStream>,
+    streams: Vec<StreamStats>,
 }
 
 impl DayStreams {
-    /// Returns about how many bytes of memory this takes.
+    /// Returns the approximate memory usage in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        held_bytes(&self.streams) + self.blocks.iter().map(|(path, _)| path.len() + 64).sum::<usize>()
+        streams_memory_bytes(&self.streams)
+            + self.blocks.iter().map(|(path, _)| path.len() + 64).sum::<usize>()
     }
 }
 
-/// The days of which a question is about all blocks, so that their day indexes have the answer.
-pub(super) struct WholeDays<'a>(BTreeMap<i32, &'a [Arc<BlockEntry>]>);
+/// The days whose blocks a request covers completely, with those blocks. A day index can serve these days.
+pub(super) struct CoveredDays<'a>(BTreeMap<i32, &'a [Arc<BlockEntry>]>);
 
-impl<'a> WholeDays<'a> {
-    /// Finds them for a question about `range`, to which the blocks that are `left` belong.
-    pub(super) fn of(snapshot: &'a Snapshot, left: &RemainingBlocks<'_>, range: TimeRange) -> Self {
-        if left.removals.is_some() {
+impl<'a> CoveredDays<'a> {
+    /// Finds the days of the `remaining` blocks that `range` covers and that no removal rule affects.
+    pub(super) fn new(snapshot: &'a Snapshot, remaining: &RemainingBlocks<'_>, range: TimeRange) -> Self {
+        if remaining.removals.is_some() {
             return Self(BTreeMap::new());
         }
-        let dates: BTreeSet<i32> = left.blocks.iter().map(|b| b.date).collect();
-        let days = dates.difference(&left.cut_days).map(|date| (*date, snapshot.of_day(*date)));
+        let dates: BTreeSet<i32> = remaining.blocks.iter().map(|b| b.date).collect();
+        let days =
+            dates.difference(&remaining.pruned_days).map(|date| (*date, snapshot.blocks_for_date(*date)));
         let covers = |b: &Arc<BlockEntry>| range.covers(b.summary.min_ts, b.summary.max_ts);
         Self(days.filter(|(_, blocks)| blocks.iter().all(covers)).collect())
     }
 }
 
-/// Finds the streams of a task in `blocks`, each once, sorted by labels.
-pub(super) async fn find(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    view: &View,
-    (blocks, whole_days): (Vec<&Arc<BlockEntry>>, &WholeDays<'_>),
-) -> Result<Vec<HeldStream>> {
-    // If the range of a task covers a block, the answer about the block does not depend on the range.
-    let covers = |b: &&Arc<BlockEntry>| task.range.covers(b.summary.min_ts, b.summary.max_ts);
-    let (covered, cut): (Vec<_>, Vec<_>) = blocks.into_iter().partition(covers);
-    let mut days: BTreeMap<i32, Vec<&Arc<BlockEntry>>> = BTreeMap::new();
-    for block in covered {
-        days.entry(block.date).or_default().push(block);
-    }
-    let asking = days.into_iter().map(|(date, blocks)| {
-        of_day(frontend, task, view, (date, whole_days.0.get(&date).copied()), blocks).boxed()
-    });
-    let asking: Vec<_> = asking.collect();
-    let of_days: Vec<_> = stream::iter(asking).buffered(DAYS_AT_ONCE).try_collect().await?;
-    let of_cut = ask(frontend, task, view, cut).await?;
-    Ok(match &of_days[..] {
-        [day] if of_cut.is_empty() => day.streams.clone(),
-        days => HeldStream::join(days.iter().flat_map(|day| day.streams.iter().cloned()).chain(of_cut)),
-    })
-}
-
-/// Finds the streams of blocks of one day. Asks only for blocks that are new since the last time. The first time it reads the day's index,
-/// if the question is about the `whole_day` and there is one.
-async fn of_day(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    view: &View,
-    (date, whole_day): (i32, Option<&[Arc<BlockEntry>]>),
-    mut blocks: Vec<&Arc<BlockEntry>>,
-) -> Result<Arc<DayStreams>> {
-    let key = TableKey::of_day(task, date);
-    let all: BTreeSet<_> = blocks.iter().map(|b| (b.path.clone(), b.origin.deletes)).collect();
-    let known = match frontend.table_cache.get(&key) {
-        Some(TableAnswer::Day(known)) if known.blocks.is_subset(&all) => Some(known),
-        _ => None,
-    };
-    if let Some(known) = &known {
-        blocks.retain(|b| !known.blocks.contains(&(b.path.clone(), b.origin.deletes)));
-        if blocks.is_empty() {
-            return Ok(known.clone());
-        }
-    }
-    let mut before: Vec<HeldStream> = known.iter().flat_map(|known| known.streams.iter().cloned()).collect();
-    if let Some(name) = whole_day.filter(|_| known.is_none()).and_then(DayIndexName::of)
-        && let Some(index) = DayIndexes::new(&frontend.catalog, &task.tenant).read(&name).await?
-    {
-        let selectors = task.selectors.clone();
-        let select = move |_: &_| selected(&index, &selectors);
-        (before, _) = frontend.pool.run_for(&task.tenant, select).await?;
-        blocks.retain(|block| !is_indexed(block));
-    }
-    let task = StreamsTask { range: TimeRange::ALL, ..task.clone() };
-    let new = ask(frontend, &task, view, blocks).await?;
-    let streams = if new.is_empty() { before } else { HeldStream::join(before.into_iter().chain(new)) };
-    let day = Arc::new(DayStreams { blocks: all, streams });
-    frontend.table_cache.insert(key, TableAnswer::Day(day.clone()));
-    Ok(day)
-}
-
-/// Returns the streams of an index that one of the selectors matches, sorted by labels; without selectors, all.
-fn selected(index: &StreamIndex, selectors: &[Selector]) -> Result<Vec<HeldStream>> {
-    let damaged = |e: skald_storage::block::Error| Error::internal(format!("a day index is damaged: {e}"));
-    let numbers = index.select_any(selectors, TimeRange::ALL).map_err(damaged)?;
-    let stream = |number| {
-        let StreamInfo { id, labels, min_ts, max_ts, bytes, digest, rows, .. } = index.get(number)?;
-        let entries = u64::from(rows.end - rows.start);
-        Ok(HeldStream { id, labels, min_ts, max_ts, entries, bytes, digest })
-    };
-    numbers.into_iter().map(stream).collect::<std::result::Result<_, _>>().map_err(damaged)
-}
-
-async fn ask(
+/// Finds the matching streams in `blocks`, deduplicated and sorted by labels.
+pub(super) async fn find_streams(
     frontend: &Frontend,
     task: &StreamsTask,
     view: &View,
     blocks: Vec<&Arc<BlockEntry>>,
-) -> Result<Vec<HeldStream>> {
-    let ask = |querier: Arc<dyn Querier>, blocks| {
+    covered_days: &CoveredDays<'_>,
+) -> Result<Vec<StreamStats>> {
+    // If the range covers a block, that block's result is independent of the range and can be cached per day.
+    let covers = |b: &&Arc<BlockEntry>| task.range.covers(b.summary.min_ts, b.summary.max_ts);
+    let (covered, partial): (Vec<_>, Vec<_>) = blocks.into_iter().partition(covers);
+    let mut days: BTreeMap<i32, Vec<&Arc<BlockEntry>>> = BTreeMap::new();
+    for block in covered {
+        days.entry(block.date).or_default().push(block);
+    }
+    let lookups = days.into_iter().map(|(date, blocks)| {
+        streams_for_day(frontend, task, view, date, covered_days.0.get(&date).copied(), blocks).boxed()
+    });
+    let lookups: Vec<_> = lookups.collect();
+    let day_streams: Vec<_> = stream::iter(lookups).buffered(DAY_CONCURRENCY).try_collect().await?;
+    let partial_streams = query_streams(frontend, task, view, partial).await?;
+    Ok(match &day_streams[..] {
+        [day] if partial_streams.is_empty() => day.streams.clone(),
+        days => StreamStats::merge_all(
+            days.iter().flat_map(|day| day.streams.iter().cloned()).chain(partial_streams),
+        ),
+    })
+}
+
+/// Finds the matching streams in the `blocks` of one day, querying only blocks that are not in the cached
+/// result. On a cache miss, starts from the day index if `covered_day` is set and the index exists.
+async fn streams_for_day(
+    frontend: &Frontend,
+    task: &StreamsTask,
+    view: &View,
+    date: i32,
+    covered_day: Option<&[Arc<BlockEntry>]>,
+    mut blocks: Vec<&Arc<BlockEntry>>,
+) -> Result<Arc<DayStreams>> {
+    let key = TableKey::for_day(task, date);
+    let block_keys: BTreeSet<_> = blocks.iter().map(|b| (b.path.clone(), b.origin.deletes)).collect();
+    let cached = match frontend.table_cache.get(&key) {
+        Some(TableResult::Day(cached)) if cached.blocks.is_subset(&block_keys) => Some(cached),
+        _ => None,
+    };
+    if let Some(cached) = &cached {
+        blocks.retain(|b| !cached.blocks.contains(&(b.path.clone(), b.origin.deletes)));
+        if blocks.is_empty() {
+            return Ok(cached.clone());
+        }
+    }
+    let mut base: Vec<StreamStats> =
+        cached.iter().flat_map(|cached| cached.streams.iter().cloned()).collect();
+    if let Some(name) = covered_day.filter(|_| cached.is_none()).and_then(DayIndexName::for_blocks)
+        && let Some(index) = DayIndexes::new(&frontend.catalog, &task.tenant).read(&name).await?
+    {
+        let selectors = task.selectors.clone();
+        let select = move |_: &_| select_streams(&index, &selectors);
+        (base, _) = frontend.pool.run_for(&task.tenant, select).await?;
+        blocks.retain(|block| !is_indexed(block));
+    }
+    let task = StreamsTask { range: TimeRange::ALL, ..task.clone() };
+    let new = query_streams(frontend, &task, view, blocks).await?;
+    let streams = if new.is_empty() { base } else { StreamStats::merge_all(base.into_iter().chain(new)) };
+    let day = Arc::new(DayStreams { blocks: block_keys, streams });
+    frontend.table_cache.insert(key, TableResult::Day(day.clone()));
+    Ok(day)
+}
+
+/// Returns the streams in `index` that match any selector, sorted by labels. An empty list matches all
+/// streams.
+fn select_streams(index: &StreamIndex, selectors: &[Selector]) -> Result<Vec<StreamStats>> {
+    let corrupt = |e: skald_storage::block::Error| Error::internal(format!("corrupt day index: {e}"));
+    let positions = index.select_any(selectors, TimeRange::ALL).map_err(corrupt)?;
+    let stream = |position| {
+        let StreamInfo { id, labels, min_ts, max_ts, bytes, digest, rows, .. } = index.get(position)?;
+        let entries = u64::from(rows.end - rows.start);
+        Ok(StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest })
+    };
+    positions.into_iter().map(stream).collect::<std::result::Result<_, _>>().map_err(corrupt)
+}
+
+async fn query_streams(
+    frontend: &Frontend,
+    task: &StreamsTask,
+    view: &View,
+    blocks: Vec<&Arc<BlockEntry>>,
+) -> Result<Vec<StreamStats>> {
+    let send = |querier: Arc<dyn Querier>, blocks| {
         let task = task.clone();
         async move { querier.streams(task, blocks).await }
     };
-    let found = by_querier(frontend, view, &task.tenant, blocks, ask).await?;
-    Ok(found.into_iter().flatten().collect())
+    let responses = fan_out_to_queriers(frontend, view, &task.tenant, blocks, send).await?;
+    Ok(responses.into_iter().flatten().collect())
 }

@@ -1,7 +1,7 @@
-//! Answers requests for label names and label values.
+//! Label name and label value queries.
 //!
-//! The table's log has the label values of each block, unless there are many. So most answers need no block at all, however
-//! long their range is.
+//! The Delta log stores the label values of each block, except for high-cardinality labels. Most queries
+//! therefore read no blocks, however long their time range is.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,17 +11,16 @@ use skald_model::time::DAY;
 use skald_model::{Result, TimeRange, Verdict};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
-use skald_rpc::tasks::{HeldStream, StreamsTask};
+use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::{BlockEntry, Snapshot};
 
-use super::{at_one_version, held_streams, streams_of, streams_task};
+use super::{ingester_streams, streams_in_blocks, streams_task, with_snapshot_and_timeout};
 use crate::Frontend;
 use crate::removals::RemainingBlocks;
 use crate::replicas::Replicas;
 
-/// A question about labels.
 #[derive(Clone, Copy)]
-enum Question<'a> {
+enum LabelQuery<'a> {
     /// The names of all labels.
     Names,
     /// The values of the label with this name.
@@ -29,7 +28,7 @@ enum Question<'a> {
 }
 
 pub(crate) async fn label_names(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<String>> {
-    answer(frontend, request, Question::Names).await
+    run(frontend, request, LabelQuery::Names).await
 }
 
 pub(crate) async fn label_values(
@@ -37,22 +36,18 @@ pub(crate) async fn label_values(
     request: MetadataRequest,
     name: &str,
 ) -> Result<Vec<String>> {
-    answer(frontend, request, Question::Values(name)).await
+    run(frontend, request, LabelQuery::Values(name)).await
 }
 
-async fn answer(
-    frontend: &Frontend,
-    request: MetadataRequest,
-    question: Question<'_>,
-) -> Result<Vec<String>> {
-    let (task, _memory) = streams_task(frontend, whole_days(request)).await?;
-    let answer = |replicas, snapshot, rules| answer_at(frontend, &task, question, replicas, snapshot, rules);
-    at_one_version(frontend, &task, answer).await
+async fn run(frontend: &Frontend, request: MetadataRequest, query: LabelQuery<'_>) -> Result<Vec<String>> {
+    let (task, _reservation) = streams_task(frontend, extend_to_whole_days(request)).await?;
+    let attempt = |replicas, snapshot, rules| run_at(frontend, &task, query, replicas, snapshot, rules);
+    with_snapshot_and_timeout(frontend, &task, attempt).await
 }
 
-/// Extends the range of a request to whole days. Requests for label names and values cover all days that the range touches,
-/// as in Loki, whose index has a file per day. Requests for series keep to the range.
-fn whole_days(mut request: MetadataRequest) -> MetadataRequest {
+/// Extends the time range to day boundaries. As in Loki, whose index has one file per day, label queries
+/// cover every day that the range overlaps. Series queries use the exact range.
+fn extend_to_whole_days(mut request: MetadataRequest) -> MetadataRequest {
     let TimeRange { start, end } = request.range;
     if start <= end {
         let next_day = end.saturating_sub(1).div_euclid(DAY).saturating_add(1);
@@ -62,45 +57,51 @@ fn whole_days(mut request: MetadataRequest) -> MetadataRequest {
     request
 }
 
-/// Answers at one version of the table.
-async fn answer_at(
+/// Runs the query against one table snapshot.
+async fn run_at(
     frontend: &Frontend,
     task: &StreamsTask,
-    question: Question<'_>,
+    query: LabelQuery<'_>,
     replicas: Arc<Replicas>,
     snapshot: Arc<Snapshot>,
     rules: RemovalRules,
 ) -> Result<Vec<String>> {
-    let mut left = RemainingBlocks::of(snapshot.select(task.range, &task.selectors), &rules, task.range);
-    let (mut all, rules_of_range) = (BTreeSet::new(), rules.within(task.range));
-    left.blocks.retain(|block| {
-        let is_whole = is_whole(block, task) && rules_of_range.block(block) == Verdict::Keep;
-        !is_whole || !question.add_summary(block, &mut all)
+    let mut remaining =
+        RemainingBlocks::new(snapshot.select(task.range, &task.selectors), &rules, task.range);
+    let mut results = BTreeSet::new();
+    let rules_in_range = rules.within(task.range);
+    remaining.blocks.retain(|block| {
+        let can_use_summary =
+            selects_all_streams(block, task) && rules_in_range.block_verdict(block) == Verdict::Keep;
+        !can_use_summary || !query.try_add_summary(block, &mut results)
     });
-    let table = streams_of(frontend, task, (replicas.view(), &snapshot), left);
-    let (memory, table) = try_join(held_streams(task, &replicas, &snapshot, &rules), table).await?;
-    for stream in table.streams().iter().chain(&memory) {
-        question.add_stream(stream, &mut all);
+    let table = streams_in_blocks(frontend, task, replicas.view(), &snapshot, remaining);
+    let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
+    for stream in table.streams().iter().chain(&in_memory) {
+        query.add_stream(stream, &mut results);
     }
-    Ok(all.into_iter().map(String::from).collect())
+    Ok(results.into_iter().map(String::from).collect())
 }
 
-/// Returns true if the task is about all streams of the block.
-fn is_whole(block: &BlockEntry, task: &StreamsTask) -> bool {
+/// Returns `true` if `task` selects every stream of the block, over the block's entire time range.
+fn selects_all_streams(block: &BlockEntry, task: &StreamsTask) -> bool {
     let summary = &block.summary;
     task.range.covers(summary.min_ts, summary.max_ts)
         && (task.selectors.is_empty() || task.selectors.iter().any(|s| summary.matches_all(s)))
 }
 
-impl Question<'_> {
-    /// Adds the answer for all streams of a block. Returns false if the table's log does not tell it.
-    fn add_summary<'b>(self, block: &'b BlockEntry, all: &mut BTreeSet<&'b str>) -> bool {
+impl LabelQuery<'_> {
+    /// Adds the results for all streams of a block from its summary. Returns `false` if the summary omits the
+    /// label's values.
+    fn try_add_summary<'b>(self, block: &'b BlockEntry, results: &mut BTreeSet<&'b str>) -> bool {
         let labels = &block.summary.label_values;
         match self {
-            Self::Names => all.extend(labels.keys().map(String::as_str)),
+            Self::Names => results.extend(labels.keys().map(String::as_str)),
             Self::Values(name) => match labels.get(name) {
-                // The empty value stands for streams without the label.
-                Some(Some(values)) => all.extend(values.iter().map(String::as_str).filter(|v| !v.is_empty())),
+                // The empty value represents streams without the label.
+                Some(Some(values)) => {
+                    results.extend(values.iter().map(String::as_str).filter(|v| !v.is_empty()))
+                }
                 Some(None) => return false,
                 None => {}
             },
@@ -108,10 +109,10 @@ impl Question<'_> {
         true
     }
 
-    fn add_stream<'s>(self, stream: &'s HeldStream, all: &mut BTreeSet<&'s str>) {
+    fn add_stream<'s>(self, stream: &'s StreamStats, results: &mut BTreeSet<&'s str>) {
         match self {
-            Self::Names => all.extend(stream.labels.iter().map(|(name, _)| name)),
-            Self::Values(name) => all.extend(stream.labels.get(name)),
+            Self::Names => results.extend(stream.labels.iter().map(|(name, _)| name)),
+            Self::Values(name) => results.extend(stream.labels.get(name)),
         }
     }
 }

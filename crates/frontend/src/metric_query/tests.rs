@@ -1,4 +1,4 @@
-//! Every entry counts once, wherever and how often it lies.
+//! Tests that metric queries count each entry exactly once, however many replicas and blocks contain it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,19 +10,26 @@ use skald_model::{Kind, Limits, Result};
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{InstantQuery, QueryData};
 
-use crate::fakes::{FakeEntry, FakeIngester, FakeQuerier, cluster, frontend, table, tenant, view};
+use crate::fakes::{
+    FakeEntry, FakeIngester, FakeQuerier, build_frontend, cluster, create_table, tenant, view,
+};
 use crate::{Config, Frontend};
 
-/// Returns for each line how often it counts.
-async fn counts(f: &Frontend) -> Result<BTreeMap<String, u64>> {
+/// Returns how many times the query counts each line.
+async fn counts_by_line(frontend: &Frontend) -> Result<BTreeMap<String, u64>> {
     let query = r#"sum by (n) (count_over_time({app=~".+"} | regexp "(?P<n>.+)" [1s]))"#;
-    let query =
-        InstantQuery { tenant: tenant(), query: query.into(), time: 500, tags: String::new(), ..at_once() };
-    let QueryData::Vector(series) = f.query(query).await?.data else { panic!("a vector") };
+    let query = InstantQuery {
+        tenant: tenant(),
+        query: query.into(),
+        time: 500,
+        tags: String::new(),
+        ..base_query()
+    };
+    let QueryData::Vector(series) = frontend.query(query).await?.data else { panic!("expected a vector") };
     Ok(series.iter().map(|s| (s.labels.get("n").unwrap().to_owned(), s.samples[0].1 as u64)).collect())
 }
 
-fn at_once() -> InstantQuery {
+fn base_query() -> InstantQuery {
     InstantQuery {
         tenant: tenant(),
         query: String::new(),
@@ -33,250 +40,262 @@ fn at_once() -> InstantQuery {
     }
 }
 
-fn item(stream: u8, time: i64, number: u8) -> FakeEntry {
-    FakeEntry { stream, time, number }
+fn entry(stream: u8, timestamp: i64, number: u8) -> FakeEntry {
+    FakeEntry { stream, timestamp, number }
 }
 
-fn items(stream: u8, times: std::ops::Range<i64>) -> Vec<FakeEntry> {
-    times.map(|t| item(stream, t, 0)).collect()
+fn entries(stream: u8, timestamps: std::ops::Range<i64>) -> Vec<FakeEntry> {
+    timestamps.map(|t| entry(stream, t, 0)).collect()
 }
 
-fn questions(nodes: &[Arc<FakeIngester>], question: &str) -> Vec<usize> {
-    nodes.iter().map(|n| n.asked.lock().iter().filter(|q| **q == question).count()).collect()
+fn call_counts(ingesters: &[Arc<FakeIngester>], method: &str) -> Vec<usize> {
+    ingesters.iter().map(|n| n.calls.lock().iter().filter(|call| **call == method).count()).collect()
 }
 
-/// One entry, and the places that have it in a random cluster.
+/// An entry and its locations in a random cluster of four ingesters and two blocks.
 #[derive(Clone, Debug)]
-struct Place {
-    item: FakeEntry,
-    /// Acknowledged: on two ingesters at least. Otherwise on one at most.
+struct Placement {
+    entry: FakeEntry,
+    /// Whether at least two ingesters hold the entry.
     acknowledged: bool,
     holders: [bool; 4],
-    /// In these blocks.
+    /// The blocks that contain the entry.
     blocks: [bool; 2],
-    /// Which holders know that the table has it, and which learn it while they are asked.
-    covered: [bool; 4],
-    settling: [bool; 4],
-    /// Ingesters that get it (again) while they are asked.
-    arriving: [bool; 4],
+    /// The ingesters that consider the entry flushed before the query.
+    flushed: [bool; 4],
+    /// The ingesters that mark it as flushed during the query.
+    pending_flush: [bool; 4],
+    /// The ingesters that append it during the query, possibly as a duplicate.
+    pending_append: [bool; 4],
 }
 
-fn place() -> impl Strategy<Value = Place> {
-    let item =
-        (0u8..3, 0i64..12, 0u8..2).prop_map(|(stream, time, number)| FakeEntry { stream, time, number });
-    // Often many of them agree.
+fn arb_placement() -> impl Strategy<Value = Placement> {
+    let entry = (0u8..3, 0i64..12, 0u8..2).prop_map(|(stream, timestamp, number)| FakeEntry {
+        stream,
+        timestamp,
+        number,
+    });
+    // Bias toward replicas that agree.
     let holders = prop_oneof![
         2 => Just([true, true, true, false]),
         3 => any::<[bool; 4]>(),
     ];
     let rarely = || prop::array::uniform4(prop::bool::weighted(0.1));
     let blocks = prop::array::uniform2(prop::bool::weighted(0.3));
-    (item, holders, blocks, any::<[bool; 4]>(), rarely(), rarely(), any::<bool>()).prop_map(
-        |(item, holders, blocks, covered, settling, arriving, verified)| {
+    (entry, holders, blocks, any::<[bool; 4]>(), rarely(), rarely(), any::<bool>()).prop_map(
+        |(entry, holders, blocks, flushed, pending_flush, pending_append, has_seen_table)| {
             let count = holders.iter().filter(|h| **h).count();
-            let is_covered = |c: [bool; 4], n: usize| c[n] && blocks != [false; 2];
-            let covered = std::array::from_fn(|n| verified && is_covered(covered, n));
-            let settling = std::array::from_fn(|n| is_covered(settling, n));
-            Place { item, acknowledged: count >= 2, holders, blocks, covered, settling, arriving }
+            let is_flushed = |c: [bool; 4], n: usize| c[n] && blocks != [false; 2];
+            let flushed = std::array::from_fn(|n| has_seen_table && is_flushed(flushed, n));
+            let pending_flush = std::array::from_fn(|n| is_flushed(pending_flush, n));
+            Placement {
+                entry,
+                acknowledged: count >= 2,
+                holders,
+                blocks,
+                flushed,
+                pending_flush,
+                pending_append,
+            }
         },
     )
 }
 
-fn nodes_of(places: &[Place], count: usize, is_silent: bool) -> Vec<Arc<FakeIngester>> {
-    let of = |n: usize, which: fn(&Place) -> [bool; 4]| {
-        places.iter().filter(move |p| which(p)[n]).map(|p| p.item).collect::<BTreeSet<FakeEntry>>()
+fn build_ingesters(placements: &[Placement], count: usize, omits_digests: bool) -> Vec<Arc<FakeIngester>> {
+    let entries_for = |n: usize, flags: fn(&Placement) -> [bool; 4]| {
+        placements.iter().filter(move |p| flags(p)[n]).map(|p| p.entry).collect::<BTreeSet<FakeEntry>>()
     };
-    let node = |n| {
+    let build_ingester = |n| {
         Arc::new(FakeIngester {
-            log: of(n, |p| p.holders).into_iter().collect::<Vec<_>>().into(),
-            covered: of(n, |p| p.covered).into(),
-            settling: of(n, |p| p.settling).into(),
-            arriving: of(n, |p| p.arriving).into_iter().collect::<Vec<_>>().into(),
-            is_silent,
+            wal: entries_for(n, |p| p.holders).into_iter().collect::<Vec<_>>().into(),
+            flushed: entries_for(n, |p| p.flushed).into(),
+            pending_flushes: entries_for(n, |p| p.pending_flush).into(),
+            pending_appends: entries_for(n, |p| p.pending_append).into_iter().collect::<Vec<_>>().into(),
+            omits_digests,
             ..FakeIngester::default()
         })
     };
-    (0..count).map(node).collect()
+    (0..count).map(build_ingester).collect()
 }
 
-fn blocks_of(places: &[Place]) -> Vec<Vec<FakeEntry>> {
-    let of = |b: usize| places.iter().filter(move |p| p.blocks[b]).map(|p| p.item).collect();
-    (0..2).map(of).collect()
+fn build_blocks(placements: &[Placement]) -> Vec<Vec<FakeEntry>> {
+    let entries_for = |b: usize| placements.iter().filter(move |p| p.blocks[b]).map(|p| p.entry).collect();
+    (0..2).map(entries_for).collect()
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .unwrap()
-        .block_on(work)
+        .block_on(future)
 }
 
-fn distinct_places(places: Vec<Place>) -> Vec<Place> {
-    let by_item: BTreeMap<FakeEntry, Place> = places.into_iter().map(|p| (p.item, p)).collect();
-    by_item.into_values().collect()
+fn dedup_placements(placements: Vec<Placement>) -> Vec<Placement> {
+    let by_entry: BTreeMap<FakeEntry, Placement> = placements.into_iter().map(|p| (p.entry, p)).collect();
+    by_entry.into_values().collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Four ingesters, three copies of an entry (some more, some less), of which two are needed: whoever disagrees, lags
-    /// behind the table, gets entries meanwhile, or goes away before or while it is asked.
+    /// Four ingesters, replication factor 3, write quorum 2. Replicas may diverge, lag behind the table,
+    /// receive entries during the query, or fail before or during it.
     #[test]
-    fn each_acknowledged_entry_counts_once(
-        places in prop::collection::vec(place(), 0..40), lost in prop::option::of((0usize..4, 0usize..4)), is_silent in any::<bool>(),
+    fn counts_acknowledged_entries_exactly_once(
+        placements in prop::collection::vec(arb_placement(), 0..40), failure in prop::option::of((0usize..4, 0usize..4)), omits_digests in any::<bool>(),
     ) {
-        let places = distinct_places(places);
-        let nodes = nodes_of(&places, 4, is_silent);
-        if let Some((n, after)) = lost {
-            *nodes[n].answers_left.lock() = Some(after);
+        let placements = dedup_placements(placements);
+        let ingesters = build_ingesters(&placements, 4, omits_digests);
+        if let Some((n, after)) = failure {
+            *ingesters[n].remaining_responses.lock() = Some(after);
         }
-        let got = block_on(async {
-            let (f, _) = cluster(&nodes, &blocks_of(&places), 3).await;
-            counts(&f).await
+        let counts = block_on(async {
+            let (frontend, _) = cluster(&ingesters, &build_blocks(&placements), 3).await;
+            counts_by_line(&frontend).await
         });
-        let got = got.unwrap();
-        for p in &places {
-            let count = got.get(&p.item.line()).copied().unwrap_or(0);
-            let must = p.acknowledged || p.blocks != [false; 2];
-            prop_assert!(count == 1 || (count == 0 && !must), "{count} of {p:?} with {lost:?} lost");
+        let counts = counts.unwrap();
+        for p in &placements {
+            let count = counts.get(&p.entry.line()).copied().unwrap_or(0);
+            let is_required = p.acknowledged || p.blocks != [false; 2];
+            prop_assert!(count == 1 || (count == 0 && !is_required), "{p:?} counted {count} times, failure: {failure:?}");
         }
     }
 
-    /// One ingester alone, at RF 1.
+    /// One ingester, replication factor 1.
     #[test]
-    fn each_entry_of_one_process_counts_once(places in prop::collection::vec(place(), 0..40)) {
-        let mut places = distinct_places(places);
-        for p in &mut places {
-            // It always knows what it has written, but not at once what others have.
-            (p.settling, p.covered) = ([false; 4], [false; 4]);
+    fn counts_entries_exactly_once_with_single_ingester(placements in prop::collection::vec(arb_placement(), 0..40)) {
+        let mut placements = dedup_placements(placements);
+        for p in &mut placements {
+            // The ingester tracks its own flushes, but does not immediately see blocks from other writers.
+            (p.pending_flush, p.flushed) = ([false; 4], [false; 4]);
         }
-        let nodes = nodes_of(&places, 1, true);
-        let got = block_on(async {
-            let (f, _) = cluster(&nodes, &blocks_of(&places), 1).await;
-            counts(&f).await
+        let ingesters = build_ingesters(&placements, 1, true);
+        let counts = block_on(async {
+            let (frontend, _) = cluster(&ingesters, &build_blocks(&placements), 1).await;
+            counts_by_line(&frontend).await
         });
-        let got = got.unwrap();
-        for p in &places {
-            let count = got.get(&p.item.line()).copied().unwrap_or(0);
-            let must = p.holders[0] || p.blocks != [false; 2];
-            prop_assert!(count == 1 || (count == 0 && !must), "{count} of {p:?}");
+        let counts = counts.unwrap();
+        for p in &placements {
+            let count = counts.get(&p.entry.line()).copied().unwrap_or(0);
+            let is_required = p.holders[0] || p.blocks != [false; 2];
+            prop_assert!(count == 1 || (count == 0 && !is_required), "{p:?} counted {count} times");
         }
     }
 }
 
 #[tokio::test]
-async fn replicas_that_agree_need_one_to_evaluate() {
-    let all = [items(0, 0..5), items(1, 3..9)].concat();
-    let nodes = [(); 3].map(|()| FakeIngester::with(all.clone()));
-    let (f, querier) = cluster(&nodes, &[items(0, 20..30)], 3).await;
-    let got = counts(&f).await.unwrap();
-    assert!(got.len() == 21 && got.values().all(|n| *n == 1), "{got:?}");
-    assert_eq!(questions(&nodes, "streams"), [1, 1, 1]);
-    assert_eq!(questions(&nodes, "metric").iter().sum::<usize>(), 1);
-    assert_eq!(questions(&nodes, "identities"), [0, 0, 0]);
-    assert!(!querier.asked.lock().contains(&"identities"));
+async fn evaluates_matching_replicas_on_one_ingester() {
+    let all = [entries(0, 0..5), entries(1, 3..9)].concat();
+    let ingesters = [(); 3].map(|()| FakeIngester::new(all.clone()));
+    let (frontend, querier) = cluster(&ingesters, &[entries(0, 20..30)], 3).await;
+    let counts = counts_by_line(&frontend).await.unwrap();
+    assert!(counts.len() == 21 && counts.values().all(|n| *n == 1), "{counts:?}");
+    assert_eq!(call_counts(&ingesters, "streams"), [1, 1, 1]);
+    assert_eq!(call_counts(&ingesters, "metric").iter().sum::<usize>(), 1);
+    assert_eq!(call_counts(&ingesters, "identities"), [0, 0, 0]);
+    assert!(!querier.calls.lock().contains(&"identities"));
 }
 
 #[tokio::test]
-async fn a_push_on_its_way_is_not_compared() {
-    let all = items(0, 0..50);
-    let more = [all.clone(), vec![item(0, 50, 0)]].concat();
-    let nodes = [FakeIngester::with(more), FakeIngester::with(all.clone()), FakeIngester::with(all)];
-    let (f, _) = cluster(&nodes, &[], 3).await;
-    assert_eq!(counts(&f).await.unwrap().len(), 50);
-    assert_eq!(questions(&nodes, "identities"), [0, 0, 0]);
-    // With one of them gone nobody knows whether it was acknowledged.
-    *nodes[1].answers_left.lock() = Some(0);
-    assert_eq!(counts(&f).await.unwrap().len(), 51);
-    assert_eq!(questions(&nodes, "identities"), [1, 0, 1]);
+async fn skips_comparison_for_in_flight_push() {
+    let all = entries(0, 0..50);
+    let more = [all.clone(), vec![entry(0, 50, 0)]].concat();
+    let ingesters = [FakeIngester::new(more), FakeIngester::new(all.clone()), FakeIngester::new(all)];
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
+    assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 50);
+    assert_eq!(call_counts(&ingesters, "identities"), [0, 0, 0]);
+    // With one replica down, the extra entry may have been acknowledged, so it must be counted.
+    *ingesters[1].remaining_responses.lock() = Some(0);
+    assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 51);
+    assert_eq!(call_counts(&ingesters, "identities"), [1, 0, 1]);
 }
 
 #[tokio::test]
-async fn one_process_asks_memory_once_unless_the_table_has_the_same() {
-    let nodes = [FakeIngester::with(items(0, 5..9))];
-    let (f, _) = cluster(&nodes, &[items(0, 0..5)], 1).await;
-    assert_eq!(counts(&f).await.unwrap().len(), 9);
-    assert_eq!(*nodes[0].asked.lock(), ["streams", "metric"]);
-    let (f, _) = cluster(&nodes, &[items(0, 0..6)], 1).await;
-    assert!(counts(&f).await.unwrap().values().all(|n| *n == 1));
-    assert_eq!(nodes[0].asked.lock()[2..], ["streams", "metric", "identities", "metric"]);
+async fn reuses_speculative_result_unless_table_overlaps() {
+    let ingesters = [FakeIngester::new(entries(0, 5..9))];
+    let (frontend, _) = cluster(&ingesters, &[entries(0, 0..5)], 1).await;
+    assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 9);
+    assert_eq!(*ingesters[0].calls.lock(), ["streams", "metric"]);
+    let (frontend, _) = cluster(&ingesters, &[entries(0, 0..6)], 1).await;
+    assert!(counts_by_line(&frontend).await.unwrap().values().all(|n| *n == 1));
+    assert_eq!(ingesters[0].calls.lock()[2..], ["streams", "metric", "identities", "metric"]);
 }
 
 #[tokio::test]
-async fn blocks_that_cannot_have_the_streams_are_not_opened() {
-    let blocks: Vec<_> = (0..9).map(|stream| items(stream, 0..5)).collect();
-    let (f, querier) = cluster(&[FakeIngester::with(items(7, 3..6))], &blocks, 1).await;
-    let query = InstantQuery { query: r#"count_over_time({app="7"}[1s])"#.into(), time: 50, ..at_once() };
-    let answer = f.query(query).await.unwrap();
-    let QueryData::Vector(series) = answer.data else { panic!("a vector") };
+async fn prunes_blocks_without_matching_streams() {
+    let blocks: Vec<_> = (0..9).map(|stream| entries(stream, 0..5)).collect();
+    let (frontend, querier) = cluster(&[FakeIngester::new(entries(7, 3..6))], &blocks, 1).await;
+    let query = InstantQuery { query: r#"count_over_time({app="7"}[1s])"#.into(), time: 50, ..base_query() };
+    let response = frontend.query(query).await.unwrap();
+    let QueryData::Vector(series) = response.data else { panic!("expected a vector") };
     assert_eq!(series[0].samples[0].1, 6.0);
-    assert_eq!(answer.stats.blocks_pruned, 8);
-    // For the streams, for copies of what is in memory, and for the counts.
-    assert_eq!(querier.tasks.lock().iter().map(|told| told.blocks).collect::<Vec<_>>(), [1, 1, 1]);
+    assert_eq!(response.stats.blocks_pruned, 8);
+    // One task each for streams, entry identities and the aggregation.
+    assert_eq!(querier.tasks.lock().iter().map(|task| task.blocks).collect::<Vec<_>>(), [1, 1, 1]);
 }
 
 #[tokio::test]
-async fn much_data_is_divided_among_queriers() {
-    let all = [items(0, 0..5), items(1, 3..9), items(2, 0..3)].concat();
-    let (catalog, blocks) = table(&[all.clone(), all]).await;
+async fn shards_large_scans_across_queriers() {
+    let all = [entries(0, 0..5), entries(1, 3..9), entries(2, 0..3)].concat();
+    let (catalog, blocks) = create_table(&[all.clone(), all]).await;
     let queriers =
         [(); 3].map(|()| Arc::new(FakeQuerier { blocks: blocks.clone(), ..FakeQuerier::default() }));
-    let topology = Topology::new(view(&[FakeIngester::with([])], &queriers, 1, &[]));
-    let f = frontend(&Config::default(), catalog, topology, Limits::default());
-    let got = counts(&f).await.unwrap();
-    assert!(got.len() == 14 && got.values().all(|n| *n == 1), "{got:?}");
+    let topology = Topology::new(view(&[FakeIngester::new([])], &queriers, 1, &[]));
+    let frontend = build_frontend(&Config::default(), catalog, topology, Limits::default());
+    let counts = counts_by_line(&frontend).await.unwrap();
+    assert!(counts.len() == 14 && counts.values().all(|n| *n == 1), "{counts:?}");
     for querier in &queriers {
-        assert_eq!(querier.asked.lock().iter().filter(|q| **q == "metric").count(), 1);
+        assert_eq!(querier.calls.lock().iter().filter(|call| **call == "metric").count(), 1);
     }
-    assert_eq!([0, 1 << 28, 5 << 28].map(|bytes| super::shards(bytes, 3, 32)), [1, 1, 3]);
-    assert_eq!(super::shards(5 << 28, 3, 2), 2);
+    assert_eq!([0, 1 << 28, 5 << 28].map(|bytes| super::shard_count(bytes, 3, 32)), [1, 1, 3]);
+    assert_eq!(super::shard_count(5 << 28, 3, 2), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_few_answers_are_an_error_or_a_warning() {
-    let nodes = [(); 3].map(|()| FakeIngester::with(items(0, 0..5)));
-    for n in &nodes[1..] {
-        *n.answers_left.lock() = Some(0);
+async fn fails_or_warns_without_read_quorum() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new(entries(0, 0..5)));
+    for ingester in &ingesters[1..] {
+        *ingester.remaining_responses.lock() = Some(0);
     }
-    let (f, _) = cluster(&nodes, &[], 3).await;
-    let e = counts(&f).await.unwrap_err();
-    assert_eq!(e.kind, Kind::Unavailable);
-    assert!(e.message.contains("i1 (connection refused), i2 (connection refused)"), "{e}");
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
+    let error = counts_by_line(&frontend).await.unwrap_err();
+    assert_eq!(error.kind, Kind::Unavailable);
+    assert!(error.message.contains("i1 (connection refused), i2 (connection refused)"), "{error}");
 
-    let (catalog, blocks) = table(&[items(0, 7..9)]).await;
+    let (catalog, blocks) = create_table(&[entries(0, 7..9)]).await;
     let querier = Arc::new(FakeQuerier { blocks, ..FakeQuerier::default() });
-    let topology = Topology::new(view(&nodes, &[querier], 3, &[]));
+    let topology = Topology::new(view(&ingesters, &[querier], 3, &[]));
     let limits = Limits { query_partial_data: true, ..Limits::default() };
-    let f = frontend(&Config::default(), catalog, topology, limits);
-    let query = InstantQuery { query: r#"count_over_time({app="0"}[1s])"#.into(), time: 50, ..at_once() };
-    let answer = f.query(query).await.unwrap();
-    let QueryData::Vector(series) = answer.data else { panic!("a vector") };
+    let frontend = build_frontend(&Config::default(), catalog, topology, limits);
+    let query = InstantQuery { query: r#"count_over_time({app="0"}[1s])"#.into(), time: 50, ..base_query() };
+    let response = frontend.query(query).await.unwrap();
+    let QueryData::Vector(series) = response.data else { panic!("expected a vector") };
     assert_eq!(series[0].samples[0].1, 7.0);
-    assert_eq!(answer.warnings.len(), 1);
-    assert!(answer.warnings[0].contains("i1 (connection refused)"), "{:?}", answer.warnings);
+    assert_eq!(response.warnings.len(), 1);
+    assert!(response.warnings[0].contains("i1 (connection refused)"), "{:?}", response.warnings);
 }
 
 #[tokio::test(start_paused = true)]
-async fn absent_ingesters_count_as_lacking() {
-    let nodes = [(); 2].map(|()| FakeIngester::with(items(0, 0..5)));
-    let (catalog, _) = table(&[]).await;
-    let topology = Topology::new(view(&nodes, &[], 3, &["i2"]));
-    let f = frontend(&Config::default(), catalog, topology.clone(), Limits::default());
-    assert_eq!(counts(&f).await.unwrap().len(), 5);
-    topology.publish(view(&nodes, &[], 3, &["i2", "i3"]));
-    let e = counts(&f).await.unwrap_err();
-    assert!(e.message.contains("i2 (absent), i3 (absent)"), "{e}");
+async fn absent_ingesters_count_against_quorum() {
+    let ingesters = [(); 2].map(|()| FakeIngester::new(entries(0, 0..5)));
+    let (catalog, _) = create_table(&[]).await;
+    let topology = Topology::new(view(&ingesters, &[], 3, &["i2"]));
+    let frontend = build_frontend(&Config::default(), catalog, topology.clone(), Limits::default());
+    assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 5);
+    topology.publish(view(&ingesters, &[], 3, &["i2", "i3"]));
+    let error = counts_by_line(&frontend).await.unwrap_err();
+    assert!(error.message.contains("i2 (absent), i3 (absent)"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_ingester_that_hangs_is_not_waited_for_while_the_others_suffice() {
-    let nodes = [(); 3].map(|()| FakeIngester::with(items(0, 0..5)));
-    *nodes[0].hangs.lock() = true;
-    let (f, _) = cluster(&nodes, &[], 3).await;
-    let begin = tokio::time::Instant::now();
-    assert_eq!(counts(&f).await.unwrap().len(), 5);
-    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
-    assert_eq!(f.metrics.ingesters_lacking.get(), 1);
+async fn skips_hung_ingester_after_quorum() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new(entries(0, 0..5)));
+    *ingesters[0].hangs.lock() = true;
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
+    let started = tokio::time::Instant::now();
+    assert_eq!(counts_by_line(&frontend).await.unwrap().len(), 5);
+    assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
+    assert_eq!(frontend.metrics.ingester_request_failures.get(), 1);
 }

@@ -1,4 +1,4 @@
-//! Queries obey the delete requests of the moment, and tasks carry only those that matter to them.
+//! Tests that queries apply the current delete requests, and that tasks carry only the relevant ones.
 
 use skald_cluster::Topology;
 use skald_model::limits::DeletionMode;
@@ -8,46 +8,54 @@ use skald_removal::DeleteRequest;
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{InstantQuery, MetadataRequest, RangeQuery};
 
-use crate::fakes::{FakeEntry, FakeIngester, FakeQuerier, TaskRecord, frontend, table, tenant, view};
+use crate::fakes::{
+    FakeEntry, FakeIngester, FakeQuerier, TaskRecord, build_frontend, create_table, tenant, view,
+};
 use crate::{Config, Frontend};
 
 use super::*;
 
-struct Rig {
+struct Fixture {
     frontend: Frontend,
-    node: Arc<FakeIngester>,
+    ingester: Arc<FakeIngester>,
     querier: Arc<FakeQuerier>,
 }
 
-/// Two blocks, with times from 0 to 9 and from 100 to 109, and an ingester with what came later.
-async fn rig(limits: Limits) -> Rig {
-    let items =
-        |times: std::ops::Range<i64>| times.map(|time| FakeEntry { stream: 0, time, number: 0 }).collect();
-    let node = FakeIngester::with([FakeEntry { stream: 0, time: 200, number: 0 }]);
-    let (catalog, blocks) = table(&[items(0..10), items(100..110)]).await;
+/// Builds two blocks with timestamps 0 to 9 and 100 to 109, and an ingester with one entry at 200.
+async fn setup(limits: Limits) -> Fixture {
+    let entries = |timestamps: std::ops::Range<i64>| {
+        timestamps.map(|timestamp| FakeEntry { stream: 0, timestamp, number: 0 }).collect()
+    };
+    let ingester = FakeIngester::new([FakeEntry { stream: 0, timestamp: 200, number: 0 }]);
+    let (catalog, blocks) = create_table(&[entries(0..10), entries(100..110)]).await;
     let querier = Arc::new(FakeQuerier { blocks, ..FakeQuerier::default() });
-    let view = view(std::slice::from_ref(&node), std::slice::from_ref(&querier), 1, &[]);
-    Rig { frontend: frontend(&Config::default(), catalog, Topology::new(view), limits), node, querier }
+    let view = view(std::slice::from_ref(&ingester), std::slice::from_ref(&querier), 1, &[]);
+    Fixture {
+        frontend: build_frontend(&Config::default(), catalog, Topology::new(view), limits),
+        ingester,
+        querier,
+    }
 }
 
-impl Rig {
+impl Fixture {
     async fn delete(&self, id: &str, query: &str, start: i64, end: i64) {
         let (id, query) = (id.to_owned(), query.to_owned());
         let request =
             DeleteRequest { id, query, start, end, created: SECOND, generation: 0, processed: None };
-        let change =
-            |loaded: &skald_removal::CompiledList, _: &_| Ok((loaded.list.with(request.clone(), 0)?, ()));
+        let change = |loaded: &skald_removal::CompiledList, _: &_| {
+            Ok((loaded.list.with_request(request.clone(), 0)?, ()))
+        };
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
     }
 
     async fn cancel(&self, id: &str) {
         let change = |loaded: &skald_removal::CompiledList, _: &_| {
-            Ok((Some(loaded.list.without(id, true, 0, |_| false)?), ()))
+            Ok((Some(loaded.list.without_request(id, true, 0, |_| false)?), ()))
         };
         self.frontend.resolver.lists().update(&tenant(), change).await.unwrap();
     }
 
-    async fn logs(&self, start: i64, end: i64) {
+    async fn query_logs(&self, start: i64, end: i64) {
         let query = RangeQuery {
             tenant: tenant(),
             query: r#"{app=~".+"}"#.into(),
@@ -63,7 +71,7 @@ impl Rig {
         self.frontend.query_range(query).await.unwrap();
     }
 
-    async fn count(&self) {
+    async fn query_count(&self) {
         let query = InstantQuery {
             tenant: tenant(),
             query: r#"count_over_time({app=~".+"}[1s])"#.into(),
@@ -75,84 +83,100 @@ impl Rig {
         self.frontend.query(query).await.unwrap();
     }
 
-    async fn series(&self) {
+    async fn query_series(&self) {
         let range = TimeRange::new(0, 150);
         let request = MetadataRequest { tenant: tenant(), range, selectors: Vec::new() };
         self.frontend.series(request).await.unwrap();
     }
 
-    /// Returns the tasks of the querier since the last call: the number of blocks, and the generations of delete requests.
-    fn told(&self) -> Vec<(usize, Vec<u64>)> {
+    /// Returns the block count and the delete request generations of each querier task since the last call.
+    fn take_querier_tasks(&self) -> Vec<(usize, Vec<u64>)> {
         std::mem::take(&mut *self.querier.tasks.lock()).iter().map(TaskRecord::summary).collect()
     }
 
-    fn told_ingester(&self) -> Vec<Vec<u64>> {
-        std::mem::take(&mut *self.node.tasks.lock()).iter().map(|t| t.summary().1).collect()
+    fn take_ingester_tasks(&self) -> Vec<Vec<u64>> {
+        std::mem::take(&mut *self.ingester.tasks.lock()).iter().map(|t| t.summary().1).collect()
     }
 }
 
 #[tokio::test]
-async fn tasks_are_told_what_they_must_not_see_and_only_that() {
-    let rig = rig(Limits::default()).await;
-    rig.logs(0, 300).await;
-    assert_eq!(rig.told(), [(1, vec![]), (1, vec![])]);
-    assert_eq!(rig.told_ingester(), [[] as [u64; 0]]);
+async fn tasks_carry_only_relevant_delete_requests() {
+    let fixture = setup(Limits::default()).await;
+    fixture.query_logs(0, 300).await;
+    assert_eq!(fixture.take_querier_tasks(), [(1, vec![]), (1, vec![])]);
+    assert_eq!(fixture.take_ingester_tasks(), [[] as [u64; 0]]);
 
-    rig.delete("a", r#"{app="0"} |= "0-1""#, 0, 5).await;
-    rig.logs(0, 300).await;
-    assert_eq!(rig.told(), [(1, vec![1]), (1, vec![])], "the other block is not concerned");
-    assert_eq!(rig.told_ingester(), [[1]]);
-    rig.logs(50, 300).await;
-    assert_eq!((rig.told(), rig.told_ingester()), (vec![(1, vec![])], vec![vec![]]), "of other times");
+    fixture.delete("a", r#"{app="0"} |= "0-1""#, 0, 5).await;
+    fixture.query_logs(0, 300).await;
+    assert_eq!(fixture.take_querier_tasks(), [(1, vec![1]), (1, vec![])], "the second block is unaffected");
+    assert_eq!(fixture.take_ingester_tasks(), [[1]]);
+    fixture.query_logs(50, 300).await;
+    assert_eq!(
+        (fixture.take_querier_tasks(), fixture.take_ingester_tasks()),
+        (vec![(1, vec![])], vec![vec![]]),
+        "the delete request is outside the query range"
+    );
 
-    // All of a block: it is not even asked.
-    rig.delete("b", "{}", 100, 109).await;
-    rig.logs(0, 300).await;
-    assert_eq!((rig.told(), rig.told_ingester()), (vec![(1, vec![1, 2])], vec![vec![1, 2]]));
-    rig.count().await;
-    assert!(rig.told().iter().all(|(blocks, generations)| (*blocks, &generations[..]) == (1, &[1, 2])));
-    assert!(rig.told_ingester().iter().all(|generations| generations == &[1, 2]));
-    rig.series().await;
-    assert_eq!(rig.told(), [(1, vec![1, 2])]);
-    rig.series().await;
-    assert_eq!(rig.told(), [], "it is remembered");
+    // An entirely deleted block is pruned.
+    fixture.delete("b", "{}", 100, 109).await;
+    fixture.query_logs(0, 300).await;
+    assert_eq!(
+        (fixture.take_querier_tasks(), fixture.take_ingester_tasks()),
+        (vec![(1, vec![1, 2])], vec![vec![1, 2]])
+    );
+    fixture.query_count().await;
+    assert!(
+        fixture
+            .take_querier_tasks()
+            .iter()
+            .all(|(blocks, generations)| (*blocks, &generations[..]) == (1, &[1, 2]))
+    );
+    assert!(fixture.take_ingester_tasks().iter().all(|generations| generations == &[1, 2]));
+    fixture.query_series().await;
+    assert_eq!(fixture.take_querier_tasks(), [(1, vec![1, 2])]);
+    fixture.query_series().await;
+    assert_eq!(fixture.take_querier_tasks(), [], "expected a cache hit");
 
-    rig.cancel("b").await;
-    rig.series().await;
-    assert_eq!(rig.told(), [(2, vec![1])], "at another generation it is asked anew");
-    rig.cancel("a").await;
-    rig.logs(0, 300).await;
-    assert_eq!(rig.told(), [(1, vec![]), (1, vec![])]);
+    fixture.cancel("b").await;
+    fixture.query_series().await;
+    assert_eq!(
+        fixture.take_querier_tasks(),
+        [(2, vec![1])],
+        "expected a cache miss after the delete requests changed"
+    );
+    fixture.cancel("a").await;
+    fixture.query_logs(0, 300).await;
+    assert_eq!(fixture.take_querier_tasks(), [(1, vec![]), (1, vec![])]);
 }
 
 #[tokio::test]
-async fn without_deletes_requests_have_no_effect() {
-    let rig = rig(Limits { deletion_mode: DeletionMode::Disabled, ..Limits::default() }).await;
-    rig.delete("a", "{}", 0, 300).await;
-    rig.logs(0, 300).await;
-    assert_eq!(rig.told(), [(1, vec![]), (1, vec![])]);
+async fn ignores_delete_requests_when_deletion_is_disabled() {
+    let fixture = setup(Limits { deletion_mode: DeletionMode::Disabled, ..Limits::default() }).await;
+    fixture.delete("a", "{}", 0, 300).await;
+    fixture.query_logs(0, 300).await;
+    assert_eq!(fixture.take_querier_tasks(), [(1, vec![]), (1, vec![])]);
 }
 
 #[test]
-fn remembered_answers_are_told_apart_by_the_blocks_that_are_left() {
-    let block = |path: &str, times: (i64, i64)| {
+fn fingerprint_depends_on_remaining_blocks() {
+    let block = |path: &str, bounds: (i64, i64)| {
         let summary = skald_storage::table::BlockSummary {
             rows: 1,
-            min_ts: times.0,
-            max_ts: times.1,
+            min_ts: bounds.0,
+            max_ts: bounds.1,
             ..Default::default()
         };
         Arc::new(BlockEntry { path: path.into(), date: 0, summary, origin: Default::default() })
     };
     let blocks = [block("a", (0, 9)), block("b", (5, 15)), block("c", (20, 30))];
-    let left = |cutoff| {
+    let remaining = |cutoff| {
         let spec = RemovalSpec { cutoff, ..RemovalSpec::default() };
         let rules = RemovalRules::compile(&spec).unwrap();
-        let left = RemainingBlocks::of(blocks.iter(), &rules, TimeRange::ALL);
-        (left.blocks.len(), left.removals.is_some(), left.hash())
+        let remaining = RemainingBlocks::new(blocks.iter(), &rules, TimeRange::ALL);
+        (remaining.blocks.len(), remaining.removals.is_some(), remaining.fingerprint())
     };
-    assert_eq!((left(0).0, left(0).1), (3, false));
-    assert_eq!((left(10).0, left(10).1), (2, true), "b is cut");
-    assert_eq!((left(16).0, left(16).1), (1, false), "nothing of what is left is concerned");
-    assert_ne!(left(16).2, left(0).2);
+    assert_eq!((remaining(0).0, remaining(0).1), (3, false));
+    assert_eq!((remaining(10).0, remaining(10).1), (2, true), "block b is partially expired");
+    assert_eq!((remaining(16).0, remaining(16).1), (1, false), "the remaining block is unaffected");
+    assert_ne!(remaining(16).2, remaining(0).2);
 }

@@ -1,123 +1,130 @@
-//! Decides which replica evaluates which streams: a pure function of the streams that ingesters and the table have.
+//! Replica selection for metric queries. A pure function of the stream listings decides which ingester
+//! evaluates which streams.
 //!
-//! For each stream one of these cases applies:
+//! Each stream falls into one of three cases:
 //!
-//! 1. All ingesters that hold the stream have the same entries (their digests are equal). One of them evaluates it.
-//! 2. A write quorum of them has the same entries, and the answer is complete without the others. One of the quorum evaluates
-//!    it. Every entry that was acknowledged before is on a quorum, so on one of these; entries that only the others have were
-//!    not acknowledged when they were asked. This happens while a push is on its way to a busy stream, and after an ingester
-//!    was away for a while. (That the answer is complete without the others would be enough. That a quorum agrees is further
-//!    evidence.)
-//! 3. Otherwise all that differ evaluate it, and their entries are compared one by one.
+//! 1. All ingesters that hold the stream have equal digests, and therefore the same entries. One of them
+//!    evaluates it.
+//! 2. A write quorum has equal digests, and the read quorum holds without the others. One member of the write
+//!    quorum evaluates the stream. Every acknowledged entry is on a write quorum, and hence on these
+//!    ingesters. Entries that only the others have were not yet acknowledged at the time of the listing. This
+//!    case arises while a push to a busy stream is in flight, and after an ingester outage. (The read quorum
+//!    alone would be sufficient. Requiring a matching write quorum is an additional safeguard.)
+//! 3. Otherwise, each divergent replica evaluates the stream, and entries are deduplicated by identity.
 //!
-//! If the table has the stream over the same times, the entries of the ingesters that evaluate it are compared with those of
-//! the table, too.
+//! Where the table has the stream over an overlapping time range, the evaluators' entries are also
+//! deduplicated against the table.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use skald_model::{Digest, StreamId, TimeRange, Timestamp};
-use skald_rpc::tasks::HeldStream;
+use skald_rpc::tasks::StreamStats;
 
-/// A source of entries that are compared.
+/// A source of entries for deduplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Side {
-    /// The table.
+pub(crate) enum Source {
     Table,
-    /// The ingester with this number among those that answered.
+    /// An ingester, by its index among those that responded.
     Ingester(usize),
 }
 
-/// The work of each ingester for a metric query.
+/// The assignment of streams to ingesters for a metric query.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// The ingesters that evaluate streams. Each has the streams that it holds and leaves out.
-    pub(crate) evaluated: BTreeMap<usize, HashSet<StreamId>>,
-    /// The streams and times over which entries are compared, for each side.
-    pub(crate) compared: BTreeMap<Side, Vec<(StreamId, TimeRange)>>,
-    /// Upper bound for the number of entries in streams that ingesters disagree about.
-    pub(crate) disputed: u64,
+    /// The ingesters that evaluate streams, each with the streams that it holds but must skip.
+    pub(crate) evaluators: BTreeMap<usize, HashSet<StreamId>>,
+    /// For each source, the streams and time ranges whose entries must be compared.
+    pub(crate) compared: BTreeMap<Source, Vec<(StreamId, TimeRange)>>,
+    /// Upper bound on the number of entries in streams whose replicas diverge.
+    pub(crate) divergent_entries: u64,
 }
 
-/// An ingester's number and the stream that it holds.
-type Holder<'a> = (usize, &'a HeldStream);
+/// An ingester's index and its statistics for one stream.
+type Holder<'a> = (usize, &'a StreamStats);
 
-/// Plans the work for ingesters with the streams `held`.
+/// Assigns streams to ingesters, given the stream listing of each ingester.
 ///
-/// `table` tells the first and the last time at which the table has a stream. `sure_without` tells whether the answer is
-/// complete without some ingesters. If several ingesters could evaluate a stream, the first in `preference` does.
+/// `table_bounds` returns a stream's first and last timestamp in the table. `has_quorum_without` reports
+/// whether the read quorum holds without the given ingesters. If several ingesters can evaluate a stream, the
+/// first one in `preference` does.
 pub(crate) fn plan(
-    held: &[&[HeldStream]],
-    table: impl Fn(&HeldStream) -> Option<(Timestamp, Timestamp)>,
+    listings: &[&[StreamStats]],
+    table_bounds: impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
     quorum: usize,
-    sure_without: impl Fn(&[usize]) -> bool,
+    has_quorum_without: impl Fn(&[usize]) -> bool,
     preference: &[usize],
 ) -> Plan {
-    if let [only] = held {
-        return of_one(only, table);
+    if let [only] = listings {
+        return plan_single(only, table_bounds);
     }
-    let rank: HashMap<usize, usize> = preference.iter().enumerate().map(|(at, i)| (*i, at)).collect();
+    let rank: HashMap<usize, usize> =
+        preference.iter().enumerate().map(|(position, i)| (*i, position)).collect();
     let by_preference = |i: &usize| rank.get(i).copied().unwrap_or(usize::MAX);
-    let mut out = Plan::default();
+    let mut plan = Plan::default();
     let mut evaluators: HashMap<StreamId, Vec<Holder<'_>>> = HashMap::new();
-    // Streams that any of several ingesters may evaluate.
-    let mut open = Vec::new();
-    for (stream, holders) in holders(held) {
-        match choice(&holders, quorum, &sure_without) {
-            Choice::OneOf(same) if same.len() > 1 => open.push((stream, same)),
+    // Streams that any one of several ingesters can evaluate.
+    let mut unassigned = Vec::new();
+    for (stream, holders) in holders_by_stream(listings) {
+        match choose_evaluators(&holders, quorum, &has_quorum_without) {
+            Choice::OneOf(matching) if matching.len() > 1 => unassigned.push((stream, matching)),
             Choice::OneOf(only) => {
                 evaluators.insert(stream, only);
             }
-            Choice::All(mut differing) => {
-                // Of those that have the same entries, the most preferred one evaluates.
-                differing.sort_by_key(|(i, _)| by_preference(i));
+            Choice::All(mut divergent) => {
+                // Keep only the most preferred replica of each digest.
+                divergent.sort_by_key(|(i, _)| by_preference(i));
                 let mut seen = Vec::new();
-                differing.retain(|(_, s)| s.digest == Digest::default() || !known(&mut seen, s.digest));
-                out.disputed += differing.iter().map(|(_, s)| s.entries).sum::<u64>();
-                evaluators.insert(stream, differing);
+                divergent
+                    .retain(|(_, s)| s.digest == Digest::default() || !is_duplicate(&mut seen, s.digest));
+                plan.divergent_entries += divergent.iter().map(|(_, s)| s.entries).sum::<u64>();
+                evaluators.insert(stream, divergent);
             }
         }
     }
-    // Ingesters that have to be asked anyway take as many of these streams as they can, then the others in order of
-    // preference.
-    let mut asked: HashSet<usize> = evaluators.values().flatten().map(|(i, _)| *i).collect();
-    let mut order: Vec<usize> = (0..held.len()).collect();
-    order.sort_by_key(|i| (!asked.contains(i), by_preference(i)));
+    // Minimize the fan-out: assign these streams to ingesters that are already selected, then to the others
+    // in order of preference.
+    let mut selected: HashSet<usize> = evaluators.values().flatten().map(|(i, _)| *i).collect();
+    let mut order: Vec<usize> = (0..listings.len()).collect();
+    order.sort_by_key(|i| (!selected.contains(i), by_preference(i)));
     for next in order {
-        open.retain(|(stream, same)| {
-            let Some(holder) = same.iter().find(|(i, _)| *i == next) else { return true };
+        unassigned.retain(|(stream, matching)| {
+            let Some(holder) = matching.iter().find(|(i, _)| *i == next) else { return true };
             evaluators.insert(*stream, vec![*holder]);
-            asked.insert(next);
+            selected.insert(next);
             false
         });
     }
-    for i in asked {
-        let leaves = |s: &&HeldStream| !evaluators[&s.id].iter().any(|(e, _)| *e == i);
-        out.evaluated.insert(i, held[i].iter().filter(leaves).map(|s| s.id).collect());
+    for i in selected {
+        let is_skipped = |s: &&StreamStats| !evaluators[&s.id].iter().any(|(e, _)| *e == i);
+        plan.evaluators.insert(i, listings[i].iter().filter(is_skipped).map(|s| s.id).collect());
     }
     for (stream, evaluators) in &evaluators {
-        compare(*stream, evaluators, &table, &mut out.compared);
+        add_overlaps(*stream, evaluators, &table_bounds, &mut plan.compared);
     }
-    for streams in out.compared.values_mut() {
+    for streams in plan.compared.values_mut() {
         streams.sort_by_key(|(id, range)| (range.start, *id));
     }
-    out
+    plan
 }
 
-/// Plans for a single ingester, which evaluates all that it holds.
-fn of_one(held: &[HeldStream], table: impl Fn(&HeldStream) -> Option<(Timestamp, Timestamp)>) -> Plan {
-    let mut out = Plan::default();
-    if !held.is_empty() {
-        out.evaluated.insert(0, HashSet::new());
+/// Plans for a single ingester, which evaluates all its streams.
+fn plan_single(
+    streams: &[StreamStats],
+    table_bounds: impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
+) -> Plan {
+    let mut plan = Plan::default();
+    if !streams.is_empty() {
+        plan.evaluators.insert(0, HashSet::new());
     }
-    for s in held {
-        compare(s.id, &[(0, s)], &table, &mut out.compared);
+    for s in streams {
+        add_overlaps(s.id, &[(0, s)], &table_bounds, &mut plan.compared);
     }
-    out
+    plan
 }
 
-fn holders<'a>(held: &[&'a [HeldStream]]) -> BTreeMap<StreamId, Vec<Holder<'a>>> {
+fn holders_by_stream<'a>(listings: &[&'a [StreamStats]]) -> BTreeMap<StreamId, Vec<Holder<'a>>> {
     let mut by_stream: BTreeMap<StreamId, Vec<Holder<'a>>> = BTreeMap::new();
-    for (i, streams) in held.iter().enumerate() {
+    for (i, streams) in listings.iter().enumerate() {
         for s in *streams {
             by_stream.entry(s.id).or_default().push((i, s));
         }
@@ -126,79 +133,88 @@ fn holders<'a>(held: &[&'a [HeldStream]]) -> BTreeMap<StreamId, Vec<Holder<'a>>>
 }
 
 enum Choice<'a> {
+    /// The replicas are interchangeable, so one of them evaluates the stream.
     OneOf(Vec<Holder<'a>>),
+    /// The replicas diverge, so each distinct one evaluates the stream.
     All(Vec<Holder<'a>>),
 }
 
-fn choice<'a>(holders: &[Holder<'a>], quorum: usize, sure_without: &impl Fn(&[usize]) -> bool) -> Choice<'a> {
-    let agree = |digest: Digest, s: &HeldStream| s.digest == digest && digest != Digest::default();
+fn choose_evaluators<'a>(
+    holders: &[Holder<'a>],
+    quorum: usize,
+    has_quorum_without: &impl Fn(&[usize]) -> bool,
+) -> Choice<'a> {
+    let agree = |digest: Digest, s: &StreamStats| s.digest == digest && digest != Digest::default();
     if holders.len() == 1 || holders.iter().all(|(_, s)| agree(holders[0].1.digest, s)) {
         return Choice::OneOf(holders.to_vec());
     }
-    let with = |digest| holders.iter().filter(|(_, s)| agree(digest, s)).copied().collect::<Vec<_>>();
-    let largest = holders.iter().map(|(_, s)| with(s.digest)).max_by_key(Vec::len).unwrap_or_default();
+    let holders_with = |digest| holders.iter().filter(|(_, s)| agree(digest, s)).copied().collect::<Vec<_>>();
+    let largest =
+        holders.iter().map(|(_, s)| holders_with(s.digest)).max_by_key(Vec::len).unwrap_or_default();
     if largest.len() >= quorum.max(2) {
         let others = |(i, _): &Holder<'a>| (!largest.iter().any(|(l, _)| l == i)).then_some(*i);
         let others: Vec<usize> = holders.iter().filter_map(others).collect();
-        if sure_without(&others) {
+        if has_quorum_without(&others) {
             return Choice::OneOf(largest);
         }
     }
     Choice::All(holders.to_vec())
 }
 
-fn known(seen: &mut Vec<Digest>, digest: Digest) -> bool {
-    let known = seen.contains(&digest);
-    if !known {
+fn is_duplicate(seen: &mut Vec<Digest>, digest: Digest) -> bool {
+    let is_duplicate = seen.contains(&digest);
+    if !is_duplicate {
         seen.push(digest);
     }
-    known
+    is_duplicate
 }
 
-/// Adds the times over which the sources of a stream have to be compared.
-fn compare(
+/// Adds to `compared`, for each source of a stream, the time range in which it overlaps the other sources.
+fn add_overlaps(
     stream: StreamId,
     evaluators: &[Holder<'_>],
-    table: &impl Fn(&HeldStream) -> Option<(Timestamp, Timestamp)>,
-    compared: &mut BTreeMap<Side, Vec<(StreamId, TimeRange)>>,
+    table_bounds: &impl Fn(&StreamStats) -> Option<(Timestamp, Timestamp)>,
+    compared: &mut BTreeMap<Source, Vec<(StreamId, TimeRange)>>,
 ) {
-    let of_memory = evaluators.iter().map(|(i, s)| (Side::Ingester(*i), (s.min_ts, s.max_ts)));
-    let of_table = evaluators.first().and_then(|(_, s)| table(s)).map(|times| (Side::Table, times));
-    let sources: Vec<_> = of_table.into_iter().chain(of_memory).collect();
-    for (side, (min, max)) in &sources {
-        let shared = |(other, (a, b)): &(Side, (Timestamp, Timestamp))| {
+    let ingester_sources = evaluators.iter().map(|(i, s)| (Source::Ingester(*i), (s.min_ts, s.max_ts)));
+    let table_source =
+        evaluators.first().and_then(|(_, s)| table_bounds(s)).map(|bounds| (Source::Table, bounds));
+    let sources: Vec<_> = table_source.into_iter().chain(ingester_sources).collect();
+    for (source, (min, max)) in &sources {
+        let overlap = |(other, (a, b)): &(Source, (Timestamp, Timestamp))| {
             let (from, to) = ((*min).max(*a), (*max).min(*b));
-            (other != side && from <= to).then_some((from, to))
+            (other != source && from <= to).then_some((from, to))
         };
-        let hull = sources.iter().filter_map(shared).reduce(|x, y| (x.0.min(y.0), x.1.max(y.1)));
+        let hull = sources.iter().filter_map(overlap).reduce(|x, y| (x.0.min(y.0), x.1.max(y.1)));
         if let Some((from, to)) = hull {
             let range = TimeRange::inclusive(from, to);
-            compared.entry(*side).or_default().push((stream, range));
+            compared.entry(*source).or_default().push((stream, range));
         }
     }
 }
 
-/// Joins the streams of ingesters. Each stream comes from the ingester that has most of its entries.
-pub(crate) fn once(held: Vec<Vec<HeldStream>>) -> Vec<HeldStream> {
-    let held = match <[_; 1]>::try_from(held) {
+/// Merges the stream listings of several ingesters. Each stream has the statistics of the replica with the
+/// most entries, and time bounds that cover all replicas.
+pub(crate) fn dedup_streams(listings: Vec<Vec<StreamStats>>) -> Vec<StreamStats> {
+    let listings = match <[_; 1]>::try_from(listings) {
         Ok([only]) => return only,
         Err(several) => several,
     };
-    let mut by_labels: BTreeMap<_, HeldStream> = BTreeMap::new();
-    for s in held.into_iter().flatten() {
+    let mut by_labels: BTreeMap<_, StreamStats> = BTreeMap::new();
+    for s in listings.into_iter().flatten() {
         let best = by_labels.entry(s.labels.clone()).or_insert_with(|| s.clone());
-        let times = (best.min_ts.min(s.min_ts), best.max_ts.max(s.max_ts));
+        let bounds = (best.min_ts.min(s.min_ts), best.max_ts.max(s.max_ts));
         if s.entries > best.entries {
             *best = s;
         }
-        (best.min_ts, best.max_ts) = times;
+        (best.min_ts, best.max_ts) = bounds;
     }
     by_labels.into_values().collect()
 }
 
-/// Returns for each ingester the streams to leave out, because another ingester has more of them. If two have as much, the
-/// first counts.
-pub(crate) fn counted_elsewhere<T: Copy + Ord>(
+/// Returns, for each ingester, the streams that it must skip because another ingester has a higher count. The
+/// first ingester wins a tie.
+pub(crate) fn streams_to_skip<T: Copy + Ord>(
     counts: &[impl AsRef<[(StreamId, T)]>],
 ) -> Vec<HashSet<StreamId>> {
     let mut best: HashMap<StreamId, (T, usize)> = HashMap::new();
@@ -210,9 +226,9 @@ pub(crate) fn counted_elsewhere<T: Copy + Ord>(
             }
         }
     }
-    let others = |(i, counts): (usize, &_)| {
+    let skipped = |(i, counts): (usize, &_)| {
         let counts: &[(StreamId, T)] = AsRef::as_ref(counts);
         counts.iter().map(|c| c.0).filter(|s| best[s].1 != i).collect()
     };
-    counts.iter().enumerate().map(others).collect()
+    counts.iter().enumerate().map(skipped).collect()
 }

@@ -1,4 +1,4 @@
-//! Tails over ingesters that hand on what a test tells them to.
+//! Live tail tests against scripted ingesters.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,38 +11,38 @@ use skald_cluster::topology::Member;
 use skald_cluster::{Topology, View};
 use skald_model::ring::RingMember;
 use skald_model::{EntryHash, Error, GroupVolume, Labels, Result, StreamId, TenantId};
-use skald_rpc::ingester::{FlushProgress, HeldStreams, IngesterPush, MemorySource};
+use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tail::{DroppedEntries, TailQuery, TailStream, TailTask, TailWriter, buffer};
 use skald_rpc::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend as _};
 
-use crate::tests::{Row, entry, first, over_members, tenant};
+use crate::tests::{Row, entry, evaluate_logs, frontend_without_blocks, tenant};
 use crate::{Config, Frontend};
 
-/// An ingester with entries, and the writers of its tails.
+/// An ingester that stores rows and forwards them to its open tails.
 #[derive(Default)]
 struct FakeIngester {
-    items: Mutex<Vec<Row>>,
+    rows: Mutex<Vec<Row>>,
     tails: Mutex<Vec<TailWriter>>,
-    /// Appended between the beginning of the tail and the query.
-    at_the_seam: Mutex<Vec<Row>>,
-    refusal: Mutex<Option<Error>>,
+    /// Rows that are appended after the tail subscribes but before its initial query reads.
+    racing_rows: Mutex<Vec<Row>>,
+    tail_error: Mutex<Option<Error>>,
 }
 
 impl FakeIngester {
-    fn append(&self, items: &[Row]) {
-        self.items.lock().extend(items);
+    fn append(&self, rows: &[Row]) {
+        self.rows.lock().extend(rows);
         for tail in &*self.tails.lock() {
-            tail.write(items.iter().map(entry));
+            tail.write(rows.iter().map(entry));
         }
     }
 
-    /// Loses its readers, as a crash does.
+    /// Simulates a crash by closing all tails.
     fn crash(&self) {
         self.tails.lock().clear();
     }
@@ -57,31 +57,31 @@ impl Ingester for FakeIngester {
         Ok(())
     }
     async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
-        let at_the_seam = std::mem::take(&mut *self.at_the_seam.lock());
-        self.append(&at_the_seam);
-        Ok(first(&self.items.lock(), &task))
+        let racing_rows = std::mem::take(&mut *self.racing_rows.lock());
+        self.append(&racing_rows);
+        Ok(evaluate_logs(&self.rows.lock(), &task))
     }
     async fn query_metric(&self, _: MetricTask, _: MemorySource) -> Result<MetricResult> {
         Ok(MetricResult::default())
     }
-    async fn streams(&self, _: StreamsTask, _: i64) -> Result<HeldStreams> {
-        Ok(HeldStreams::default())
+    async fn streams(&self, _: StreamsTask, _: i64) -> Result<IngesterStreams> {
+        Ok(IngesterStreams::default())
     }
     async fn identities(&self, _: IdentitiesTask, _: i64, _: u64) -> Result<Vec<(StreamId, EntryHash)>> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn pattern_streams(&self, _: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn patterns(&self, _: PatternsTask) -> Result<Vec<PatternSeries>> {
-        Err(Error::internal("not asked for"))
+        Err(Error::internal("unexpected call"))
     }
     async fn tail(&self, _: TailTask) -> Result<TailStream> {
-        if let Some(refusal) = self.refusal.lock().clone() {
-            return Err(refusal);
+        if let Some(tail_error) = self.tail_error.lock().clone() {
+            return Err(tail_error);
         }
         let (writer, reader) = buffer(1 << 20);
         self.tails.lock().push(writer);
@@ -105,7 +105,7 @@ impl Querier for EmptyQuerier {
     async fn query_metric(&self, _: MetricTask, _: Vec<BlockRef>, _: Shard) -> Result<MetricResult> {
         Ok(MetricResult::default())
     }
-    async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<HeldStream>> {
+    async fn streams(&self, _: StreamsTask, _: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         Ok(vec![])
     }
     async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
@@ -118,15 +118,18 @@ impl Querier for EmptyQuerier {
 
 fn view(ingesters: &[&Arc<FakeIngester>]) -> View {
     let members = ingesters.iter().enumerate().map(|(n, fake)| {
-        let place = RingMember { name: format!("i{n}"), zone: String::new(), tokens: vec![n as u32] };
-        (place, Arc::clone(fake) as Arc<dyn Ingester>)
+        let ring_member = RingMember { name: format!("i{n}"), zone: String::new(), tokens: vec![n as u32] };
+        (ring_member, Arc::clone(fake) as Arc<dyn Ingester>)
     });
     let querier = Member { name: "q".into(), service: Arc::new(EmptyQuerier) as Arc<dyn Querier> };
     View::new(members.collect(), vec![querier], 1)
 }
 
-fn frontend(topology: &Arc<Topology>, duration_max: Duration) -> Frontend {
-    over_members(&Config { tail_max_duration: duration_max, ..Config::default() }, topology.clone())
+fn tail_frontend(topology: &Arc<Topology>, max_duration: Duration) -> Frontend {
+    frontend_without_blocks(
+        &Config { tail_max_duration: max_duration, ..Config::default() },
+        topology.clone(),
+    )
 }
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -140,121 +143,121 @@ fn now() -> i64 {
     skald_runtime::SystemClock.now()
 }
 
-/// Times of the next entries, relative to `from`.
-async fn times(tail: &mut TailStream, count: usize, from: i64) -> Vec<i64> {
-    let mut times = Vec::new();
-    while times.len() < count {
+/// Reads at least `count` entries and returns their timestamps relative to `base`.
+async fn next_offsets(tail: &mut TailStream, count: usize, base: i64) -> Vec<i64> {
+    let mut offsets = Vec::new();
+    while offsets.len() < count {
         let batch = tail.next().await.unwrap().unwrap();
-        times.extend(batch.entries.iter().map(|e| e.timestamp - from));
+        offsets.extend(batch.entries.iter().map(|e| e.timestamp - base));
     }
-    times
+    offsets
 }
 
 #[tokio::test]
-async fn the_newest_entries_come_first_and_nothing_is_missing_or_double_at_the_seam() {
+async fn switches_from_history_to_live_without_gaps_or_duplicates() {
     let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
     let t = now();
     a.append(&[(t, 0), (t + 1, 0), (t + 2, 0)]);
-    // A replica has one of them, too, and takes in another while the tail begins.
+    // A second replica has one of these entries, and receives another while the tail starts.
     b.append(&[(t + 2, 0)]);
-    b.at_the_seam.lock().push((t + 3, 0));
+    b.racing_rows.lock().push((t + 3, 0));
     let topology = Topology::new(view(&[&a, &b]));
-    let f = frontend(&topology, HOUR);
-    let mut tail = f.tail(query(3, Duration::ZERO)).await.unwrap();
-    assert_eq!(times(&mut tail, 3, t).await, [1, 2, 3]);
+    let frontend = tail_frontend(&topology, HOUR);
+    let mut tail = frontend.tail(query(3, Duration::ZERO)).await.unwrap();
+    assert_eq!(next_offsets(&mut tail, 3, t).await, [1, 2, 3]);
     a.append(&[(t + 3, 0), (t + 4, 0)]);
     b.append(&[(t + 4, 0), (t + 5, 0)]);
-    let mut rest = times(&mut tail, 2, t).await;
+    let mut rest = next_offsets(&mut tail, 2, t).await;
     rest.sort();
     assert_eq!(rest, [4, 5]);
     assert!(tail.next().now_or_never().is_none());
-    assert_eq!(f.metrics.tails.get(), 1);
+    assert_eq!(frontend.metrics.active_tails.get(), 1);
     drop(tail);
-    assert_eq!(f.metrics.tails.get(), 0);
+    assert_eq!(frontend.metrics.active_tails.get(), 0);
 }
 
 #[tokio::test]
-async fn what_three_replicas_send_in_any_portions_comes_once() {
+async fn deduplicates_replicas_with_different_batch_sizes() {
     let fakes = [(); 3].map(|()| Arc::new(FakeIngester::default()));
     let topology = Topology::new(view(&fakes.each_ref()));
-    let f = frontend(&topology, HOUR);
-    let mut tail = f.tail(query(10, Duration::ZERO)).await.unwrap();
+    let frontend = tail_frontend(&topology, HOUR);
+    let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
     let t = now();
-    let items: Vec<Row> = (0..60).map(|i| (t + i / 2, i as u32)).collect();
-    for (fake, portion) in fakes.iter().zip([1, 7, 60]) {
-        for part in items.chunks(portion) {
-            fake.append(part);
+    let rows: Vec<Row> = (0..60).map(|i| (t + i / 2, i as u32)).collect();
+    for (fake, batch_size) in fakes.iter().zip([1, 7, 60]) {
+        for batch in rows.chunks(batch_size) {
+            fake.append(batch);
         }
     }
-    let mut all = times(&mut tail, 60, t).await;
+    let mut all = next_offsets(&mut tail, 60, t).await;
     all.sort();
     assert_eq!(all, (0..60).map(|i| i / 2).collect::<Vec<_>>());
     assert!(tail.next().now_or_never().is_none());
 }
 
 #[tokio::test]
-async fn ingesters_that_come_or_come_back_are_followed_and_what_they_had_is_brought() {
+async fn catches_up_on_new_and_restarted_ingesters() {
     let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
     let topology = Topology::new(view(&[&a]));
-    let f = frontend(&topology, HOUR);
-    let mut tail = f.tail(query(10, Duration::ZERO)).await.unwrap();
+    let frontend = tail_frontend(&topology, HOUR);
+    let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
     let t = now();
     b.append(&[(t, 1)]);
     topology.publish(view(&[&a, &b]));
-    assert_eq!(times(&mut tail, 1, t).await, [0], "by a query");
+    assert_eq!(next_offsets(&mut tail, 1, t).await, [0], "expected the entry from the catch-up query");
     b.append(&[(t + 1, 1)]);
     a.append(&[(t + 2, 1)]);
-    let mut both = times(&mut tail, 2, t).await;
+    let mut both = next_offsets(&mut tail, 2, t).await;
     both.sort();
     assert_eq!(both, [1, 2]);
     b.crash();
     b.append(&[(t + 3, 1)]);
-    // Found missing, and followed again, without a change of the view.
-    assert_eq!(times(&mut tail, 1, t).await, [3]);
+    // The tail detects the closed stream and resubscribes without a view change.
+    assert_eq!(next_offsets(&mut tail, 1, t).await, [3]);
     b.append(&[(t + 4, 1)]);
-    assert_eq!(times(&mut tail, 1, t).await, [4]);
+    assert_eq!(next_offsets(&mut tail, 1, t).await, [4]);
 }
 
 #[tokio::test]
-async fn a_missing_ingester_does_not_hinder_but_a_refusal_does() {
+async fn tolerates_unavailable_ingester_but_not_rejection() {
     let (a, b) = (Arc::new(FakeIngester::default()), Arc::new(FakeIngester::default()));
     let topology = Topology::new(view(&[&a, &b]));
-    let f = frontend(&topology, HOUR);
-    *b.refusal.lock() = Some(Error::unavailable("is not there"));
-    assert!(f.tail(query(10, Duration::ZERO)).await.is_ok());
-    *a.refusal.lock() = Some(Error::unavailable("is not there, either"));
-    let error = f.tail(query(10, Duration::ZERO)).await.err().unwrap();
-    assert!(error.message.contains("no ingester can be followed"), "{error}");
-    *a.refusal.lock() = None;
-    *b.refusal.lock() = Some(Error::invalid("too many"));
-    assert_eq!(f.tail(query(10, Duration::ZERO)).await.err().unwrap().message, "too many");
+    let frontend = tail_frontend(&topology, HOUR);
+    *b.tail_error.lock() = Some(Error::unavailable("connection refused"));
+    assert!(frontend.tail(query(10, Duration::ZERO)).await.is_ok());
+    *a.tail_error.lock() = Some(Error::unavailable("connection refused"));
+    let error = frontend.tail(query(10, Duration::ZERO)).await.err().unwrap();
+    assert!(error.message.contains("failed to tail any ingester"), "{error}");
+    *a.tail_error.lock() = None;
+    *b.tail_error.lock() = Some(Error::invalid("too many"));
+    assert_eq!(frontend.tail(query(10, Duration::ZERO)).await.err().unwrap().message, "too many");
     let metric = TailQuery { query: r#"rate({app="a"}[1m])"#.into(), ..query(10, Duration::ZERO) };
-    assert_eq!(f.tail(metric).await.err().unwrap().message, "only log selector is supported");
+    assert_eq!(frontend.tail(metric).await.err().unwrap().message, "only log selector is supported");
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_that_come_late_are_in_order_when_they_are_held_back() {
+async fn reorders_late_entries_within_delay() {
     let a = Arc::new(FakeIngester::default());
     let topology = Topology::new(view(&[&a]));
-    let f = frontend(&topology, HOUR);
-    let mut tail = f.tail(query(10, Duration::from_secs(3))).await.unwrap();
+    let frontend = tail_frontend(&topology, HOUR);
+    let mut tail = frontend.tail(query(10, Duration::from_secs(3))).await.unwrap();
     let t = now();
     a.append(&[(t + 2, 0), (t + 1, 0)]);
-    let reading = times(&mut tail, 3, t);
+    let reading = next_offsets(&mut tail, 3, t);
     let late = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         a.append(&[(t + 9, 0), (t, 0)]);
     };
     assert_eq!(futures::join!(reading, late).0, [0, 1, 2]);
-    assert_eq!(times(&mut tail, 1, t).await, [9]);
+    assert_eq!(next_offsets(&mut tail, 1, t).await, [9]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn losses_are_passed_on_and_a_tail_ends_at_its_limit() {
+async fn reports_dropped_entries_and_stops_at_max_duration() {
     let a = Arc::new(FakeIngester::default());
     let topology = Topology::new(view(&[&a]));
-    let f = frontend(&topology, Duration::from_secs(10));
-    let mut tail = f.tail(query(10, Duration::ZERO)).await.unwrap();
+    let frontend = tail_frontend(&topology, Duration::from_secs(10));
+    let mut tail = frontend.tail(query(10, Duration::ZERO)).await.unwrap();
     let mut dropped = DroppedEntries::default();
     dropped.add(7, &Labels::empty());
     a.tails.lock()[0].add_dropped(dropped.clone());

@@ -1,15 +1,15 @@
-//! Functions of the templates in Prometheus' alerts.
+//! Template functions for Prometheus alert labels and annotations.
 
 use super::Parameter::{Any, Text};
 use super::sprig::title;
 use super::strings::{lower, upper};
-use super::{Arguments, Call, Function, MANY, Outcome};
+use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::value::{Time, Value};
 use crate::{escape, number, printf, units};
 
-/// The functions of Prometheus that need neither regular expressions nor queries.
+/// The Prometheus template functions that need neither regular expressions nor queries.
 pub const PROMETHEUS: &[Function] = &[
-    // Text.
+    // Strings.
     Function::new("title", 1, 1, &[Text], |_, a| Ok(Value::text(title(a.text(0))))),
     Function::new("toUpper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),
     Function::new("toLower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
@@ -17,34 +17,36 @@ pub const PROMETHEUS: &[Function] = &[
     Function::new("stripPort", 1, 1, &[Text], |_, a| Ok(Value::text(strip_port(a.text(0)).to_owned()))),
     Function::new("stripDomain", 1, 1, &[Text], |_, a| Ok(Value::text(strip_domain(a.text(0))))),
     Function::new("urlQueryEscape", 1, 1, &[Text], |call, a| {
-        let mut out = call.text();
+        let mut out = call.buffer();
         escape::url_query(a.bytes(0), &mut out)?;
         Ok(out.into())
     }),
-    Function::new("args", 0, MANY, &[Any], |_, a| {
+    Function::new("args", 0, VARIADIC, &[Any], |_, a| {
         Value::map(a.iter().enumerate().map(|(i, value)| (format!("arg{i}"), value.clone())))
     }),
-    Function::new("graphLink", 1, 1, &[Text], |call, a| link(call, a, b"&g0.tab=0")),
-    Function::new("tableLink", 1, 1, &[Text], |call, a| link(call, a, b"&g0.tab=1")),
+    Function::new("graphLink", 1, 1, &[Text], |call, a| expression_link(call, a, b"&g0.tab=0")),
+    Function::new("tableLink", 1, 1, &[Text], |call, a| expression_link(call, a, b"&g0.tab=1")),
     // Numbers.
     Function::new("humanize", 1, 1, &[Any], |call, a| {
-        let (value, prefix) = scaled(float(&a[0])?, 1000.0, &LARGE, &SMALL);
-        show(call, value, prefix)
+        let (value, prefix) = scale(to_float(&a[0])?, 1000.0, &LARGE_PREFIXES, &SMALL_PREFIXES);
+        format_with_unit(call, value, prefix)
     }),
     Function::new("humanize1024", 1, 1, &[Any], |call, a| {
-        let (value, prefix) = scaled(float(&a[0])?, 1024.0, &BINARY, &[]);
-        show(call, value, prefix)
+        let (value, prefix) = scale(to_float(&a[0])?, 1024.0, &BINARY_PREFIXES, &[]);
+        format_with_unit(call, value, prefix)
     }),
-    Function::new("humanizePercentage", 1, 1, &[Any], |call, a| show(call, float(&a[0])? * 100.0, "%")),
-    Function::new("humanizeDuration", 1, 1, &[Any], |call, a| humanize_duration(call, float(&a[0])?)),
-    // Times.
-    Function::new("humanizeTimestamp", 1, 1, &[Any], |call, a| match float(&a[0])? {
-        seconds if seconds.is_finite() => time(seconds),
-        seconds => show(call, seconds, ""),
+    Function::new("humanizePercentage", 1, 1, &[Any], |call, a| {
+        format_with_unit(call, to_float(&a[0])? * 100.0, "%")
     }),
-    Function::new("toTime", 1, 1, &[Any], |_, a| time(float(&a[0])?)),
+    Function::new("humanizeDuration", 1, 1, &[Any], |call, a| humanize_duration(call, to_float(&a[0])?)),
+    // Timestamps.
+    Function::new("humanizeTimestamp", 1, 1, &[Any], |call, a| match to_float(&a[0])? {
+        seconds if seconds.is_finite() => to_time(seconds),
+        seconds => format_with_unit(call, seconds, ""),
+    }),
+    Function::new("toTime", 1, 1, &[Any], |_, a| to_time(to_float(&a[0])?)),
     Function::new("toDuration", 1, 1, &[Any], |_, a| {
-        Ok(Value::text(units::format_go_duration((float(&a[0])? * 1e9) as i64)))
+        Ok(Value::text(units::format_go_duration((to_float(&a[0])? * 1e9) as i64)))
     }),
     Function::new("parseDuration", 1, 1, &[Text], |_, a| {
         Ok(Value::Float(units::parse_prometheus_duration(a.text(0))? as f64 / 1e9))
@@ -52,13 +54,13 @@ pub const PROMETHEUS: &[Function] = &[
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Float(call.now().unix_nanos() as f64 / 1e9))),
 ];
 
-/// Prefixes of units, each a thousand (or 1024) times the one before.
-const LARGE: [&str; 8] = ["k", "M", "G", "T", "P", "E", "Z", "Y"];
-const SMALL: [&str; 8] = ["m", "u", "n", "p", "f", "a", "z", "y"];
-const BINARY: [&str; 8] = ["ki", "Mi", "Gi", "Ti", "Pi", "Ei", "Zi", "Yi"];
+/// Unit prefixes. Adjacent prefixes differ by a factor of 1000 (1024 for the binary ones).
+const LARGE_PREFIXES: [&str; 8] = ["k", "M", "G", "T", "P", "E", "Z", "Y"];
+const SMALL_PREFIXES: [&str; 8] = ["m", "u", "n", "p", "f", "a", "z", "y"];
+const BINARY_PREFIXES: [&str; 8] = ["ki", "Mi", "Gi", "Ti", "Pi", "Ei", "Zi", "Yi"];
 
-/// Returns a number as Prometheus takes it: also from a text.
-fn float(value: &Value<'_>) -> Result<f64, String> {
+/// Converts a value to a float. Like Prometheus, also parses strings.
+fn to_float(value: &Value<'_>) -> Result<f64, String> {
     match value {
         Value::Text(text) => units::parse_go_float(text.as_str()),
         Value::Int(_) | Value::Float(_) => Ok(number::to_float(value)),
@@ -66,8 +68,8 @@ fn float(value: &Value<'_>) -> Result<f64, String> {
     }
 }
 
-/// Returns the number in the unit in which it has few digits before the point, and the prefix of that unit.
-fn scaled(value: f64, base: f64, large: &[&'static str], small: &[&'static str]) -> (f64, &'static str) {
+/// Scales `value` into the range `1..base`, as far as the prefixes allow. Returns it with its unit prefix.
+fn scale(value: f64, base: f64, large: &[&'static str], small: &[&'static str]) -> (f64, &'static str) {
     let (mut value, mut prefix) = (value, "");
     if value == 0.0 || !value.is_finite() {
         return (value, prefix);
@@ -90,28 +92,28 @@ fn scaled(value: f64, base: f64, large: &[&'static str], small: &[&'static str])
     (value, prefix)
 }
 
-/// Returns the number with four digits, and a unit.
-fn show<'a>(call: &Call<'_>, value: f64, unit: &str) -> Outcome<'a> {
-    let mut out = call.text();
+/// Formats `value` with four significant digits, followed by `unit`.
+fn format_with_unit<'a>(call: &Call<'_>, value: f64, unit: &str) -> FunctionResult<'a> {
+    let mut out = call.buffer();
     printf::sprintf(b"%.4g", &[Value::Float(value)], &mut out)?;
     out.push(unit.as_bytes())?;
     Ok(out.into())
 }
 
-fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> Outcome<'a> {
+fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> FunctionResult<'a> {
     if !seconds.is_finite() {
-        return show(call, seconds, "");
+        return format_with_unit(call, seconds, "");
     }
     if seconds.abs() < 1.0 {
-        let (value, prefix) = scaled(seconds, 1000.0, &[], &SMALL);
-        return show(call, value, &format!("{prefix}s"));
+        let (value, prefix) = scale(seconds, 1000.0, &[], &SMALL_PREFIXES);
+        return format_with_unit(call, value, &format!("{prefix}s"));
     }
-    let whole = seconds.abs() as u64;
-    if whole < 60 {
-        return show(call, seconds, "s");
+    let whole_seconds = seconds.abs() as u64;
+    if whole_seconds < 60 {
+        return format_with_unit(call, seconds, "s");
     }
     let sign = if seconds < 0.0 { "-" } else { "" };
-    let (days, hours, minutes) = (whole / 86_400, whole / 3600 % 24, whole / 60 % 60);
+    let (days, hours, minutes) = (whole_seconds / 86_400, whole_seconds / 3600 % 24, whole_seconds / 60 % 60);
     let mut text = sign.to_owned();
     if days > 0 {
         text += &format!("{days}d ");
@@ -119,10 +121,10 @@ fn humanize_duration<'a>(call: &Call<'_>, seconds: f64) -> Outcome<'a> {
     if days > 0 || hours > 0 {
         text += &format!("{hours}h ");
     }
-    Ok(Value::text(format!("{text}{minutes}m {}s", whole % 60)))
+    Ok(Value::text(format!("{text}{minutes}m {}s", whole_seconds % 60)))
 }
 
-fn time<'a>(seconds: f64) -> Outcome<'a> {
+fn to_time<'a>(seconds: f64) -> FunctionResult<'a> {
     let nanos = seconds * 1e9;
     if !nanos.is_finite() || nanos.abs() > i64::MAX as f64 {
         return Err(format!(
@@ -141,7 +143,7 @@ fn strip_port(host: &str) -> &str {
     }
 }
 
-/// Returns the first part of a name, with the port; addresses stay as they are.
+/// Strips the domain from a hostname and keeps the port. IP addresses are returned unchanged.
 fn strip_domain(host: &str) -> String {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) => (name, Some(port)),
@@ -154,10 +156,10 @@ fn strip_domain(host: &str) -> String {
     port.map_or_else(|| first.to_owned(), |port| format!("{first}:{port}"))
 }
 
-fn link<'a>(call: &Call<'_>, a: Arguments<'_, '_>, tab: &[u8]) -> Outcome<'a> {
-    let mut out = call.text();
+fn expression_link<'a>(call: &Call<'_>, args: Arguments<'_, '_>, tab: &[u8]) -> FunctionResult<'a> {
+    let mut out = call.buffer();
     out.push(b"/graph?g0.expr=")?;
-    escape::url_query(a.bytes(0), &mut out)?;
+    escape::url_query(args.bytes(0), &mut out)?;
     out.push(tab)?;
     Ok(out.into())
 }
@@ -169,13 +171,13 @@ mod tests {
 
     const ALL: Functions = Functions(&[functions::GO, PROMETHEUS]);
 
-    struct Nobody;
+    struct TestHost;
 
-    impl Host for Nobody {
+    impl Host for TestHost {
         fn now(&self) -> i64 {
             1_500_000_000
         }
-        fn call<'a>(&'a self, _: &'static str, _: &mut Call<'_>, _: Arguments<'_, 'a>) -> Outcome<'a> {
+        fn call<'a>(&'a self, _: &'static str, _: &mut Call<'_>, _: Arguments<'_, 'a>) -> FunctionResult<'a> {
             Err("no host".into())
         }
     }
@@ -185,12 +187,12 @@ mod tests {
         let template = Template::parse("t", &format!("{{{{ {action} }}}}"), ALL).unwrap();
         let mut meter = Meter::new(Budget { steps: 1000, depth: 10, bytes: 1000 });
         let mut out = vec![];
-        template.execute(&Value::Nothing, &Nobody, &mut meter, &mut out).unwrap();
+        template.execute(&Value::Nil, &TestHost, &mut meter, &mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), expected, "{action}");
     }
 
     #[test]
-    fn numbers_are_shown_with_four_digits_and_a_unit() {
+    fn humanizes_numbers() {
         for (action, expected) in [
             ("humanize 0", "0"),
             ("humanize 0.0012", "1.2m"),
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_and_times() {
+    fn formats_durations_and_timestamps() {
         for (action, expected) in [
             ("humanizeDuration 0", "0s"),
             ("humanizeDuration 0.0025", "2.5ms"),
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_hosts_are_cut() {
+    fn strips_hosts_and_builds_links() {
         for (action, expected) in [
             ("stripPort \"db.example.com:80\"", "db.example.com"),
             ("stripPort \"[::1]:80\"", "::1"),

@@ -1,16 +1,16 @@
-//! Functions of the sprig library, which Loki and Promtail offer. Their last argument is the text, so that it can come
-//! from a pipe.
+//! The Sprig template functions that Loki and Promtail provide. The input string is the last argument, so
+//! that it can be piped in.
 
 use super::Parameter::{Any, Int, Text, Time};
 use super::strings::{lower, replace, trim, upper};
-use super::{Arguments, Call, Function, MANY, Outcome};
+use super::{Arguments, Call, Function, FunctionResult, VARIADIC};
 use crate::base64;
 use crate::budget::BudgetExceeded;
 use crate::number::{decimal_operation, to_float, to_int};
 use crate::value::Value;
 use crate::{layout, value};
 
-/// The functions of sprig that Loki offers.
+/// The subset of Sprig that Loki provides.
 pub const SPRIG: &[Function] = &[
     // Time.
     Function::new("now", 0, 0, &[], |call, _| Ok(Value::Time(call.now()))),
@@ -27,7 +27,7 @@ pub const SPRIG: &[Function] = &[
         Ok(Value::Time(time.unwrap_or(value::Time::ZERO)))
     }),
     Function::new("unixEpoch", 1, 1, &[Time], |_, a| Ok(Value::text(a.time(0).seconds.to_string()))),
-    // Text.
+    // Strings.
     Function::new("lower", 1, 1, &[Text], |_, a| Ok(lower(a.bytes(0)))),
     Function::new("upper", 1, 1, &[Text], |_, a| Ok(upper(a.bytes(0)))),
     Function::new("title", 1, 1, &[Text], |_, a| Ok(Value::text(title(a.text(0))))),
@@ -41,13 +41,13 @@ pub const SPRIG: &[Function] = &[
     Function::new("indent", 2, 2, &[Int, Text], |call, a| indent(call, a, "")),
     Function::new("nindent", 2, 2, &[Int, Text], |call, a| indent(call, a, "\n")),
     Function::new("replace", 3, 3, &[Text], |call, a| {
-        let mut out = call.text();
+        let mut out = call.buffer();
         replace(a.text(2), a.text(0), a.text(1), usize::MAX, &mut out)?;
         Ok(out.into())
     }),
     Function::new("repeat", 2, 2, &[Int, Text], |call, a| {
-        let mut out = call.text();
-        out.repeat(a.text(1).as_bytes(), repetitions(a.int(0))?)?;
+        let mut out = call.buffer();
+        out.repeat(a.text(1).as_bytes(), repeat_count(a.int(0))?)?;
         Ok(out.into())
     }),
     Function::new("trim", 1, 1, &[Text], |_, a| Ok(Value::text(a.text(0).trim().to_owned()))),
@@ -58,7 +58,7 @@ pub const SPRIG: &[Function] = &[
     Function::new("trimSuffix", 2, 2, &[Text], |_, a| {
         Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1)).to_owned()))
     }),
-    Function::new("default", 2, 2, &[Any], |_, a| Ok(a[usize::from(a[1].is_true())].clone())),
+    Function::new("default", 2, 2, &[Any], |_, a| Ok(a[usize::from(a[1].is_truthy())].clone())),
     Function::new("fromJson", 1, 1, &[Text], from_json),
     Function::new("b64enc", 1, 1, &[Text], |_, a| Ok(Value::text(base64::encode(a.bytes(0))))),
     Function::new("b64dec", 1, 1, &[Text], |_, a| {
@@ -67,11 +67,11 @@ pub const SPRIG: &[Function] = &[
     // Numbers.
     Function::new("int", 1, 1, &[Any], |_, a| Ok(Value::Int(a.int(0)))),
     Function::new("float64", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0)))),
-    Function::new("add", 0, MANY, &[Any], |_, a| {
+    Function::new("add", 0, VARIADIC, &[Any], |_, a| {
         Ok(Value::Int(a.iter().fold(0i64, |sum, v| sum.wrapping_add(to_int(v)))))
     }),
     Function::new("sub", 2, 2, &[Any], |_, a| Ok(Value::Int(a.int(0).wrapping_sub(a.int(1))))),
-    Function::new("mul", 1, MANY, &[Any], |_, a| {
+    Function::new("mul", 1, VARIADIC, &[Any], |_, a| {
         Ok(Value::Int(a.iter().fold(1i64, |product, v| product.wrapping_mul(to_int(v)))))
     }),
     Function::new("div", 2, 2, &[Any], |_, a| match a.int(1) {
@@ -82,51 +82,51 @@ pub const SPRIG: &[Function] = &[
         0 => Err(DIVISION_BY_ZERO.into()),
         divisor => Ok(Value::Int(a.int(0).wrapping_rem(divisor))),
     }),
-    Function::new("addf", 0, MANY, &[Any], |_, a| decimal_operation('+', &floats(a)).map(Value::Float)),
-    Function::new("subf", 1, MANY, &[Any], |_, a| decimal_operation('-', &floats(a)).map(Value::Float)),
-    Function::new("mulf", 1, MANY, &[Any], |_, a| decimal_operation('*', &floats(a)).map(Value::Float)),
-    Function::new("divf", 1, MANY, &[Any], |_, a| decimal_operation('/', &floats(a)).map(Value::Float)),
-    Function::new("max", 1, MANY, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).max().unwrap_or(0)))),
-    Function::new("min", 1, MANY, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).min().unwrap_or(0)))),
-    Function::new("maxf", 1, MANY, &[Any], |_, a| {
+    Function::new("addf", 0, VARIADIC, &[Any], |_, a| decimal_operation('+', &floats(a)).map(Value::Float)),
+    Function::new("subf", 1, VARIADIC, &[Any], |_, a| decimal_operation('-', &floats(a)).map(Value::Float)),
+    Function::new("mulf", 1, VARIADIC, &[Any], |_, a| decimal_operation('*', &floats(a)).map(Value::Float)),
+    Function::new("divf", 1, VARIADIC, &[Any], |_, a| decimal_operation('/', &floats(a)).map(Value::Float)),
+    Function::new("max", 1, VARIADIC, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).max().unwrap_or(0)))),
+    Function::new("min", 1, VARIADIC, &[Any], |_, a| Ok(Value::Int(a.iter().map(to_int).min().unwrap_or(0)))),
+    Function::new("maxf", 1, VARIADIC, &[Any], |_, a| {
         Ok(Value::Float(a.iter().map(to_float).fold(f64::NEG_INFINITY, f64::max)))
     }),
-    Function::new("minf", 1, MANY, &[Any], |_, a| {
+    Function::new("minf", 1, VARIADIC, &[Any], |_, a| {
         Ok(Value::Float(a.iter().map(to_float).fold(f64::INFINITY, f64::min)))
     }),
     Function::new("ceil", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).ceil()))),
     Function::new("floor", 1, 1, &[Any], |_, a| Ok(Value::Float(a.float(0).floor()))),
     Function::new("round", 2, 3, &[Any, Int, Any], |_, a| {
         let scale = 10f64.powi(a.int(1).clamp(-300, 300) as i32);
-        let digit = a.float(0) * scale;
-        let up = digit.fract() >= a.get(2).map_or(0.5, to_float);
-        Ok(Value::Float(if up { digit.ceil() } else { digit.floor() } / scale))
+        let scaled = a.float(0) * scale;
+        let round_up = scaled.fract() >= a.get(2).map_or(0.5, to_float);
+        Ok(Value::Float(if round_up { scaled.ceil() } else { scaled.floor() } / scale))
     }),
 ];
 
 const DIVISION_BY_ZERO: &str = "runtime error: integer divide by zero";
 
-fn floats(a: Arguments<'_, '_>) -> Vec<f64> {
-    a.iter().map(to_float).collect()
+fn floats(args: Arguments<'_, '_>) -> Vec<f64> {
+    args.iter().map(to_float).collect()
 }
 
-/// Returns a count for Go's `strings.Repeat`, which panics if it is negative.
-fn repetitions(count: i64) -> Result<usize, String> {
+/// Validates a repeat count. The error is the panic message of Go's `strings.Repeat`.
+fn repeat_count(count: i64) -> Result<usize, String> {
     usize::try_from(count).map_err(|_| "strings: negative Repeat count".to_owned())
 }
 
-/// Returns the text with the first letter of each word in upper case. A word begins after anything that is no letter,
-/// digit, `_` or `'`.
+/// Capitalizes the first letter of each word, like Go's `strings.Title`. Word separators are whitespace and
+/// all ASCII characters other than letters, digits and `_`.
 pub(super) fn title(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    let mut begins = true;
+    let mut at_word_start = true;
     for c in text.chars() {
-        if begins {
+        if at_word_start {
             out.extend(c.to_uppercase());
         } else {
             out.push(c);
         }
-        begins = if c.is_ascii() {
+        at_word_start = if c.is_ascii() {
             !(c.is_ascii_alphanumeric() || c == '_')
         } else {
             !c.is_alphanumeric() && c.is_whitespace()
@@ -145,7 +145,7 @@ fn trunc(count: i64, text: &[u8]) -> &[u8] {
     }
 }
 
-fn substr<'a>(start: i64, end: i64, text: &[u8]) -> Outcome<'a> {
+fn substr<'a>(start: i64, end: i64, text: &[u8]) -> FunctionResult<'a> {
     let len = text.len() as i64;
     let (from, to) = if start < 0 {
         (0, end)
@@ -160,12 +160,12 @@ fn substr<'a>(start: i64, end: i64, text: &[u8]) -> Outcome<'a> {
     Ok(Value::bytes(text[from as usize..to as usize].to_vec()))
 }
 
-/// Returns the text with spaces before each line.
-fn indent<'a>(call: &mut Call<'_>, a: Arguments<'_, 'a>, before: &str) -> Outcome<'a> {
-    let spaces = repetitions(a.int(0))?;
-    let mut out = call.text();
-    out.push(before.as_bytes())?;
-    for (i, line) in a.text(1).split('\n').enumerate() {
+/// Indents each line with spaces and prepends `prefix` to the result.
+fn indent<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, prefix: &str) -> FunctionResult<'a> {
+    let spaces = repeat_count(args.int(0))?;
+    let mut out = call.buffer();
+    out.push(prefix.as_bytes())?;
+    for (i, line) in args.text(1).split('\n').enumerate() {
         out.push(if i > 0 { b"\n" } else { b"" })?;
         out.fill(b' ', spaces)?;
         out.push(line.as_bytes())?;
@@ -173,16 +173,16 @@ fn indent<'a>(call: &mut Call<'_>, a: Arguments<'_, 'a>, before: &str) -> Outcom
     Ok(out.into())
 }
 
-fn from_json<'a>(call: &mut Call<'_>, a: Arguments<'_, 'a>) -> Outcome<'a> {
-    let text = a.bytes(0);
-    take_json(call, text)?;
-    serde_json::from_slice(text).map_or(Ok(Value::Nothing), Value::from_json)
+fn from_json<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
+    let text = args.bytes(0);
+    charge_json(call, text)?;
+    serde_json::from_slice(text).map_or(Ok(Value::Nil), Value::from_json)
 }
 
-/// Takes the memory for the values of a JSON text. A comma, a bracket or a brace stands before each of them, and
-/// while they are converted there are two of each.
-fn take_json(call: &mut Call<'_>, text: &[u8]) -> Result<(), BudgetExceeded> {
+/// Charges the memory needed to parse a JSON document. Every nested value follows a `,`, `[` or `{`, and
+/// exists in both representations during the conversion.
+fn charge_json(call: &mut Call<'_>, text: &[u8]) -> Result<(), BudgetExceeded> {
     const VALUE_BYTES: usize = size_of::<Value<'_>>() + size_of::<serde_json::Value>();
     let values = 1 + text.iter().filter(|b| matches!(b, b',' | b'[' | b'{')).count();
-    call.take_bytes(values * VALUE_BYTES)
+    call.charge_bytes(values * VALUE_BYTES)
 }

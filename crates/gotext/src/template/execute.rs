@@ -1,29 +1,29 @@
-//! The execution of a template.
+//! Tree-walking interpreter for parsed templates.
 
 use std::fmt::{self, Write as _};
 
 use smallvec::SmallVec;
 
 use super::Template;
-use super::tree::{Branch, Command, Node, Operand, Pipe, Term};
+use super::ast::{Branch, Command, Node, Operand, Pipeline, Term};
 use crate::budget::Meter;
-use crate::functions::{Arguments, Body, Call, Function, Host, Outcome, time_method};
+use crate::functions::{Arguments, Body, Call, Function, FunctionResult, Host, time_method};
 use crate::number::Number;
 use crate::strings::quote;
 use crate::value::{Text, Value};
 
-/// One execution of a template.
+/// The state of one template execution.
 pub(super) struct Execution<'a, 'm> {
     template: &'a Template,
     host: &'a dyn Host,
-    /// The variables that are in scope, those of calling templates included.
+    /// The variable stack, including the frames of calling templates.
     variables: SmallVec<[(&'a str, Value<'a>); 2]>,
-    /// The first variable of the template that runs now.
-    own: usize,
+    /// The index in `variables` at which the current template's frame starts.
+    frame_start: usize,
     meter: &'m mut Meter,
 }
 
-/// The way in which a list of nodes ended.
+/// Control flow after executing a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Flow {
     Next,
@@ -33,26 +33,26 @@ enum Flow {
 
 impl<'a, 'm> Execution<'a, 'm> {
     pub(super) fn new(template: &'a Template, host: &'a dyn Host, meter: &'m mut Meter) -> Self {
-        meter.begin();
-        Self { template, host, variables: SmallVec::new(), own: 0, meter }
+        meter.reset_depth();
+        Self { template, host, variables: SmallVec::new(), frame_start: 0, meter }
     }
 
-    /// Appends the template's text for `data` to `out`.
+    /// Renders the template with `data` and appends the output to `out`.
     pub(super) fn run(mut self, data: &Value<'a>, out: &mut Vec<u8>) -> Result<(), String> {
         self.variables.push(("$", data.clone()));
-        self.list(&self.template.root, data, out).map(|_| ())
+        self.run_list(&self.template.root, data, out).map(|_| ())
     }
 
-    fn list(&mut self, nodes: &'a [Node], dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
+    fn run_list(&mut self, nodes: &'a [Node], dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
         self.meter.enter()?;
         for node in nodes {
-            self.meter.take_steps(1)?;
+            self.meter.charge_steps(1)?;
             let flow = match node {
                 Node::Text(text) => self.write(text, out)?,
-                Node::Action(pipe) => self.action(pipe, dot, out)?,
-                Node::If(branches, otherwise) => self.branches(branches, otherwise, false, dot, out)?,
-                Node::With(branches, otherwise) => self.branches(branches, otherwise, true, dot, out)?,
-                Node::Range(branch, otherwise) => self.range(branch, otherwise, dot, out)?,
+                Node::Action(pipe) => self.run_action(pipe, dot, out)?,
+                Node::If(branches, else_body) => self.run_branches(branches, else_body, false, dot, out)?,
+                Node::With(branches, else_body) => self.run_branches(branches, else_body, true, dot, out)?,
+                Node::Range(branch, else_body) => self.run_range(branch, else_body, dot, out)?,
                 Node::Template { position, name, data } => {
                     self.call_template(*position, name, data.as_ref(), dot, out)?
                 }
@@ -69,114 +69,115 @@ impl<'a, 'm> Execution<'a, 'm> {
     }
 
     fn write(&mut self, text: &[u8], out: &mut Vec<u8>) -> Result<Flow, String> {
-        self.meter.take_bytes(text.len())?;
+        self.meter.charge_bytes(text.len())?;
         out.extend_from_slice(text);
         Ok(Flow::Next)
     }
 
-    fn action(&mut self, pipe: &'a Pipe, dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
-        let value = self.pipe(pipe, dot)?;
+    fn run_action(&mut self, pipe: &'a Pipeline, dot: &Value<'a>, out: &mut Vec<u8>) -> Result<Flow, String> {
+        let value = self.eval_and_bind(pipe, dot)?;
         if !pipe.variables.is_empty() {
             return Ok(Flow::Next);
         }
         if let Value::Text(text) = &value {
             return self.write(text.bytes(), out);
         }
-        let mut shown = self.meter.text();
-        value.print(&mut shown)?;
-        let shown = shown.finish();
-        self.write(&shown, out)
+        let mut printed = self.meter.buffer();
+        value.print(&mut printed)?;
+        let printed = printed.finish();
+        self.write(&printed, out)
     }
 
-    /// Runs the first branch whose value is true. `with` makes that value the dot.
-    fn branches(
+    /// Runs the first branch with a truthy condition, or else `else_body`. If `rebind_dot` is set (for
+    /// `with`), dot becomes the condition's value inside the branch.
+    fn run_branches(
         &mut self,
         branches: &'a [Branch],
-        otherwise: &'a [Node],
-        with: bool,
+        else_body: &'a [Node],
+        rebind_dot: bool,
         dot: &Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<Flow, String> {
         let scope = self.variables.len();
         for branch in branches {
-            let value = self.pipe(&branch.pipe, dot)?;
-            let value = if with { value.shared() } else { value };
-            if value.is_true() {
-                let flow = self.list(&branch.body, if with { &value } else { dot }, out);
+            let value = self.eval_and_bind(&branch.pipe, dot)?;
+            let value = if rebind_dot { value.into_shared() } else { value };
+            if value.is_truthy() {
+                let flow = self.run_list(&branch.body, if rebind_dot { &value } else { dot }, out);
                 self.variables.truncate(scope);
                 return flow;
             }
         }
-        let flow = self.list(otherwise, dot, out);
+        let flow = self.run_list(else_body, dot, out);
         self.variables.truncate(scope);
         flow
     }
 
-    fn range(
+    fn run_range(
         &mut self,
         branch: &'a Branch,
-        otherwise: &'a [Node],
+        else_body: &'a [Node],
         dot: &Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<Flow, String> {
         let scope = self.variables.len();
-        let values = self.value(&branch.pipe, dot)?;
-        let values = self.whole(values)?;
-        let mut rounds = 0;
+        let values = self.eval_pipeline(&branch.pipe, dot)?;
+        let values = self.materialize_record(values)?;
+        let mut iterations = 0;
         match &values {
-            Value::Nothing => {}
+            Value::Nil => {}
             Value::List(list) => {
                 for (i, value) in list.iter().enumerate() {
-                    rounds += 1;
-                    if self.round(branch, Value::Int(i as i64), value, out)? == Flow::Break {
+                    iterations += 1;
+                    if self.run_iteration(branch, Value::Int(i as i64), value, out)? == Flow::Break {
                         break;
                     }
                 }
             }
             Value::Map(map) => {
                 for (name, value) in map.iter() {
-                    rounds += 1;
-                    if self.round(branch, Value::text(name.clone()), value, out)? == Flow::Break {
+                    iterations += 1;
+                    if self.run_iteration(branch, Value::text(name.clone()), value, out)? == Flow::Break {
                         break;
                     }
                 }
             }
             Value::Int(count) => {
                 for i in 0..*count {
-                    rounds += 1;
-                    if self.round(branch, Value::Int(i), &Value::Int(i), out)? == Flow::Break {
+                    iterations += 1;
+                    if self.run_iteration(branch, Value::Int(i), &Value::Int(i), out)? == Flow::Break {
                         break;
                     }
                 }
             }
-            other => return Err(self.no_range(&branch.pipe, other)),
+            other => return Err(self.range_error(&branch.pipe, other)),
         }
-        if rounds == 0 {
-            self.list(otherwise, dot, out)?;
+        if iterations == 0 {
+            self.run_list(else_body, dot, out)?;
         }
         self.variables.truncate(scope);
         Ok(Flow::Next)
     }
 
-    /// Runs the body of a `range` for one value.
-    fn round(
+    /// Runs the body of a `range` for one element.
+    fn run_iteration(
         &mut self,
         branch: &'a Branch,
         key: Value<'a>,
         value: &Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<Flow, String> {
-        self.meter.take_steps(1)?;
+        self.meter.charge_steps(1)?;
         let scope = self.variables.len();
         match &branch.pipe.variables[..] {
             [] => {}
-            [one] => self.set(one, value.clone(), branch.pipe.assigns)?,
+            [one] => self.set_variable(one, value.clone(), branch.pipe.is_assignment)?,
             [first, second, ..] => {
-                self.set(first, key.shared(), branch.pipe.assigns)?;
-                self.set(second, value.clone(), branch.pipe.assigns)?;
+                self.set_variable(first, key.into_shared(), branch.pipe.is_assignment)?;
+                self.set_variable(second, value.clone(), branch.pipe.is_assignment)?;
             }
         }
-        let flow = self.list(&branch.body, value, out)?;
+        let flow = self.run_list(&branch.body, value, out)?;
         self.variables.truncate(scope);
         Ok(flow)
     }
@@ -185,15 +186,15 @@ impl<'a, 'm> Execution<'a, 'm> {
         &mut self,
         position: usize,
         name: &'a str,
-        data: Option<&'a Pipe>,
+        data: Option<&'a Pipeline>,
         dot: &Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<Flow, String> {
         let data = match data {
-            Some(pipe) => self.pipe(pipe, dot)?.shared(),
-            None => Value::Nothing,
+            Some(pipe) => self.eval_and_bind(pipe, dot)?.into_shared(),
+            None => Value::Nil,
         };
-        let Some(body) = self.template.defined.get(name) else {
+        let Some(body) = self.template.definitions.get(name) else {
             return Err(self.error(
                 position,
                 &TemplateCall(name),
@@ -201,125 +202,134 @@ impl<'a, 'm> Execution<'a, 'm> {
             ));
         };
         self.meter.check_depth().map_err(|e| self.error(position, &name, e))?;
-        let (own, scope) = (self.own, self.variables.len());
-        self.own = scope;
+        let (caller_frame_start, scope) = (self.frame_start, self.variables.len());
+        self.frame_start = scope;
         self.variables.push(("$", data.clone()));
-        self.list(body, &data, out)?;
+        self.run_list(body, &data, out)?;
         self.variables.truncate(scope);
-        self.own = own;
+        self.frame_start = caller_frame_start;
         Ok(Flow::Next)
     }
 
-    /// Sets a variable, or declares it.
-    fn set(&mut self, name: &'a str, value: Value<'a>, assigns: bool) -> Result<(), String> {
-        let place = if assigns { self.find(name)? } else { None };
-        match place {
-            Some(place) => self.variables[place].1 = value,
+    /// Assigns to a variable (`=`) or declares it (`:=`).
+    fn set_variable(&mut self, name: &'a str, value: Value<'a>, is_assignment: bool) -> Result<(), String> {
+        let index = if is_assignment { self.find_variable(name)? } else { None };
+        match index {
+            Some(index) => self.variables[index].1 = value,
             None => self.variables.push((name, value)),
         }
         Ok(())
     }
 
-    /// Finds the variable of a name that was declared last. Each one that is passed over on the way costs a step.
-    fn find(&mut self, name: &str) -> Result<Option<usize>, String> {
-        let own = &self.variables[self.own..];
-        let place = own.iter().rposition(|(n, _)| *n == name);
-        let passed = own.len() - place.unwrap_or(0);
-        self.meter.take_steps(passed as u64)?;
-        Ok(place.map(|place| self.own + place))
+    /// Returns the stack index of the innermost variable called `name`. Each variable scanned costs one step.
+    fn find_variable(&mut self, name: &str) -> Result<Option<usize>, String> {
+        let frame = &self.variables[self.frame_start..];
+        let index = frame.iter().rposition(|(n, _)| *n == name);
+        let scanned = frame.len() - index.unwrap_or(0);
+        self.meter.charge_steps(scanned as u64)?;
+        Ok(index.map(|index| self.frame_start + index))
     }
 
-    /// Computes a pipeline and sets its variables.
-    fn pipe(&mut self, pipe: &'a Pipe, dot: &Value<'a>) -> Outcome<'a> {
-        let mut value = self.value(pipe, dot)?;
+    /// Evaluates a pipeline and binds the result to its variables.
+    fn eval_and_bind(&mut self, pipe: &'a Pipeline, dot: &Value<'a>) -> FunctionResult<'a> {
+        let mut value = self.eval_pipeline(pipe, dot)?;
         if !pipe.variables.is_empty() {
-            value = value.shared();
+            value = value.into_shared();
             for name in &pipe.variables {
-                self.set(name, value.clone(), pipe.assigns)?;
+                self.set_variable(name, value.clone(), pipe.is_assignment)?;
             }
         }
         Ok(value)
     }
 
-    /// Computes a pipeline.
-    fn value(&mut self, pipe: &'a Pipe, dot: &Value<'a>) -> Outcome<'a> {
-        let mut last = None;
+    /// Evaluates a pipeline without binding its variables.
+    fn eval_pipeline(&mut self, pipe: &'a Pipeline, dot: &Value<'a>) -> FunctionResult<'a> {
+        let mut piped = None;
         for command in &pipe.commands {
-            last = Some(self.command(command, dot, last)?);
+            piped = Some(self.eval_command(command, dot, piped)?);
         }
-        Ok(last.unwrap_or(Value::Nothing))
+        Ok(piped.unwrap_or(Value::Nil))
     }
 
-    fn command(&mut self, command: &'a Command, dot: &Value<'a>, last: Option<Value<'a>>) -> Outcome<'a> {
-        self.meter.take_steps(1)?;
-        let Some((first, others)) = command.operands.split_first() else { return Ok(Value::Nothing) };
+    fn eval_command(
+        &mut self,
+        command: &'a Command,
+        dot: &Value<'a>,
+        piped: Option<Value<'a>>,
+    ) -> FunctionResult<'a> {
+        self.meter.charge_steps(1)?;
+        let Some((first, others)) = command.operands.split_first() else { return Ok(Value::Nil) };
         if let Term::Function(function) = &first.term {
-            return self.function(function, None, command, dot, last);
+            return self.eval_call(function, None, command, dot, piped);
         }
-        if others.is_empty() && last.is_none() {
-            return self.operand(first, dot);
+        if others.is_empty() && piped.is_none() {
+            return self.eval_operand(first, dot);
         }
-        match self.method(first, dot)? {
-            Some((method, value)) => self.function(method, Some(value), command, dot, last),
-            None => Err(self.no_function(first)),
+        match self.resolve_method(first, dot)? {
+            Some((method, value)) => self.eval_call(method, Some(value), command, dot, piped),
+            None => Err(self.not_callable_error(first)),
         }
     }
 
-    /// Returns the method that an operand names, and the value that has it.
-    fn method(
+    /// Resolves an operand to a method and its receiver. Returns `None` if it is not a method.
+    fn resolve_method(
         &mut self,
         operand: &'a Operand,
         dot: &Value<'a>,
     ) -> Result<Option<(&'static Function, Value<'a>)>, String> {
         let (value, names) = match &operand.term {
             Term::Field(names) => (dot.clone(), names),
-            Term::Variable(name, names) => (self.variable(name)?, names),
-            Term::Chain(of, names) => (self.operand(of, dot)?, names),
+            Term::Variable(name, names) => (self.eval_variable(name)?, names),
+            Term::Chain(base, names) => (self.eval_operand(base, dot)?, names),
             _ => return Ok(None),
         };
-        let Some((last, before)) = names.split_last() else { return Ok(None) };
-        let value = self.fields(value, before, operand)?;
-        Ok(matches!(value, Value::Time(_)).then(|| time_method(last)).flatten().map(|method| (method, value)))
+        let Some((method_name, path)) = names.split_last() else { return Ok(None) };
+        let value = self.eval_fields(value, path, operand)?;
+        Ok(matches!(value, Value::Time(_))
+            .then(|| time_method(method_name))
+            .flatten()
+            .map(|method| (method, value)))
     }
 
-    /// Calls the function that a command begins with. If it is a method, `of` is the value that has it.
-    fn function(
+    /// Evaluates a command's arguments and calls `function`. `receiver` is set for a method. `piped` is the
+    /// result of the previous command and becomes the last argument.
+    fn eval_call(
         &mut self,
         function: &'static Function,
-        of: Option<Value<'a>>,
+        receiver: Option<Value<'a>>,
         command: &'a Command,
         dot: &Value<'a>,
-        last: Option<Value<'a>>,
-    ) -> Outcome<'a> {
+        piped: Option<Value<'a>>,
+    ) -> FunctionResult<'a> {
         let operands = &command.operands[1..];
-        let count = operands.len() + usize::from(last.is_some());
-        if let Err(want) = function.check_count(count) {
-            return Err(self.wrong_count(function, command.position, &function.name, &want, count));
+        let count = operands.len() + usize::from(piped.is_some());
+        if let Err(expected) = function.check_arity(count) {
+            return Err(self.arity_error(function, command.position, &function.name, &expected, count));
         }
-        if let Body::StopAt(truth) = function.body {
-            let mut value = Value::Nothing;
+        if let Body::ShortCircuit(stop_on) = function.body {
+            let mut value = Value::Nil;
             for operand in operands {
-                value = self.operand(operand, dot)?;
-                if value.is_true() == truth {
+                value = self.eval_operand(operand, dot)?;
+                if value.is_truthy() == stop_on {
                     return Ok(value);
                 }
             }
-            return Ok(last.unwrap_or(value));
+            return Ok(piped.unwrap_or(value));
         }
-        let mut values: SmallVec<[Value<'a>; 4]> = of.into_iter().collect();
+        let mut values: SmallVec<[Value<'a>; 4]> = receiver.into_iter().collect();
         for operand in operands {
-            let value = self.operand(operand, dot)?;
-            let value = self.whole(value)?;
+            let value = self.eval_operand(operand, dot)?;
+            let value = self.materialize_record(value)?;
             let literal = operand.term.is_literal().then_some(operand as &dyn fmt::Display);
             if let Err(message) = function.check_argument(values.len(), &value, literal) {
                 return Err(self.error(operand.position, operand, message));
             }
             values.push(value);
         }
-        if let Some(value) = last {
-            let value = self.whole(value)?;
+        if let Some(value) = piped {
+            let value = self.materialize_record(value)?;
             if let Err(message) = function.check_argument(values.len(), &value, None) {
-                // Go blames the operand that it looked at last.
+                // Go reports the error at the last operand it evaluated.
                 return Err(match command.operands.last() {
                     Some(operand) => self.error(operand.position, operand, message),
                     None => message,
@@ -327,93 +337,108 @@ impl<'a, 'm> Execution<'a, 'm> {
             }
             values.push(value);
         }
-        self.call(function, &values).map_err(|e| self.failed(function, command.position, command, &e))
+        self.call(function, &values).map_err(|e| self.call_error(function, command.position, command, &e))
     }
 
-    /// Returns a map of the fields if the value is a record, and otherwise the value itself.
-    fn whole(&mut self, value: Value<'a>) -> Outcome<'a> {
+    /// Converts a record to a map of its fields. Other values are returned unchanged.
+    fn materialize_record(&mut self, value: Value<'a>) -> FunctionResult<'a> {
         const FIELD_BYTES: usize = size_of::<(String, Value<'_>)>();
         let Value::Record(record) = value else { return Ok(value) };
         let fields = record.fields();
-        self.meter.take_bytes(fields.keys().map(|name| FIELD_BYTES + name.len()).sum())?;
+        self.meter.charge_bytes(fields.keys().map(|name| FIELD_BYTES + name.len()).sum())?;
         Value::map(fields)
     }
 
-    /// Calls a function. The bytes that it reads are taken from the budget before, and those that it wrote after.
-    fn call(&mut self, function: &'static Function, values: &[Value<'a>]) -> Outcome<'a> {
-        let read = values.iter().map(|v| if let Value::Text(text) = v { text.bytes().len() } else { 0 });
-        self.meter.take_work(read.sum())?;
+    /// Calls a function. Charges its string arguments before the call and its string result afterwards.
+    fn call(&mut self, function: &'static Function, values: &[Value<'a>]) -> FunctionResult<'a> {
+        let input_lengths =
+            values.iter().map(|v| if let Value::Text(text) = v { text.bytes().len() } else { 0 });
+        self.meter.charge_work(input_lengths.sum())?;
         let mut call = Call { host: self.host, meter: self.meter };
         call.check_cancelled()?;
         let value = match function.body {
             Body::Native(native) => native(&mut call, Arguments(values))?,
             Body::Host => self.host.call(function.name, &mut call, Arguments(values))?,
-            Body::StopAt(_) => Value::Nothing,
+            Body::ShortCircuit(_) => Value::Nil,
         };
         if let Value::Text(Text::Owned(bytes)) = &value {
-            self.meter.take_bytes(bytes.len())?;
+            self.meter.charge_bytes(bytes.len())?;
         }
         Ok(value)
     }
 
-    fn operand(&mut self, operand: &'a Operand, dot: &Value<'a>) -> Outcome<'a> {
+    fn eval_operand(&mut self, operand: &'a Operand, dot: &Value<'a>) -> FunctionResult<'a> {
         match &operand.term {
             Term::Dot => Ok(dot.clone()),
-            Term::Nil => Ok(Value::Nothing),
+            Term::Nil => Ok(Value::Nil),
             Term::Bool(b) => Ok(Value::Bool(*b)),
             Term::Number(Number::Int(i), _) => Ok(Value::Int(*i)),
             Term::Number(Number::Float(f), _) => Ok(Value::Float(*f)),
             Term::Text(text, _) => Ok(Value::bytes(&text[..])),
-            Term::Field(names) => self.fields(dot.clone(), names, operand),
+            Term::Field(names) => self.eval_fields(dot.clone(), names, operand),
             Term::Variable(name, names) => {
-                let value = self.variable(name)?;
-                self.fields(value, names, operand)
+                let value = self.eval_variable(name)?;
+                self.eval_fields(value, names, operand)
             }
-            Term::Chain(of, names) => {
-                let value = self.operand(of, dot)?;
-                self.fields(value, names, operand)
+            Term::Chain(base, names) => {
+                let value = self.eval_operand(base, dot)?;
+                self.eval_fields(value, names, operand)
             }
-            Term::Pipe(pipe) => {
+            Term::Pipeline(pipe) => {
                 self.meter.enter()?;
-                let value = self.pipe(pipe, dot)?;
+                let value = self.eval_and_bind(pipe, dot)?;
                 self.meter.leave();
                 Ok(value)
             }
-            Term::Function(function) => self.bare_function(function, operand),
+            Term::Function(function) => self.call_bare_function(function, operand),
         }
     }
 
-    fn variable(&mut self, name: &str) -> Outcome<'a> {
-        let place = self.find(name)?;
-        Ok(place.map_or(Value::Nothing, |place| self.variables[place].1.clone()))
+    fn eval_variable(&mut self, name: &str) -> FunctionResult<'a> {
+        let index = self.find_variable(name)?;
+        Ok(index.map_or(Value::Nil, |index| self.variables[index].1.clone()))
     }
 
-    /// Calls a function whose name stands as an argument: it gets no arguments.
-    fn bare_function(&mut self, function: &'static Function, operand: &'a Operand) -> Outcome<'a> {
-        if let Err(want) = function.check_count(0) {
-            return Err(self.wrong_count(function, operand.position, operand, &want, 0));
+    /// Calls a function that is used as an operand, and therefore has no arguments.
+    fn call_bare_function(
+        &mut self,
+        function: &'static Function,
+        operand: &'a Operand,
+    ) -> FunctionResult<'a> {
+        if let Err(expected) = function.check_arity(0) {
+            return Err(self.arity_error(function, operand.position, operand, &expected, 0));
         }
-        self.call(function, &[]).map_err(|e| self.failed(function, operand.position, operand, &e))
+        self.call(function, &[]).map_err(|e| self.call_error(function, operand.position, operand, &e))
     }
 
     /// Calls a method without arguments.
-    fn bare_method(&mut self, method: &'static Function, of: Value<'a>, operand: &'a Operand) -> Outcome<'a> {
-        if let Err(want) = method.check_count(0) {
-            return Err(self.wrong_count(method, operand.position, operand, &want, 0));
+    fn call_bare_method(
+        &mut self,
+        method: &'static Function,
+        receiver: Value<'a>,
+        operand: &'a Operand,
+    ) -> FunctionResult<'a> {
+        if let Err(expected) = method.check_arity(0) {
+            return Err(self.arity_error(method, operand.position, operand, &expected, 0));
         }
-        self.call(method, &[of]).map_err(|e| self.failed(method, operand.position, operand, &e))
+        self.call(method, &[receiver]).map_err(|e| self.call_error(method, operand.position, operand, &e))
     }
 
-    fn fields(&mut self, mut value: Value<'a>, names: &'a [String], operand: &'a Operand) -> Outcome<'a> {
+    fn eval_fields(
+        &mut self,
+        mut value: Value<'a>,
+        names: &'a [String],
+        operand: &'a Operand,
+    ) -> FunctionResult<'a> {
         for name in names {
             let field = match &value {
                 Value::Record(record) => record.field(name),
-                Value::Map(map) => Some(map.get(name).cloned().unwrap_or(Value::Nothing)),
+                Value::Map(map) => Some(map.get(name).cloned().unwrap_or(Value::Nil)),
                 Value::Time(_) => match time_method(name) {
-                    Some(method) => Some(self.bare_method(method, value.clone(), operand)?),
+                    Some(method) => Some(self.call_bare_method(method, value.clone(), operand)?),
                     None => None,
                 },
-                Value::Nothing
+                Value::Nil
                 | Value::Bool(_)
                 | Value::Int(_)
                 | Value::Float(_)
@@ -423,52 +448,63 @@ impl<'a, 'm> Execution<'a, 'm> {
             };
             value = match field {
                 Some(field) => field,
-                None => return Err(self.no_field(&value, name, operand)),
+                None => return Err(self.field_error(&value, name, operand)),
             };
         }
         Ok(value)
     }
 }
 
-/// Errors with Go's words. They stand apart so that the functions above need little stack.
+/// Error constructors with Go's messages. They are not inlined, to keep the recursive functions' stack frames
+/// small.
 impl Execution<'_, '_> {
-    /// Returns an error with its place, the node in question, and what is wrong with it.
+    /// Formats an execution error with its line, column and node.
     #[cold]
     #[inline(never)]
     fn error(&self, position: usize, node: &dyn fmt::Display, message: impl fmt::Display) -> String {
-        let before = &self.template.text[..position.min(self.template.text.len())];
+        let before = &self.template.source[..position.min(self.template.source.len())];
         let line = 1 + before.matches('\n').count();
         let column = before.len() - before.rfind('\n').map_or(0, |p| p + 1);
         let name = &self.template.name;
         format!(
             "template: {name}:{line}:{column}: executing \"{name}\" at <{}>: {message}",
-            Excerpt::of(node)
+            Excerpt::format(node)
         )
     }
 
     #[cold]
     #[inline(never)]
-    fn failed(&self, function: &Function, position: usize, node: &dyn fmt::Display, error: &str) -> String {
+    fn call_error(
+        &self,
+        function: &Function,
+        position: usize,
+        node: &dyn fmt::Display,
+        error: &str,
+    ) -> String {
         self.error(position, node, format_args!("error calling {}: {error}", function.name))
     }
 
     #[cold]
     #[inline(never)]
-    fn wrong_count(
+    fn arity_error(
         &self,
         function: &Function,
         position: usize,
         node: &dyn fmt::Display,
-        want: &str,
+        expected: &str,
         count: usize,
     ) -> String {
         let name = function.name;
-        self.error(position, node, format_args!("wrong number of args for {name}: want {want} got {count}"))
+        self.error(
+            position,
+            node,
+            format_args!("wrong number of args for {name}: want {expected} got {count}"),
+        )
     }
 
     #[cold]
     #[inline(never)]
-    fn no_function(&self, operand: &Operand) -> String {
+    fn not_callable_error(&self, operand: &Operand) -> String {
         let name = match &operand.term {
             Term::Field(names) | Term::Chain(_, names) | Term::Variable(_, names) => names.last(),
             _ => None,
@@ -489,9 +525,9 @@ impl Execution<'_, '_> {
 
     #[cold]
     #[inline(never)]
-    fn no_field(&self, value: &Value<'_>, name: &str, operand: &Operand) -> String {
+    fn field_error(&self, value: &Value<'_>, name: &str, operand: &Operand) -> String {
         match value {
-            Value::Nothing => self.error(
+            Value::Nil => self.error(
                 operand.position,
                 operand,
                 format_args!("nil pointer evaluating interface {{}}.{name}"),
@@ -506,19 +542,19 @@ impl Execution<'_, '_> {
 
     #[cold]
     #[inline(never)]
-    fn no_range(&self, pipe: &Pipe, value: &Value<'_>) -> String {
-        let mut shown = self.meter.text();
-        match value.print(&mut shown) {
+    fn range_error(&self, pipe: &Pipeline, value: &Value<'_>) -> String {
+        let mut printed = self.meter.buffer();
+        match value.print(&mut printed) {
             Ok(()) => {
-                let shown = String::from_utf8_lossy(shown.as_bytes());
-                self.error(pipe.position, pipe, format_args!("range can't iterate over {shown}"))
+                let printed = String::from_utf8_lossy(printed.as_bytes());
+                self.error(pipe.position, pipe, format_args!("range can't iterate over {printed}"))
             }
             Err(exceeded) => exceeded.into(),
         }
     }
 }
 
-/// A call of another template, as errors show it.
+/// Displays a `{{template}}` action in error messages.
 struct TemplateCall<'n>(&'n str);
 
 impl fmt::Display for TemplateCall<'_> {
@@ -527,13 +563,14 @@ impl fmt::Display for TemplateCall<'_> {
     }
 }
 
-/// The beginning of a node's text. Nothing is written beyond it, however long the node is.
+/// A node's source text, truncated to [`Self::MAX_LEN`] bytes. Formatting stops at the limit, however large
+/// the node is.
 struct Excerpt(String);
 
 impl Excerpt {
-    const LEN_MAX: usize = 1024;
+    const MAX_LEN: usize = 1024;
 
-    fn of(node: &dyn fmt::Display) -> String {
+    fn format(node: &dyn fmt::Display) -> String {
         let mut excerpt = Self(String::new());
         match write!(excerpt, "{node}") {
             Ok(()) => excerpt.0,
@@ -544,12 +581,12 @@ impl Excerpt {
 
 impl fmt::Write for Excerpt {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let left = Self::LEN_MAX - self.0.len();
-        if text.len() <= left {
+        let remaining = Self::MAX_LEN - self.0.len();
+        if text.len() <= remaining {
             self.0.push_str(text);
             return Ok(());
         }
-        self.0.push_str(&text[..text.floor_char_boundary(left)]);
+        self.0.push_str(&text[..text.floor_char_boundary(remaining)]);
         Err(fmt::Error)
     }
 }

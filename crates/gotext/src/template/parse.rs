@@ -1,14 +1,14 @@
-//! From text to tree.
+//! Recursive descent parser for Go templates.
 
 use std::fmt;
 
-use super::tree::{Branch, Command, Definitions, Node, Operand, Pipe, Term};
+use super::ast::{Branch, Command, Definitions, Node, Operand, Pipeline, Term};
 use crate::budget::{Budget, Meter};
 use crate::functions::Functions;
 use crate::number::Number;
 use crate::strings::{quote, to_bytes, unquote};
 
-/// Parses a template. The error has Go's words.
+/// Parses a template into its root nodes and named definitions. Error messages match Go's.
 pub(super) fn parse(
     name: &str,
     text: &str,
@@ -18,17 +18,17 @@ pub(super) fn parse(
         name,
         text,
         functions,
-        at: 0,
+        offset: 0,
         trim_next: false,
         variables: vec!["$".into()],
-        defined: Definitions::new(),
-        loops: 0,
-        // Only the depth is counted here; time and memory grow with the text.
-        meter: Meter::new(Budget { steps: 0, depth: Budget::DEPTH_MAX, bytes: 0 }),
+        definitions: Definitions::new(),
+        loop_depth: 0,
+        // Only depth needs a limit: parsing time and memory are bounded by the input size.
+        meter: Meter::new(Budget { steps: 0, depth: Budget::MAX_DEPTH, bytes: 0 }),
     };
-    let (nodes, end) = parser.list()?;
+    let (nodes, end) = parser.parse_list()?;
     match end {
-        End::Eof => Ok((nodes, parser.defined)),
+        Terminator::Eof => Ok((nodes, parser.definitions)),
         other => Err(parser.error(format!("unexpected {}", other.name()))),
     }
 }
@@ -37,31 +37,31 @@ struct Parser<'t> {
     name: &'t str,
     text: &'t str,
     functions: Functions,
-    at: usize,
-    /// The last action ended with ` -}}`.
+    offset: usize,
+    /// Whether the last action ended with the trim marker ` -}}`.
     trim_next: bool,
     variables: Vec<String>,
-    defined: Definitions,
-    /// The number of `range`s around the place.
-    loops: usize,
+    definitions: Definitions,
+    /// The number of enclosing `range` blocks.
+    loop_depth: usize,
     meter: Meter,
 }
 
-/// The end of a list of nodes.
+/// The token that ends a node list.
 #[derive(Clone, Copy)]
-enum End {
+enum Terminator {
     Eof,
-    Close,
-    /// `else`, with the rest of the action still to be read.
+    End,
+    /// `{{else`. The rest of the action has not been consumed yet.
     Else,
 }
 
-impl End {
+impl Terminator {
     fn name(self) -> &'static str {
         match self {
-            End::Eof => "EOF",
-            End::Close => "{{end}}",
-            End::Else => "{{else}}",
+            Terminator::Eof => "EOF",
+            Terminator::End => "{{end}}",
+            Terminator::Else => "{{else}}",
         }
     }
 }
@@ -70,23 +70,23 @@ fn is_space(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\r' | '\n')
 }
 
-/// Returns the word with which a text begins.
-fn word(text: &str) -> &str {
+/// Returns the identifier characters at the start of `text`.
+fn leading_word(text: &str) -> &str {
     &text[..text.find(|c: char| !(c.is_alphanumeric() || c == '_')).unwrap_or(text.len())]
 }
 
 impl<'t> Parser<'t> {
     fn error(&self, message: impl fmt::Display) -> String {
-        let line = 1 + self.text[..self.at.min(self.text.len())].matches('\n').count();
+        let line = 1 + self.text[..self.offset.min(self.text.len())].matches('\n').count();
         format!("template: {}:{line}: {message}", self.name)
     }
 
     fn rest(&self) -> &'t str {
-        &self.text[self.at..]
+        &self.text[self.offset..]
     }
 
-    /// Reads nodes up to the end of the text, `{{end}}` or `{{else`.
-    fn list(&mut self) -> Result<(Vec<Node>, End), String> {
+    /// Parses nodes up to EOF, `{{end}}` or `{{else`.
+    fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), String> {
         self.enter()?;
         let mut nodes = vec![];
         let end = loop {
@@ -98,21 +98,21 @@ impl<'t> Parser<'t> {
             }
             let Some(open) = open else {
                 push_text(&mut nodes, literal);
-                self.at = self.text.len();
-                break End::Eof;
+                self.offset = self.text.len();
+                break Terminator::Eof;
             };
-            self.at += open + 2;
+            self.offset += open + 2;
             let after = self.rest().strip_prefix('-').filter(|r| r.starts_with(is_space));
             if after.is_some() {
                 literal = literal.trim_end_matches(is_space);
-                self.at += 1;
+                self.offset += 1;
             }
             push_text(&mut nodes, literal);
-            if self.comment()? {
+            if self.skip_comment()? {
                 continue;
             }
             self.skip_space();
-            if let Some(end) = self.action(&mut nodes)? {
+            if let Some(end) = self.parse_action(&mut nodes)? {
                 break end;
             }
         };
@@ -120,21 +120,21 @@ impl<'t> Parser<'t> {
         Ok((nodes, end))
     }
 
-    /// Begins one more level of nesting; `self.meter.leave()` ends it.
+    /// Enters a nesting level. Pair with `self.meter.leave()`.
     fn enter(&mut self) -> Result<(), String> {
         self.meter.enter().map_err(|_| self.error("template is nested too deeply"))
     }
 
-    /// Reads `/* … */` and the end of its action. Returns false if there is no comment.
-    fn comment(&mut self) -> Result<bool, String> {
+    /// Skips `/* … */` and the closing delimiter. Returns `false` if there is no comment.
+    fn skip_comment(&mut self) -> Result<bool, String> {
         let trimmed = self.rest().trim_start_matches(is_space);
         if !trimmed.starts_with("/*") {
             return Ok(false);
         }
-        self.at = self.text.len() - trimmed.len();
+        self.offset = self.text.len() - trimmed.len();
         let Some(end) = trimmed.find("*/") else { return Err(self.error("unclosed comment")) };
-        self.at += end + 2;
-        if !self.close() {
+        self.offset += end + 2;
+        if !self.eat_close() {
             return Err(self.error("comment ends before closing delimiter"));
         }
         Ok(true)
@@ -142,239 +142,242 @@ impl<'t> Parser<'t> {
 
     fn skip_space(&mut self) {
         let rest = self.rest().trim_start_matches(is_space);
-        self.at = self.text.len() - rest.len();
+        self.offset = self.text.len() - rest.len();
     }
 
-    /// Reads `}}` or ` -}}` if it is next.
-    fn close(&mut self) -> bool {
+    /// Consumes `}}` or ` -}}`. Returns `false` if neither is next.
+    fn eat_close(&mut self) -> bool {
         let rest = self.rest();
         let trimmed = rest.trim_start_matches(is_space);
         if let Some(after) = trimmed.strip_prefix("-}}").filter(|_| trimmed.len() < rest.len()) {
-            self.at = self.text.len() - after.len();
+            self.offset = self.text.len() - after.len();
             self.trim_next = true;
             return true;
         }
         if let Some(after) = trimmed.strip_prefix("}}") {
-            self.at = self.text.len() - after.len();
+            self.offset = self.text.len() - after.len();
             return true;
         }
         false
     }
 
-    fn is_closing(&self) -> bool {
+    fn is_at_close(&self) -> bool {
         let rest = self.rest();
         let trimmed = rest.trim_start_matches(is_space);
         trimmed.starts_with("}}") || (trimmed.len() < rest.len() && trimmed.starts_with("-}}"))
     }
 
-    /// Returns the word that is next, without reading it.
+    /// Returns the next word without consuming it.
     fn peek_word(&self) -> &'t str {
-        word(self.rest())
+        leading_word(self.rest())
     }
 
-    /// Reads an action after `{{`. Returns an end if the action ends a list of nodes.
-    fn action(&mut self, nodes: &mut Vec<Node>) -> Result<Option<End>, String> {
-        let position = self.at;
+    /// Parses an action after `{{`. Returns the terminator if the action ends the current node list.
+    fn parse_action(&mut self, nodes: &mut Vec<Node>) -> Result<Option<Terminator>, String> {
+        let position = self.offset;
         let word = self.peek_word();
-        let keyword = matches!(
+        let is_keyword = matches!(
             word,
             "if" | "with" | "range" | "end" | "else" | "define" | "template" | "block" | "break" | "continue"
         );
-        if keyword {
-            self.at += word.len();
+        if is_keyword {
+            self.offset += word.len();
         }
         match word {
             "end" => {
                 self.expect_close("end")?;
-                return Ok(Some(End::Close));
+                return Ok(Some(Terminator::End));
             }
-            "else" => return Ok(Some(End::Else)),
+            "else" => return Ok(Some(Terminator::Else)),
             "if" => {
-                let (branches, otherwise) = self.branches("if")?;
-                nodes.push(Node::If(branches, otherwise));
+                let (branches, else_body) = self.parse_branches("if")?;
+                nodes.push(Node::If(branches, else_body));
             }
             "with" => {
-                let (branches, otherwise) = self.branches("with")?;
-                nodes.push(Node::With(branches, otherwise));
+                let (branches, else_body) = self.parse_branches("with")?;
+                nodes.push(Node::With(branches, else_body));
             }
-            "range" => nodes.push(self.range()?),
+            "range" => nodes.push(self.parse_range()?),
             "break" | "continue" => {
-                if self.loops == 0 {
+                if self.loop_depth == 0 {
                     return Err(self.error(format!("{{{{{word}}}}} outside {{{{range}}}}")));
                 }
                 self.expect_close(word)?;
                 nodes.push(if word == "break" { Node::Break } else { Node::Continue });
             }
             "define" => {
-                let name = self.quoted_name("define clause")?;
+                let name = self.parse_quoted_name("define clause")?;
                 self.expect_close("define clause")?;
-                self.define(name, "define clause")?;
+                self.parse_definition(name, "define clause")?;
             }
             "block" => {
-                let name = self.quoted_name("block clause")?;
-                let data = Some(self.pipeline("block clause", true)?);
-                self.define(name.clone(), "block clause")?;
+                let name = self.parse_quoted_name("block clause")?;
+                let data = Some(self.parse_pipeline("block clause", true)?);
+                self.parse_definition(name.clone(), "block clause")?;
                 nodes.push(Node::Template { position, name, data });
             }
             "template" => {
-                let name = self.quoted_name("template clause")?;
-                let data = if self.close() { None } else { Some(self.pipeline("template clause", true)?) };
+                let name = self.parse_quoted_name("template clause")?;
+                let data =
+                    if self.eat_close() { None } else { Some(self.parse_pipeline("template clause", true)?) };
                 nodes.push(Node::Template { position, name, data });
             }
-            _ => nodes.push(Node::Action(self.pipeline("command", true)?)),
+            _ => nodes.push(Node::Action(self.parse_pipeline("command", true)?)),
         }
         Ok(None)
     }
 
     fn expect_close(&mut self, context: &str) -> Result<(), String> {
-        if self.close() {
+        if self.eat_close() {
             return Ok(());
         }
         self.skip_space();
         Err(self.unexpected(context))
     }
 
-    fn quoted_name(&mut self, context: &str) -> Result<String, String> {
+    fn parse_quoted_name(&mut self, context: &str) -> Result<String, String> {
         self.skip_space();
         match self.rest().chars().next() {
-            Some('"' | '`') => Ok(self.string()?.0),
+            Some('"' | '`') => Ok(self.parse_string()?.0),
             _ => Err(self.unexpected(context)),
         }
     }
 
-    /// Reads the body of a template that is defined here. It has variables and loops of its own.
-    fn define(&mut self, name: String, context: &str) -> Result<(), String> {
+    /// Parses the body of a `define` or `block`. Enclosing variables and loops are not visible inside it.
+    fn parse_definition(&mut self, name: String, context: &str) -> Result<(), String> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".into()]);
-        let loops = std::mem::take(&mut self.loops);
-        let (body, end) = self.list()?;
-        (self.variables, self.loops) = (variables, loops);
-        let End::Close = end else {
+        let loop_depth = std::mem::take(&mut self.loop_depth);
+        let (body, end) = self.parse_list()?;
+        (self.variables, self.loop_depth) = (variables, loop_depth);
+        let Terminator::End = end else {
             return Err(self.error(format!("unexpected {} in {context}", end.name())));
         };
-        self.defined.insert(name, body);
+        self.definitions.insert(name, body);
         Ok(())
     }
 
-    /// Reads the branches of `if` or `with`, and the nodes behind their last `else`. An `else if` nests no deeper than
-    /// its `if`.
-    fn branches(&mut self, keyword: &'static str) -> Result<(Vec<Branch>, Vec<Node>), String> {
+    /// Parses the branches of an `if` or `with`, and the body of the final `else`. An `else if` chain does
+    /// not add nesting depth.
+    fn parse_branches(&mut self, keyword: &'static str) -> Result<(Vec<Branch>, Vec<Node>), String> {
         let scope = self.variables.len();
         let mut branches = vec![];
-        let otherwise = loop {
-            let (branch, end) = self.branch(keyword)?;
+        let else_body = loop {
+            let (branch, end) = self.parse_branch(keyword)?;
             branches.push(branch);
-            if let End::Else = end {
+            if let Terminator::Else = end {
                 let after = self.rest().trim_start_matches(is_space);
-                if word(after) == keyword {
-                    self.at = self.text.len() - after.len() + keyword.len();
+                if leading_word(after) == keyword {
+                    self.offset = self.text.len() - after.len() + keyword.len();
                     continue;
                 }
             }
-            break self.otherwise(end)?;
+            break self.parse_else(end)?;
         };
         self.variables.truncate(scope);
-        Ok((branches, otherwise))
+        Ok((branches, else_body))
     }
 
-    fn range(&mut self) -> Result<Node, String> {
+    fn parse_range(&mut self) -> Result<Node, String> {
         let scope = self.variables.len();
-        self.loops += 1;
-        let (branch, end) = self.branch("range")?;
-        let otherwise = self.otherwise(end)?;
-        self.loops -= 1;
+        self.loop_depth += 1;
+        let (branch, end) = self.parse_branch("range")?;
+        let else_body = self.parse_else(end)?;
+        self.loop_depth -= 1;
         self.variables.truncate(scope);
-        Ok(Node::Range(branch, otherwise))
+        Ok(Node::Range(branch, else_body))
     }
 
-    fn branch(&mut self, keyword: &'static str) -> Result<(Branch, End), String> {
-        let pipe = self.pipeline(keyword, true)?;
-        let (body, end) = self.list()?;
+    fn parse_branch(&mut self, keyword: &'static str) -> Result<(Branch, Terminator), String> {
+        let pipe = self.parse_pipeline(keyword, true)?;
+        let (body, end) = self.parse_list()?;
         Ok((Branch { pipe, body }, end))
     }
 
-    /// Reads the nodes behind `else`, if the branch before them ended with one.
-    fn otherwise(&mut self, end: End) -> Result<Vec<Node>, String> {
+    /// Parses the `else` body, if the preceding branch ended with `else`.
+    fn parse_else(&mut self, end: Terminator) -> Result<Vec<Node>, String> {
         match end {
-            End::Close => return Ok(vec![]),
-            End::Eof => return Err(self.error("unexpected EOF")),
-            End::Else => self.expect_close("else")?,
+            Terminator::End => return Ok(vec![]),
+            Terminator::Eof => return Err(self.error("unexpected EOF")),
+            Terminator::Else => self.expect_close("else")?,
         }
-        match self.list()? {
-            (nodes, End::Close) => Ok(nodes),
-            (_, End::Eof) => Err(self.error("unexpected EOF")),
-            (_, End::Else) => Err(self.error("expected end; found {{else}}")),
+        match self.parse_list()? {
+            (nodes, Terminator::End) => Ok(nodes),
+            (_, Terminator::Eof) => Err(self.error("unexpected EOF")),
+            (_, Terminator::Else) => Err(self.error("expected end; found {{else}}")),
         }
     }
 
-    /// Reads a pipeline up to the end of the action, or to `)`.
-    fn pipeline(&mut self, context: &str, to_close: bool) -> Result<Pipe, String> {
+    /// Parses a pipeline up to `}}` if `top_level` is set, and otherwise up to `)`.
+    fn parse_pipeline(&mut self, context: &str, top_level: bool) -> Result<Pipeline, String> {
         self.skip_space();
-        let mut pipe = Pipe { position: self.at, variables: vec![], assigns: false, commands: vec![] };
-        self.declarations(&mut pipe, context)?;
+        let mut pipe =
+            Pipeline { position: self.offset, variables: vec![], is_assignment: false, commands: vec![] };
+        self.parse_declarations(&mut pipe, context)?;
         loop {
-            let ended = if to_close { self.is_closing() } else { self.rest().trim_start().starts_with(')') };
-            if ended {
-                self.check(&pipe, context)?;
-                if to_close {
-                    self.close();
+            let at_end =
+                if top_level { self.is_at_close() } else { self.rest().trim_start().starts_with(')') };
+            if at_end {
+                self.check_pipeline(&pipe, context)?;
+                if top_level {
+                    self.eat_close();
                 } else {
                     self.skip_space();
-                    self.at += 1;
+                    self.offset += 1;
                 }
                 return Ok(pipe);
             }
             self.skip_space();
             if self.rest().is_empty() {
-                return Err(self.error(if to_close { "unclosed action" } else { "unclosed left paren" }));
+                return Err(self.error(if top_level { "unclosed action" } else { "unclosed left paren" }));
             }
-            if self.is_closing() {
+            if self.is_at_close() {
                 return Err(self.error("unclosed left paren"));
             }
-            let command = self.command(to_close)?;
+            let command = self.parse_command(top_level)?;
             pipe.commands.push(command);
         }
     }
 
-    /// Reads `$x :=`, `$x =` or `$i, $x :=`.
-    fn declarations(&mut self, pipe: &mut Pipe, context: &str) -> Result<(), String> {
-        let start = self.at;
+    /// Parses `$x :=`, `$x =` or `$i, $x :=`, if present.
+    fn parse_declarations(&mut self, pipe: &mut Pipeline, context: &str) -> Result<(), String> {
+        let start = self.offset;
         let mut names = vec![];
         loop {
             self.skip_space();
             if !self.rest().starts_with('$') {
                 break;
             }
-            self.at += 1;
+            self.offset += 1;
             let word = self.peek_word();
-            self.at += word.len();
+            self.offset += word.len();
             names.push(format!("${word}"));
             self.skip_space();
             if let Some(after) = self.rest().strip_prefix(":=") {
-                self.at = self.text.len() - after.len();
+                self.offset = self.text.len() - after.len();
                 self.variables.extend(names.iter().cloned());
                 pipe.variables = names;
                 return Ok(());
             }
             if self.rest().starts_with('=') {
-                self.at += 1;
+                self.offset += 1;
                 if let Some(unknown) = names.iter().find(|n| !self.variables.contains(n)) {
                     return Err(self.error(format!("undefined variable {}", quote(unknown))));
                 }
                 pipe.variables = names;
-                pipe.assigns = true;
+                pipe.is_assignment = true;
                 return Ok(());
             }
             if context == "range" && names.len() == 1 && self.rest().starts_with(',') {
-                self.at += 1;
+                self.offset += 1;
                 continue;
             }
             break;
         }
-        self.at = start;
+        self.offset = start;
         Ok(())
     }
 
-    fn check(&self, pipe: &Pipe, context: &str) -> Result<(), String> {
+    fn check_pipeline(&self, pipe: &Pipeline, context: &str) -> Result<(), String> {
         if pipe.commands.is_empty() {
             return Err(self.error(format!("missing value for {context}")));
         }
@@ -390,34 +393,34 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    fn command(&mut self, to_close: bool) -> Result<Command, String> {
+    fn parse_command(&mut self, top_level: bool) -> Result<Command, String> {
         self.skip_space();
-        let mut command = Command { position: self.at, operands: vec![] };
+        let mut command = Command { position: self.offset, operands: vec![] };
         loop {
             self.skip_space();
-            if let Some(operand) = self.operand()? {
+            if let Some(operand) = self.parse_operand()? {
                 command.operands.push(operand);
             }
-            let spaced = self.rest().starts_with(is_space);
-            if spaced && !self.is_closing() {
+            let has_space = self.rest().starts_with(is_space);
+            if has_space && !self.is_at_close() {
                 self.skip_space();
                 let next = self.rest().chars().next();
                 if !matches!(next, None | Some('|' | ')')) {
                     continue;
                 }
             }
-            let ended = self.is_closing() || self.rest().starts_with(')');
-            if !ended {
+            let at_end = self.is_at_close() || self.rest().starts_with(')');
+            if !at_end {
                 match self.rest().chars().next() {
                     Some('|') => {
-                        self.at += 1;
+                        self.offset += 1;
                         self.skip_space();
-                        if self.is_closing() {
+                        if self.is_at_close() {
                             return Err(self.error("missing value for command"));
                         }
                     }
                     None => {
-                        return Err(self.error(if to_close {
+                        return Err(self.error(if top_level {
                             "unclosed action"
                         } else {
                             "unclosed left paren"
@@ -425,7 +428,7 @@ impl<'t> Parser<'t> {
                     }
                     _ => return Err(self.unexpected("operand")),
                 }
-            } else if to_close && self.rest().starts_with(')') {
+            } else if top_level && self.rest().starts_with(')') {
                 return Err(self.error("unexpected right paren"));
             }
             if command.operands.is_empty() {
@@ -435,12 +438,12 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Reads an operand with the fields that follow it directly.
-    fn operand(&mut self) -> Result<Option<Operand>, String> {
-        let position = self.at;
-        let Some(term) = self.term()? else { return Ok(None) };
-        let fields_at = self.at;
-        let fields = self.fields();
+    /// Parses a term and the field accesses that directly follow it.
+    fn parse_operand(&mut self) -> Result<Option<Operand>, String> {
+        let position = self.offset;
+        let Some(term) = self.parse_term()? else { return Ok(None) };
+        let fields_position = self.offset;
+        let fields = self.parse_fields();
         if fields.is_empty() {
             return Ok(Some(Operand { position, term }));
         }
@@ -459,69 +462,71 @@ impl<'t> Parser<'t> {
             }
             term => {
                 let term = Term::Chain(Box::new(Operand { position, term }), fields);
-                return Ok(Some(Operand { position: fields_at, term }));
+                return Ok(Some(Operand { position: fields_position, term }));
             }
         };
         Ok(Some(Operand { position, term }))
     }
 
-    /// Reads `.name.name`.
-    fn fields(&mut self) -> Vec<String> {
+    /// Parses a field chain such as `.a.b`.
+    fn parse_fields(&mut self) -> Vec<String> {
         let mut names = vec![];
         while let Some(rest) = self.rest().strip_prefix('.') {
             if !rest.starts_with(|c: char| c.is_alphabetic() || c == '_') {
                 break;
             }
-            self.at += 1;
+            self.offset += 1;
             let word = self.peek_word();
-            self.at += word.len();
+            self.offset += word.len();
             names.push(word.to_owned());
         }
         names
     }
 
-    /// Reads an operand without the fields behind it; `None` if there is none.
-    fn term(&mut self) -> Result<Option<Term>, String> {
+    /// Parses an operand without its trailing field accesses. Returns `None` if no operand is next.
+    fn parse_term(&mut self) -> Result<Option<Term>, String> {
         let rest = self.rest();
         let Some(first) = rest.chars().next() else { return Ok(None) };
         match first {
             '|' | ')' => Ok(None),
             '(' => {
-                self.at += 1;
+                self.offset += 1;
                 self.enter()?;
-                let pipe = self.pipeline("parenthesized pipeline", false)?;
+                let pipe = self.parse_pipeline("parenthesized pipeline", false)?;
                 self.meter.leave();
-                Ok(Some(Term::Pipe(pipe)))
+                Ok(Some(Term::Pipeline(pipe)))
             }
-            '+' | '-' | '0'..='9' => self.number().map(Some),
-            '.' if rest[1..].starts_with(|c: char| c.is_ascii_digit()) => self.number().map(Some),
-            '.' => self.dot().map(Some),
-            '$' => self.variable().map(Some),
-            '"' | '`' => self.string().map(|(text, literal)| Some(Term::Text(to_bytes(&text), literal))),
-            '\'' => self.character().map(Some),
-            c if c.is_alphabetic() || c == '_' => self.name().map(Some),
+            '+' | '-' | '0'..='9' => self.parse_number().map(Some),
+            '.' if rest[1..].starts_with(|c: char| c.is_ascii_digit()) => self.parse_number().map(Some),
+            '.' => self.parse_dot().map(Some),
+            '$' => self.parse_variable().map(Some),
+            '"' | '`' => {
+                self.parse_string().map(|(text, literal)| Some(Term::Text(to_bytes(&text), literal)))
+            }
+            '\'' => self.parse_char().map(Some),
+            c if c.is_alphabetic() || c == '_' => self.parse_identifier().map(Some),
             '{' | '}' | ',' | '=' | ':' => Err(self.unexpected("operand")),
             c => Err(self.error(format!("unexpected {} in operand", quote(&c.to_string())))),
         }
     }
 
-    /// Reads `.` or `.name`.
-    fn dot(&mut self) -> Result<Term, String> {
-        let names = self.fields();
+    /// Parses `.` or `.name`.
+    fn parse_dot(&mut self) -> Result<Term, String> {
+        let names = self.parse_fields();
         if !names.is_empty() {
             return Ok(Term::Field(names));
         }
-        self.at += 1;
+        self.offset += 1;
         if self.rest().starts_with(|c: char| !is_space(c) && !matches!(c, '|' | ')' | '}' | '-')) {
             return Err(self.unexpected("operand"));
         }
         Ok(Term::Dot)
     }
 
-    fn variable(&mut self) -> Result<Term, String> {
-        self.at += 1;
+    fn parse_variable(&mut self) -> Result<Term, String> {
+        self.offset += 1;
         let word = self.peek_word();
-        self.at += word.len();
+        self.offset += word.len();
         let name = format!("${word}");
         if !self.variables.contains(&name) {
             return Err(self.error(format!("undefined variable {}", quote(&name))));
@@ -529,8 +534,8 @@ impl<'t> Parser<'t> {
         Ok(Term::Variable(name, vec![]))
     }
 
-    /// Reads a character in quotes, which is a number.
-    fn character(&mut self) -> Result<Term, String> {
+    /// Parses a character constant, which evaluates to its code point.
+    fn parse_char(&mut self) -> Result<Term, String> {
         let rest = self.rest();
         let end = rest[1..].find('\'').filter(|e| *e > 0);
         let Some(end) = end else { return Err(self.error("unterminated character constant")) };
@@ -540,12 +545,12 @@ impl<'t> Parser<'t> {
         let (Some(c), None) = (chars.next(), chars.next()) else {
             return Err(self.error(format!("malformed character constant: {literal}")));
         };
-        self.at += literal.len();
+        self.offset += literal.len();
         Ok(Term::Number(Number::Int(i64::from(c as u32)), literal.to_owned()))
     }
 
-    /// Reads a constant or the name of a function.
-    fn name(&mut self) -> Result<Term, String> {
+    /// Parses `true`, `false`, `nil` or a function name.
+    fn parse_identifier(&mut self) -> Result<Term, String> {
         let word = self.peek_word();
         let term = match word {
             "true" => Term::Bool(true),
@@ -556,7 +561,7 @@ impl<'t> Parser<'t> {
                 None => return Err(self.error(format!("function {} not defined", quote(word)))),
             },
         };
-        self.at += word.len();
+        self.offset += word.len();
         match self.rest().chars().next() {
             None | Some('.' | ',' | '|' | ':' | ')' | '(' | '}' | '-') => Ok(term),
             Some(c) if is_space(c) => Ok(term),
@@ -569,24 +574,23 @@ impl<'t> Parser<'t> {
         if rest.is_empty() {
             return self.error("unclosed action");
         }
-        let len =
+        let mut len =
             rest.find(|c: char| is_space(c) || c == '}').filter(|l| *l > 0).unwrap_or(1.min(rest.len()));
-        let mut len = len;
         while !rest.is_char_boundary(len) {
             len += 1;
         }
         self.error(format!("unexpected {} in {context}", quote(&rest[..len])))
     }
 
-    /// Reads a string literal. Returns its text and the literal.
-    fn string(&mut self) -> Result<(String, String), String> {
+    /// Parses a string literal. Returns its value and its source text.
+    fn parse_string(&mut self) -> Result<(String, String), String> {
         let rest = self.rest();
         let raw = rest.starts_with('`');
         let mut escaped = false;
         let end = rest[1..].find(|c| {
-            let ends = if raw { c == '`' } else { (c == '"' && !escaped) || c == '\n' };
+            let is_end = if raw { c == '`' } else { (c == '"' && !escaped) || c == '\n' };
             escaped = c == '\\' && !escaped;
-            ends
+            is_end
         });
         let end = end.filter(|e| !rest[1 + e..].starts_with('\n') || raw);
         let Some(end) = end else {
@@ -600,11 +604,11 @@ impl<'t> Parser<'t> {
         let Some(text) = unquote(literal) else {
             return Err(self.error("invalid syntax"));
         };
-        self.at += literal.len();
+        self.offset += literal.len();
         Ok((text, literal.to_owned()))
     }
 
-    fn number(&mut self) -> Result<Term, String> {
+    fn parse_number(&mut self) -> Result<Term, String> {
         let rest = self.rest();
         let mut previous = ' ';
         let len = rest
@@ -616,7 +620,7 @@ impl<'t> Parser<'t> {
             })
             .unwrap_or(rest.len());
         let text = &rest[..len];
-        self.at += len;
+        self.offset += len;
         match Number::parse(text) {
             Some(number) => Ok(Term::Number(number, text.to_owned())),
             None => Err(self.error(format!("bad number syntax: {}", quote(text)))),

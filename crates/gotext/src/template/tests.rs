@@ -4,18 +4,18 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::budget::{Budget, BudgetExceeded};
-use crate::functions::{self, Arguments, Call, Function, Functions, Outcome};
+use crate::functions::{self, Arguments, Call, Function, FunctionResult, Functions};
 use crate::value::Record;
 
-const ALL: Functions = Functions(&[functions::GO, functions::STRINGS, functions::SPRIG, OWN]);
-const OWN: &[Function] = &[Function::of_host("double", 1, 1, &[])];
-const BUDGET: Budget = Budget { steps: 100_000, depth: Budget::DEPTH_MAX, bytes: 1 << 20 };
+const ALL: Functions = Functions(&[functions::GO, functions::STRINGS, functions::SPRIG, HOST_FUNCTIONS]);
+const HOST_FUNCTIONS: &[Function] = &[Function::from_host("double", 1, 1, &[])];
+const BUDGET: Budget = Budget { steps: 100_000, depth: Budget::MAX_DEPTH, bytes: 1 << 20 };
 
-/// Data and functions like those of a caller.
+/// Serves as both the host and the template data.
 #[derive(Debug)]
-struct Caller;
+struct TestHost;
 
-impl Record for Caller {
+impl Record for TestHost {
     fn field(&self, name: &str) -> Option<Value<'_>> {
         Some(Value::text(match name {
             "a" => "x",
@@ -33,29 +33,29 @@ impl Record for Caller {
     }
 }
 
-impl Host for Caller {
+impl Host for TestHost {
     fn now(&self) -> i64 {
         1_768_449_663_000_000_000
     }
-    fn call<'a>(&'a self, name: &'static str, _: &mut Call<'_>, a: Arguments<'_, 'a>) -> Outcome<'a> {
+    fn call<'a>(&'a self, name: &'static str, _: &mut Call<'_>, a: Arguments<'_, 'a>) -> FunctionResult<'a> {
         Ok(Value::text(format!("{name}:{}", 2 * a.int(0))))
     }
 }
 
-fn run_within(text: &str, budget: Budget) -> Result<String, String> {
+fn run_with_budget(text: &str, budget: Budget) -> Result<String, String> {
     let template = Template::parse("line", text, ALL)?;
     let mut out = vec![];
-    template.execute(&Value::Record(&Caller), &Caller, &mut Meter::new(budget), &mut out)?;
+    template.execute(&Value::Record(&TestHost), &TestHost, &mut Meter::new(budget), &mut out)?;
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
 fn run(text: &str) -> Result<String, String> {
-    run_within(text, BUDGET)
+    run_with_budget(text, BUDGET)
 }
 
 #[test]
-fn language() {
-    for (text, want) in [
+fn evaluates_actions_and_control_flow() {
+    for (text, expected) in [
         ("{{.a}}-{{ .nosuch }}-{{`raw`}}", "x--raw"),
         ("{{- .a -}}  {{/* c */ -}} end", "xend"),
         ("{{ if eq .a \"y\" }}1{{ else if .n }}2{{ else }}3{{ end }}", "2"),
@@ -84,13 +84,13 @@ fn language() {
         ("{{ now.Format \"15:04\" }} {{ \"2006\" | now.Format }}", "04:01 2026"),
         ("{{ $t := now }}{{ $t.Hour }} {{ $t.Before now }} {{ (now).Minute }}", "4 false 1"),
     ] {
-        assert_eq!(run(text).as_deref(), Ok(want), "{text}");
+        assert_eq!(run(text).as_deref(), Ok(expected), "{text}");
     }
 }
 
 #[test]
-fn shared_functions() {
-    for (text, want) in [
+fn evaluates_shared_functions() {
+    for (text, expected) in [
         (
             r#"{{ printf "%05d|%.2f|%x|%q|%-4s|%4s|%v|%d" 7 1.005 255 "a" "b" "c" .n "s" }}"#,
             r#"00007|1.00|ff|"a"|b   |   c|12|%!d(string=s)"#,
@@ -112,13 +112,13 @@ fn shared_functions() {
         (r#"{{ index (fromJson .json).k 1 }} {{ slice "abcd" 1 3 }}"#, "two bc"),
         (r#"{{ max 1 5 3 }} {{ minf 0.5 -1.25 }} {{ mod 7 4 }}"#, "5 -1.25 3"),
     ] {
-        assert_eq!(run(text).as_deref(), Ok(want), "{text}");
+        assert_eq!(run(text).as_deref(), Ok(expected), "{text}");
     }
 }
 
 #[test]
-fn errors_have_go_words() {
-    for (text, want) in [
+fn error_messages_match_go() {
+    for (text, expected) in [
         ("{{.x", "template: line:1: unclosed action"),
         ("{{ .x | nosuch }}", "template: line:1: function \"nosuch\" not defined"),
         ("{{ if }}x{{ end }}", "template: line:1: missing value for if"),
@@ -177,12 +177,12 @@ fn errors_have_go_words() {
             "template: line:1:3: executing \"line\" at <{{template \"t\"}}>: template \"t\" not defined",
         ),
     ] {
-        assert_eq!(run(text).unwrap_err(), want, "{text}");
+        assert_eq!(run(text).unwrap_err(), expected, "{text}");
     }
 }
 
 #[test]
-fn a_template_knows_the_fields_it_reads() {
+fn reports_referenced_fields() {
     let fields = |text: &str| Template::parse("line", text, ALL).unwrap().fields().map(<[String]>::to_vec);
     assert_eq!(
         fields("{{.a}}{{ if eq .b \"x\" }}{{ $.c }}{{ end }}{{ (len .d) }}").unwrap(),
@@ -191,12 +191,12 @@ fn a_template_knows_the_fields_it_reads() {
     assert_eq!(fields("{{ index . \"a\" }}"), None);
 }
 
-/// Nothing here may take more than its budget, however little text asks for it.
+/// Short templates must not be able to amplify work or memory beyond the budget.
 #[test]
-fn work_and_memory_stay_within_the_budget() {
-    const STEPS: &str = "takes more than 100000 steps";
-    const BYTES: &str = "writes more than 1048576 bytes";
-    for (text, want) in [
+fn enforces_step_and_byte_limits() {
+    const STEPS: &str = "exceeds the limit of 100000 steps";
+    const BYTES: &str = "exceeds the limit of 1048576 bytes";
+    for (text, expected) in [
         ("{{ range 9999999999 }}{{ end }}", STEPS),
         ("{{ range 9999 }}{{ range 9999 }}{{ end }}{{ end }}", STEPS),
         ("{{ $x := repeat 99999 \"x\" }}{{ range 9999 }}{{ $y := contains \"y\" $x }}{{ end }}", STEPS),
@@ -213,16 +213,16 @@ fn work_and_memory_stay_within_the_budget() {
         ("{{ range 99999 }}{{ $x := len $ }}{{ end }}", BYTES),
     ] {
         let error = run(text).unwrap_err();
-        assert!(error.ends_with(want), "{text}: {error}");
+        assert!(error.ends_with(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn a_meter_tells_a_bound_that_was_met_from_other_errors() {
+fn meter_distinguishes_budget_errors() {
     let exceeded = |text: &str| {
         let template = Template::parse("line", text, ALL).unwrap();
         let mut meter = Meter::new(BUDGET);
-        template.execute(&Value::Record(&Caller), &Caller, &mut meter, &mut vec![]).unwrap_err();
+        template.execute(&Value::Record(&TestHost), &TestHost, &mut meter, &mut vec![]).unwrap_err();
         meter.exceeded()
     };
     assert_eq!(exceeded("{{ div 1 0 }}"), None);
@@ -232,11 +232,11 @@ fn a_meter_tells_a_bound_that_was_met_from_other_errors() {
         Some(BudgetExceeded::Bytes(BUDGET.bytes))
     );
     let recursion = "{{ define \"a\" }}{{ template \"a\" }}{{ end }}{{ template \"a\" }}";
-    assert_eq!(exceeded(recursion), Some(BudgetExceeded::Depth(Budget::DEPTH_MAX)));
+    assert_eq!(exceeded(recursion), Some(BudgetExceeded::Depth(Budget::MAX_DEPTH)));
 }
 
-/// Returns the texts that nest in every way that the language has.
-fn deep_texts(depth: usize) -> Vec<String> {
+/// Returns one template for each nesting construct, nested `depth` levels deep.
+fn nested_templates(depth: usize) -> Vec<String> {
     let nest = |open: &str, inner: &str, close: &str| open.repeat(depth) + inner + &close.repeat(depth);
     let recursion = |body: String| format!("{{{{define \"a\"}}}}{body}{{{{end}}}}{{{{template \"a\" .}}}}");
     vec![
@@ -258,25 +258,25 @@ fn deep_texts(depth: usize) -> Vec<String> {
 }
 
 #[test]
-fn no_text_overflows_the_stack() {
-    // A worker of the server has 2 MiB, of which a template may find a part taken.
-    let small = std::thread::Builder::new().stack_size(1 << 20);
-    let all = || {
+fn deep_nesting_does_not_overflow_stack() {
+    // Server workers have 2 MiB of stack, some of which is in use when a template runs.
+    let small_stack = std::thread::Builder::new().stack_size(1 << 20);
+    let run_all = || {
         for depth in [10, 90, 99, 100, 101, 100_000] {
-            for text in deep_texts(depth) {
+            for text in nested_templates(depth) {
                 let result = run(&text);
-                let endless = ["define", "block", ").b"].iter().any(|part| text.contains(part));
-                assert!(depth > 10 || endless || result.is_ok(), "{text}: {result:?}");
+                let may_fail = ["define", "block", ").b"].iter().any(|part| text.contains(part));
+                assert!(depth > 10 || may_fail || result.is_ok(), "{text}: {result:?}");
             }
         }
-        let chain = &deep_texts(1000)[5];
-        assert_eq!(run(chain).as_deref(), Ok(""), "a chain of `else if` is not deep");
+        let chain = &nested_templates(1000)[5];
+        assert_eq!(run(chain).as_deref(), Ok(""), "an `else if` chain must not count as nesting");
     };
-    small.spawn(all).unwrap().join().unwrap();
+    small_stack.spawn(run_all).unwrap().join().unwrap();
 }
 
-/// Templates that are well formed for the most part, with everything that can grow.
-fn template() -> impl Strategy<Value = String> {
+/// Generates mostly well-formed templates that use every construct that can amplify work or memory.
+fn arbitrary_template() -> impl Strategy<Value = String> {
     let value = prop::sample::select(vec![
         ".a",
         ".json",
@@ -323,18 +323,18 @@ fn template() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn any_text_is_parsed_and_run_without_panic(text in "(\\{\\{|\\}\\}| |-|if|end|else|range|\\.a|\\$x|:=|\"s\"|`|\\(|\\)|\\||len|printf|%d|1|\\.|,|/\\*|\\*/){0,20}") {
+    fn arbitrary_input_does_not_panic(text in "(\\{\\{|\\}\\}| |-|if|end|else|range|\\.a|\\$x|:=|\"s\"|`|\\(|\\)|\\||len|printf|%d|1|\\.|,|/\\*|\\*/){0,20}") {
         let _ = run(&text);
     }
 
     #[test]
-    fn any_template_stays_within_its_budget(text in template()) {
+    fn output_stays_within_budget(text in arbitrary_template()) {
         let budget = Budget { steps: 5_000, depth: 20, bytes: 10_000 };
         if let Ok(template) = Template::parse("line", &text, ALL) {
             let (mut meter, mut out) = (Meter::new(budget), vec![]);
             // Executions that share a meter share the budget.
             for _ in 0..2 {
-                let _ = template.execute(&Value::Record(&Caller), &Caller, &mut meter, &mut out);
+                let _ = template.execute(&Value::Record(&TestHost), &TestHost, &mut meter, &mut out);
             }
             prop_assert!(out.len() <= budget.bytes);
         }

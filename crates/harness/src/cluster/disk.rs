@@ -1,5 +1,5 @@
-//! A small disk that can be filled: a file system in memory, mounted where an ingester keeps its write-ahead log.
-//! This needs the right to mount.
+//! Disk-full fault injection: a small tmpfs mounted on the directory that holds an ingester's WAL. Requires
+//! permission to mount file systems.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -10,34 +10,34 @@ use anyhow::{Context, Result};
 
 use crate::workspace;
 
-/// The size of the disk. The write-ahead log of an ingester in this test is much smaller.
-const SIZE: &str = "size=512m";
+/// The tmpfs size. An ingester's WAL stays far below it in these tests.
+const SIZE_OPTION: &str = "size=512m";
 
-/// A mounted disk; unmounted when dropped.
+/// A mounted tmpfs, unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Creates `directory` and mounts a disk there.
+    /// Creates `directory` and mounts a tmpfs on it.
     pub fn mount(directory: &Path) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("failed to create {}", directory.display()))?;
         let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", SIZE, "tmpfs"]).arg(directory);
-        workspace::run(&mut command).context("failed to mount a disk; this needs root")?;
+        command.args(["-t", "tmpfs", "-o", SIZE_OPTION, "tmpfs"]).arg(directory);
+        workspace::run(&mut command).context("failed to mount tmpfs (requires root)")?;
         Ok(Self(directory.to_owned()))
     }
 
-    /// Fills the disk to the last byte.
+    /// Fills the disk completely, so that further writes fail with `ENOSPC`.
     pub fn fill(&self) -> Result<()> {
-        let mut file = File::create(self.filler()).context("failed to create a file on a small disk")?;
+        let mut file = File::create(self.filler_path()).context("failed to create filler file")?;
         for size in [1 << 20, 1 << 12, 1] {
             let zeros = vec![0_u8; size];
             loop {
                 match file.write_all(&zeros) {
                     Ok(()) => {}
                     Err(error) if error.kind() == ErrorKind::StorageFull => break,
-                    Err(error) => return Err(error).context("failed to fill a small disk"),
+                    Err(error) => return Err(error).context("failed to write filler file"),
                 }
             }
         }
@@ -46,22 +46,22 @@ impl SmallDisk {
 
     /// Undoes [`Self::fill`].
     pub fn clear(&self) -> Result<()> {
-        match std::fs::remove_file(self.filler()) {
+        match std::fs::remove_file(self.filler_path()) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(error).context("failed to clear a small disk")
+                Err(error).context("failed to remove filler file")
             }
             _ => Ok(()),
         }
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.0.join("filler")
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // What is left mounted goes with the machine.
+        // Best effort: a leaked mount disappears on reboot.
         let _ = workspace::run(Command::new("umount").arg("--lazy").arg(&self.0));
     }
 }

@@ -1,4 +1,4 @@
-//! The processes of the cluster.
+//! Configures, starts and stops the members of a test cluster.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -12,54 +12,54 @@ use crate::process::Process;
 use crate::seaweed::Seaweed;
 use crate::server::{Client, Setup, free_port};
 
-/// Longest time until a member is ready.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A process of the cluster, running or not.
+/// A cluster member, whose process may or may not be running.
 pub struct Member {
-    /// Its name in the cluster.
+    /// The node name.
     pub name: String,
-    /// Its number in the network.
-    pub number: usize,
+    /// The member's index in the [`Network`].
+    pub index: usize,
     setup: Setup,
-    server: Option<Process>,
-    stopped: bool,
-    /// Its small disk, if it has one. This field comes after `server`, so that the process ends first.
+    process: Option<Process>,
+    paused: bool,
+    /// The member's tmpfs, if any. Declared after `process`, so that the process is killed before the
+    /// unmount.
     pub disk: Option<SmallDisk>,
 }
 
-/// The size and the settings of a cluster.
-pub struct Plan<'a> {
-    /// The program.
+/// The topology and configuration of a cluster.
+pub struct ClusterSpec<'a> {
+    /// Path of the `skald` binary.
     pub binary: &'a Path,
-    /// The directory for the files of all members.
+    /// The parent directory of all members' files.
     pub directory: &'a Path,
-    /// Number of doors: processes that are distributor and query frontend in one.
-    pub doors: usize,
+    /// Number of endpoints: processes that run both the distributor and the query frontend.
+    pub endpoints: usize,
     /// Number of queriers.
     pub queriers: usize,
     /// Number of compactors.
     pub compactors: usize,
-    /// Ingesters that run all the time.
+    /// Number of ingesters that run for the whole test.
     pub ingesters: usize,
-    /// Ingesters that join and leave during the run.
-    pub spare_ingesters: usize,
-    /// Number of ingesters that keep each entry.
+    /// Number of additional ingesters that join and leave during the test.
+    pub transient_ingesters: usize,
+    /// Number of ingesters that store each entry.
     pub replication_factor: usize,
-    /// Further sections of the configuration as YAML; `{name}` stands for the name of the member.
+    /// Additional YAML configuration sections. `{name}` is replaced with the member's name.
     pub settings: &'a str,
-    /// The object store for the tables; without one they lie in `directory`.
+    /// The object store for the tables. If `None`, they are stored under `directory`.
     pub store: Option<&'a Seaweed>,
-    /// The faults of the ingesters' object store, as `SKALD_FAULTS` has them.
+    /// Object store faults to inject into the ingesters, in `SKALD_FAULTS` syntax.
     pub faults: Option<&'a str>,
-    /// Give each member a network of its own.
+    /// Whether each member gets its own network namespace.
     pub network: bool,
-    /// Give each ingester a small disk of its own.
+    /// Whether each ingester gets its own [`SmallDisk`].
     pub small_disks: bool,
 }
 
-impl<'a> Plan<'a> {
-    /// Plans a cluster of one door, two queriers, one compactor and three ingesters.
+impl<'a> ClusterSpec<'a> {
+    /// Specifies a cluster of one endpoint, two queriers, one compactor and three ingesters.
     pub fn small(
         binary: &'a Path,
         directory: &'a Path,
@@ -69,11 +69,11 @@ impl<'a> Plan<'a> {
         Self {
             binary,
             directory,
-            doors: 1,
+            endpoints: 1,
             queriers: 2,
             compactors: 1,
             ingesters: 3,
-            spare_ingesters: 0,
+            transient_ingesters: 0,
             replication_factor,
             settings,
             store: None,
@@ -84,148 +84,152 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The processes of a cluster.
+/// All members of a cluster, grouped by role.
 pub struct Members {
     directory: PathBuf,
-    /// Processes that are distributor and query frontend in one.
-    pub doors: Vec<Member>,
+    /// The members that run both the distributor and the query frontend.
+    pub endpoints: Vec<Member>,
     /// The ingesters, including those that are not running.
     pub ingesters: Vec<Member>,
     /// The queriers.
     pub queriers: Vec<Member>,
     /// The compactors.
     pub compactors: Vec<Member>,
-    /// Number of ingesters that run all the time. The others in `ingesters` join and leave.
-    pub steady: usize,
-    /// The networks of the members, if each has its own. This field comes last, so that the processes end first.
+    /// Number of leading `ingesters` that run for the whole test. The rest join and leave.
+    pub permanent_ingesters: usize,
+    /// The members' network namespaces, if enabled. Declared last, so that the processes are killed first.
     pub network: Option<Network>,
 }
 
 impl Members {
-    /// Prepares the members of a plan without starting them.
-    pub fn new(plan: &Plan<'_>) -> Result<Self> {
+    /// Configures the members without starting them.
+    pub fn new(spec: &ClusterSpec<'_>) -> Result<Self> {
         let mut names: Vec<(String, &str)> = Vec::new();
-        names.extend((1..=plan.doors).map(|n| (format!("door-{n}"), "distributor,query-frontend")));
-        names.extend((1..=plan.queriers).map(|n| (format!("querier-{n}"), "querier")));
-        names.extend((1..=plan.compactors).map(|n| (format!("compactor-{n}"), "compactor")));
-        let ingesters = plan.ingesters + plan.spare_ingesters;
+        names.extend((1..=spec.endpoints).map(|n| (format!("endpoint-{n}"), "distributor,query-frontend")));
+        names.extend((1..=spec.queriers).map(|n| (format!("querier-{n}"), "querier")));
+        names.extend((1..=spec.compactors).map(|n| (format!("compactor-{n}"), "compactor")));
+        let ingesters = spec.ingesters + spec.transient_ingesters;
         names.extend((1..=ingesters).map(|n| (format!("ingester-{n}"), "ingester")));
-        let network = plan.network.then(|| Network::new(names.len())).transpose()?;
+        let network = spec.network.then(|| Network::new(names.len())).transpose()?;
         let host = |member: usize| network.as_ref().map_or("127.0.0.1".to_owned(), |n| n.address(member));
         let gossip: Vec<u16> = names.iter().map(|_| free_port()).collect::<Result<_>>()?;
-        // The doors are known to everybody, as the addresses of a service are.
-        let doors: Vec<_> = (0..plan.doors).map(|n| format!("\"{}:{}\"", host(n), gossip[n])).collect();
-        let storage = match plan.store {
-            Some(store) => store.storage(),
+        // The endpoints are the gossip seeds, like the well-known addresses of a service.
+        let seeds: Vec<_> = (0..spec.endpoints).map(|n| format!("\"{}:{}\"", host(n), gossip[n])).collect();
+        let storage = match spec.store {
+            Some(store) => store.storage_config(),
             None => format!(
                 "  storage:\n    filesystem:\n      chunks_directory: {}\n",
-                plan.directory.join("tables").display()
+                spec.directory.join("tables").display()
             ),
         };
         let mut members = Vec::new();
-        for (number, (name, target)) in names.iter().enumerate() {
+        for (index, (name, target)) in names.iter().enumerate() {
             let addresses = Addresses {
-                host: host(number),
+                host: host(index),
                 grpc: free_port()?,
-                gossip: gossip[number],
-                join: doors.join(", "),
+                gossip: gossip[index],
+                join: seeds.join(", "),
             };
-            let config = config(name, target, plan.replication_factor, &addresses, &storage);
-            let config = config + &plan.settings.replace("{name}", name);
-            let mut setup = Setup::new(plan.binary, &plan.directory.join(name), &config)?;
+            let config = member_config(name, target, spec.replication_factor, &addresses, &storage);
+            let config = config + &spec.settings.replace("{name}", name);
+            let mut setup = Setup::new(spec.binary, &spec.directory.join(name), &config)?;
             setup.host = addresses.host;
-            setup.entrance = network.as_ref().map(|n| n.entrance(number)).unwrap_or_default();
+            setup.launcher = network.as_ref().map(|n| n.launcher(index)).unwrap_or_default();
             let is_ingester = *target == "ingester";
-            if let Some(faults) = plan.faults.filter(|_| is_ingester) {
+            if let Some(faults) = spec.faults.filter(|_| is_ingester) {
                 setup.environment.push(("SKALD_FAULTS".to_owned(), faults.to_owned()));
             }
             let disk =
-                (plan.small_disks && is_ingester).then(|| SmallDisk::mount(&setup.data())).transpose()?;
-            members.push(Member { name: name.clone(), number, setup, server: None, stopped: false, disk });
+                (spec.small_disks && is_ingester).then(|| SmallDisk::mount(&setup.data_dir())).transpose()?;
+            members.push(Member { name: name.clone(), index, setup, process: None, paused: false, disk });
         }
-        let ingester_members = members.split_off(plan.doors + plan.queriers + plan.compactors);
-        let compactors = members.split_off(plan.doors + plan.queriers);
-        let queriers = members.split_off(plan.doors);
+        let ingester_members = members.split_off(spec.endpoints + spec.queriers + spec.compactors);
+        let compactors = members.split_off(spec.endpoints + spec.queriers);
+        let queriers = members.split_off(spec.endpoints);
         Ok(Self {
-            directory: plan.directory.to_owned(),
-            doors: members,
+            directory: spec.directory.to_owned(),
+            endpoints: members,
             ingesters: ingester_members,
             queriers,
             compactors,
-            steady: plan.ingesters,
+            permanent_ingesters: spec.ingesters,
             network,
         })
     }
 
-    /// Returns the directory of the tables, if they do not lie in an object store.
-    pub fn tables(&self) -> PathBuf {
+    /// Returns the directory that holds the tables if no object store is configured.
+    pub fn tables_dir(&self) -> PathBuf {
         self.directory.join("tables")
     }
 
-    /// Returns a client for each door.
-    pub fn doors(&self) -> Vec<Client> {
-        self.doors.iter().map(|m| m.setup.client()).collect()
+    /// Returns a client for each endpoint.
+    pub fn endpoint_clients(&self) -> Vec<Client> {
+        self.endpoints.iter().map(|m| m.setup.client()).collect()
     }
 
-    /// Starts all members except the spare ingesters, and waits until they are ready.
+    /// Starts all members except the transient ingesters, and waits until they are ready.
     pub fn start_all(&mut self) -> Result<()> {
-        for member in self.steady_members() {
+        for member in self.permanent_members() {
             member.spawn()?;
         }
-        for member in self.steady_members() {
+        for member in self.permanent_members() {
             member.wait_ready()?;
         }
         Ok(())
     }
 
-    fn steady_members(&mut self) -> impl Iterator<Item = &mut Member> {
-        let ingesters = self.ingesters.iter_mut().take(self.steady);
-        self.doors.iter_mut().chain(ingesters).chain(&mut self.queriers).chain(&mut self.compactors)
+    fn permanent_members(&mut self) -> impl Iterator<Item = &mut Member> {
+        let ingesters = self.ingesters.iter_mut().take(self.permanent_ingesters);
+        self.endpoints.iter_mut().chain(ingesters).chain(&mut self.queriers).chain(&mut self.compactors)
     }
 
-    fn all(&mut self) -> impl Iterator<Item = &mut Member> {
-        self.doors.iter_mut().chain(&mut self.ingesters).chain(&mut self.queriers).chain(&mut self.compactors)
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.endpoints
+            .iter_mut()
+            .chain(&mut self.ingesters)
+            .chain(&mut self.queriers)
+            .chain(&mut self.compactors)
     }
 
-    /// Returns the ids of the running processes, by role.
+    /// Returns the PIDs of the running processes, by role.
     pub fn components(&self) -> Vec<(&'static str, Vec<u32>)> {
         let pids =
-            |members: &[Member]| members.iter().filter_map(|m| Some(m.server.as_ref()?.id())).collect();
+            |members: &[Member]| members.iter().filter_map(|m| Some(m.process.as_ref()?.id())).collect();
         vec![
-            ("door", pids(&self.doors)),
+            ("endpoint", pids(&self.endpoints)),
             ("ingesters", pids(&self.ingesters)),
             ("queriers", pids(&self.queriers)),
             ("compactors", pids(&self.compactors)),
         ]
     }
 
-    /// Fails if a member has ended by itself.
-    pub fn check(&mut self) -> Result<()> {
-        self.all().try_for_each(|member| member.is_running().map(|_| ()))
+    /// Fails if a member has exited unexpectedly.
+    pub fn check_alive(&mut self) -> Result<()> {
+        self.iter_mut().try_for_each(|member| member.is_running().map(|_| ()))
     }
 
-    /// Wakes and starts all members that should run, and waits until they are ready.
+    /// Resumes paused members, restarts stopped permanent members, and waits until those are ready.
     pub fn heal(&mut self) -> Result<()> {
-        for member in self.all() {
-            member.wake()?;
+        for member in self.iter_mut() {
+            member.resume()?;
         }
-        for member in self.steady_members() {
+        for member in self.permanent_members() {
             if !member.is_running()? {
                 member.spawn()?;
             }
         }
-        for member in self.steady_members() {
+        for member in self.permanent_members() {
             member.wait_ready()?;
         }
         Ok(())
     }
 
-    /// Flushes through a door. If the store fails, or a member has just been started, this may need several
-    /// attempts.
+    /// Flushes through the first endpoint. Retries for up to 90 s, because object store faults or a recently
+    /// started member can fail an attempt.
     pub fn flush(&self) -> Result<()> {
         let start = Instant::now();
         loop {
-            match self.doors()[0].flush() {
+            match self.endpoint_clients()[0].flush() {
                 Ok(()) => return Ok(()),
                 Err(error) if start.elapsed() > Duration::from_secs(90) => return Err(error),
                 Err(_) => sleep(Duration::from_millis(300)),
@@ -236,7 +240,7 @@ impl Members {
     /// Stops all members, the ingesters last.
     pub fn stop_all(&mut self) -> Result<()> {
         for member in self
-            .doors
+            .endpoints
             .iter_mut()
             .chain(&mut self.queriers)
             .chain(&mut self.compactors)
@@ -249,14 +253,14 @@ impl Members {
 
     /// Stops all members except the compactors, the ingesters last.
     pub fn stop_all_but_compactors(&mut self) -> Result<()> {
-        for member in self.doors.iter_mut().chain(&mut self.queriers).chain(&mut self.ingesters) {
+        for member in self.endpoints.iter_mut().chain(&mut self.queriers).chain(&mut self.ingesters) {
             member.stop()?;
         }
         Ok(())
     }
 
-    /// Returns a configuration for commands that work on the tables without a server.
-    pub fn tool(&self) -> &Setup {
+    /// Returns a setup for CLI commands that access the tables without a server.
+    pub fn cli_setup(&self) -> &Setup {
         &self.compactors[0].setup
     }
 }
@@ -264,64 +268,65 @@ impl Members {
 impl Member {
     /// Starts the process without waiting for it to be ready.
     pub fn spawn(&mut self) -> Result<()> {
-        self.server = Some(self.setup.spawn().with_context(|| self.name.clone())?);
+        self.process = Some(self.setup.spawn().with_context(|| self.name.clone())?);
         Ok(())
     }
 
-    /// Waits until the member is ready, if it runs.
+    /// Waits until the member is ready. Returns immediately if it is not running.
     pub fn wait_ready(&mut self) -> Result<()> {
-        let Some(server) = &mut self.server else { return Ok(()) };
-        self.setup.wait_ready(server, READY).with_context(|| self.name.clone())
+        let Some(process) = &mut self.process else { return Ok(()) };
+        self.setup.wait_ready(process, READY_TIMEOUT).with_context(|| self.name.clone())
     }
 
-    /// Returns true if the process runs. Fails if it has ended by itself.
+    /// Returns `true` if the process is running. Fails if it has exited unexpectedly.
     pub fn is_running(&mut self) -> Result<bool> {
-        let Some(server) = &mut self.server else { return Ok(false) };
-        match server.ended()? {
+        let Some(process) = &mut self.process else { return Ok(false) };
+        match process.try_wait()? {
             None => Ok(true),
-            Some(status) => bail!("{} ended by itself: {status}\n{}", self.name, server.log_tail()),
+            Some(status) => bail!("{} exited unexpectedly: {status}\n{}", self.name, process.log_tail()),
         }
     }
 
-    /// `kill -9`.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
-        self.wake()?;
-        self.server.take().map_or(Ok(()), Process::kill)
+        self.resume()?;
+        self.process.take().map_or(Ok(()), Process::kill)
     }
 
-    /// Deletes the data of the process, which must not run.
-    pub fn lose_data(&self) -> Result<()> {
-        std::fs::remove_dir_all(self.setup.data()).with_context(|| format!("the data of {}", self.name))
+    /// Deletes the member's data directory. The process must not be running.
+    pub fn wipe_data(&self) -> Result<()> {
+        std::fs::remove_dir_all(self.setup.data_dir())
+            .with_context(|| format!("failed to delete the data directory of {}", self.name))
     }
 
-    /// Sends SIGTERM and waits until the process ends.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(&mut self) -> Result<()> {
-        self.wake()?;
+        self.resume()?;
         let name = self.name.clone();
-        self.server.take().map_or(Ok(()), Process::stop).with_context(|| format!("stopping {name}"))
+        self.process.take().map_or(Ok(()), Process::stop).with_context(|| format!("failed to stop {name}"))
     }
 
     /// Pauses the process (SIGSTOP).
-    pub fn freeze(&mut self) -> Result<()> {
-        if let Some(server) = &self.server {
-            server.signal("STOP")?;
-            self.stopped = true;
+    pub fn pause(&mut self) -> Result<()> {
+        if let Some(process) = &self.process {
+            process.signal("STOP")?;
+            self.paused = true;
         }
         Ok(())
     }
 
-    /// Lets a paused process go on (SIGCONT).
-    pub fn wake(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.stopped)
-            && let Some(server) = &self.server
+    /// Resumes a paused process (SIGCONT).
+    pub fn resume(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.paused)
+            && let Some(process) = &self.process
         {
-            server.signal("CONT")?;
+            process.signal("CONT")?;
         }
         Ok(())
     }
 }
 
-/// The addresses of a member, and those of the members that it joins.
+/// A member's listen addresses and its gossip seeds.
 struct Addresses {
     host: String,
     grpc: u16,
@@ -329,9 +334,15 @@ struct Addresses {
     join: String,
 }
 
-/// Returns the configuration of a member, without `Plan::settings`.
-fn config(name: &str, target: &str, replication_factor: usize, at: &Addresses, storage: &str) -> String {
-    let Addresses { host, grpc, gossip, join } = at;
+/// Returns a member's YAML configuration, without [`ClusterSpec::settings`].
+fn member_config(
+    name: &str,
+    target: &str,
+    replication_factor: usize,
+    addresses: &Addresses,
+    storage: &str,
+) -> String {
+    let Addresses { host, grpc, gossip, join } = addresses;
     format!(
         "\
 target: {target}

@@ -1,5 +1,5 @@
-//! Gives each member a network of its own, so that members can be cut off from each other. The networks are Linux
-//! namespaces, joined by a bridge. This needs the program `ip` and, on most machines, root.
+//! Network partition injection. Each member runs in its own Linux network namespace, and a bridge connects
+//! the namespaces. Requires the `ip` command and, on most machines, root.
 
 use std::process::Command;
 
@@ -7,20 +7,21 @@ use anyhow::{Context, Result};
 
 use crate::workspace;
 
-/// The networks of all members; removed when dropped.
+/// The bridge and the members' namespaces, removed on drop.
 pub struct Network {
-    /// The beginning of all names. It is short, because names of devices have at most 15 characters.
+    /// Prefix of all namespace and device names. Kept short, because device names are limited to 15
+    /// characters.
     prefix: String,
     members: usize,
 }
 
 impl Network {
-    /// Creates the networks. Fails if this machine does not allow it.
+    /// Creates the bridge and one namespace per member. Fails without `ip` or the required privileges.
     pub fn new(members: usize) -> Result<Self> {
         let network = Self { prefix: format!("sk{}", std::process::id() % 100_000), members };
         let bridge = network.bridge();
         ip(&["link", "add", &bridge, "type", "bridge"])
-            .context("failed to create a network; this needs root and the program `ip`")?;
+            .context("failed to create network bridge (requires root and the `ip` command)")?;
         ip(&["address", "add", &format!("{}/24", network.gateway()), "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
         for member in 0..members {
@@ -36,30 +37,30 @@ impl Network {
         Ok(network)
     }
 
-    /// Returns the address of a member.
+    /// Returns a member's IP address.
     pub fn address(&self, member: usize) -> String {
         format!("{}.{}", subnet(), member + 10)
     }
 
-    /// Returns a program with arguments that starts another program in the network of a member.
-    pub fn entrance(&self, member: usize) -> Vec<String> {
+    /// Returns the command prefix that runs a process in a member's namespace.
+    pub fn launcher(&self, member: usize) -> Vec<String> {
         ["ip", "netns", "exec"].map(String::from).into_iter().chain([self.namespace(member)]).collect()
     }
 
-    /// Cuts two members off from each other.
-    pub fn cut(&self, one: usize, other: usize) -> Result<()> {
-        self.routes("add", one, other)
+    /// Drops all traffic between two members, in both directions.
+    pub fn partition(&self, first: usize, second: usize) -> Result<()> {
+        self.update_blackhole_routes("add", first, second)
     }
 
-    /// Undoes [`Self::cut`].
-    pub fn join(&self, one: usize, other: usize) -> Result<()> {
-        self.routes("del", one, other)
+    /// Undoes [`Self::partition`].
+    pub fn reconnect(&self, first: usize, second: usize) -> Result<()> {
+        self.update_blackhole_routes("del", first, second)
     }
 
-    fn routes(&self, what: &str, one: usize, other: usize) -> Result<()> {
-        for (from, to) in [(one, other), (other, one)] {
+    fn update_blackhole_routes(&self, action: &str, first: usize, second: usize) -> Result<()> {
+        for (from, to) in [(first, second), (second, first)] {
             let to = format!("{}/32", self.address(to));
-            ip(&["-n", &self.namespace(from), "route", what, "blackhole", &to])?;
+            ip(&["-n", &self.namespace(from), "route", action, "blackhole", &to])?;
         }
         Ok(())
     }
@@ -83,7 +84,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Each of them fails only if it was never made.
+        // A deletion fails only if the namespace or bridge was never created.
         for member in 0..self.members {
             let _ = ip(&["netns", "delete", &self.namespace(member)]);
         }
@@ -91,7 +92,7 @@ impl Drop for Network {
     }
 }
 
-/// Returns a subnet that differs between runs at the same time.
+/// Returns a subnet prefix derived from the PID, so that concurrent runs are unlikely to collide.
 fn subnet() -> String {
     format!("10.213.{}", std::process::id() % 250)
 }

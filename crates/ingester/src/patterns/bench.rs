@@ -1,11 +1,11 @@
-//! A miner and one batch for benchmarks. Not part of the interface.
+//! Benchmark harness for the pattern miner. Not part of the public API.
 
 use skald_model::batch::Entries;
 use skald_model::{Batch, BatchStream, EntryRef, Labels, StreamId, TenantId};
 
 use super::{Config, Miner};
 
-/// A miner that looks at the same batch again and again.
+/// Mines the same batch repeatedly.
 #[derive(Debug)]
 pub struct Bench {
     miner: Miner,
@@ -15,10 +15,10 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Returns a miner that looks at all of `lines`, which are one stream.
-    #[allow(clippy::missing_panics_doc, reason = "the name of the tenant is valid")]
+    /// Builds a single-stream batch from `lines`, and a miner with sampling disabled.
+    #[allow(clippy::missing_panics_doc, reason = "the tenant ID is a valid constant")]
     pub fn new(config: &Config, lines: &[String]) -> Self {
-        let tenant = TenantId::new("bench").expect("the name is valid");
+        let tenant = TenantId::new("bench").expect("valid tenant ID");
         let mut body = Vec::new();
         let mut refs = Vec::with_capacity(lines.len());
         for line in lines {
@@ -27,15 +27,15 @@ impl Bench {
             body.extend_from_slice(line.as_bytes());
         }
         let labels = Labels::from_pairs([("service_name", "bench")]);
-        let id = StreamId::of(&tenant, labels.as_ref());
+        let id = StreamId::new(&tenant, labels.as_ref());
         let streams = vec![BatchStream { id, labels, entries: 0..lines.len() as u32 }];
         let batch = Batch { streams, entries: Entries { body: body.into(), refs, ..Entries::default() } };
         let mut miner = Miner::new(config.clone());
-        miner.without_sampling();
+        miner.disable_sampling();
         Self { miner, tenant, batch, now: 1 }
     }
 
-    /// Looks at all lines, and returns how many had a template.
+    /// Mines the batch once and returns the number of mined lines.
     pub fn run(&mut self) -> u64 {
         self.miner.mine(&self.tenant, &self.batch, &self.batch.streams[0], 0, self.now, 1).lines
     }

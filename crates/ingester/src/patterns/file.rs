@@ -1,15 +1,18 @@
-//! Stores patterns in a small file beside the log, so that they outlive a restart.
+//! On-disk format of the miner's state, stored in the WAL directory so that patterns survive a restart.
 //!
 //! ```text
-//! "SKPT" · u8 version (2) · u64 length of the body (LE) · body · u32 CRC-32 of the body (LE)
-//! body: varint LSN · varint tenants · per tenant: text id · varint streams · per stream: u64 id (LE), text labels (packed)
-//!       varint services · per service: text name · varint templates · per template: text, varint tokens, (varint end, u8 kind)*
-//!       varint series · per series: u64 stream (LE), varint template, u8 level, varint first second, three times: varint points,
-//!       (varint distance to the unit before, varint count)*
+//! file      "SKPT" · u8 version (2) · u64 body length · body · u32 CRC-32 of the body
+//! body      varint LSN · list of tenant
+//! tenant    bytes ID · list of (u64 stream ID · bytes packed labels) · list of service
+//! service   bytes name · list of template · list of series
+//! template  bytes text · list of (varint token end · u8 token kind)
+//! series    u64 stream ID · varint template index · u8 level · varint first received second · 3 × layer
+//! layer     list of (varint tick delta · varint count)
 //! ```
 //!
-//! A file that is not well formed is ignored as a whole. Patterns are a convenience, and the entries themselves are
-//! stored elsewhere.
+//! Fixed-width integers are little-endian. `bytes` and lists are prefixed with their length as a varint.
+//!
+//! A malformed file is ignored entirely. This is safe because patterns are derived data.
 
 use std::path::{Path, PathBuf};
 
@@ -19,38 +22,38 @@ use skald_model::{Labels, StreamId, TenantId};
 
 use super::Config;
 use super::counts::Series;
-use super::miner::{LEVELS, Miner, SeriesKey, Service, Tenant};
-use super::tokens::{TOKENS_MAX, TokenKind};
-use super::tree::{Template, TemplateId};
+use super::drain::{Template, TemplateId};
+use super::miner::{LEVELS, Miner, SeriesKey, ServicePatterns, TenantPatterns};
+use super::tokenizer::{MAX_TOKENS, TokenKind};
 
 const MAGIC: &[u8; 4] = b"SKPT";
 const VERSION: u8 = 2;
-const HEAD: usize = 13;
+const HEADER_BYTES: usize = 13;
 
-/// Returns the path of the file.
+/// Returns the path of the patterns file in the WAL directory `dir`.
 pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("patterns")
 }
 
-/// Encodes templates and counts of a miner.
+/// Encodes the miner's counts and the templates that they reference.
 pub(super) fn encode(miner: &Miner) -> Vec<u8> {
     let mut body = Vec::new();
     put_varint(&mut body, miner.lsn);
     put_varint(&mut body, miner.tenants.len() as u64);
     for (id, tenant) in &miner.tenants {
-        put_text(&mut body, id.as_str().as_bytes());
+        put_bytes(&mut body, id.as_str().as_bytes());
         put_varint(&mut body, tenant.streams.len() as u64);
         for (id, labels) in &tenant.streams {
             body.extend_from_slice(&id.0.to_le_bytes());
-            put_text(&mut body, labels.packed());
+            put_bytes(&mut body, labels.packed());
         }
         put_varint(&mut body, tenant.services.len() as u64);
         for (name, service) in &tenant.services {
-            put_text(&mut body, name.as_bytes());
+            put_bytes(&mut body, name.as_bytes());
             put_service(&mut body, service);
         }
     }
-    let mut out = Vec::with_capacity(HEAD + body.len() + 4);
+    let mut out = Vec::with_capacity(HEADER_BYTES + body.len() + 4);
     out.extend_from_slice(MAGIC);
     out.push(VERSION);
     out.extend_from_slice(&(body.len() as u64).to_le_bytes());
@@ -59,19 +62,19 @@ pub(super) fn encode(miner: &Miner) -> Vec<u8> {
     out
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    put_varint(out, text.len() as u64);
-    out.extend_from_slice(text);
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
 }
 
-fn put_service(out: &mut Vec<u8>, service: &Service) {
-    let mut numbers: FxHashMap<TemplateId, u64> = FxHashMap::default();
+fn put_service(out: &mut Vec<u8>, service: &ServicePatterns) {
+    let mut indexes: FxHashMap<TemplateId, u64> = FxHashMap::default();
     let mut templates = Vec::new();
-    let kept = |key: &SeriesKey| service.tree.get(key.template);
+    let live_template = |key: &SeriesKey| service.tree.get(key.template);
     for key in service.series.keys() {
-        if let Some(template) = kept(key) {
-            let next = numbers.len() as u64;
-            numbers.entry(key.template).or_insert_with(|| {
+        if let Some(template) = live_template(key) {
+            let next = indexes.len() as u64;
+            indexes.entry(key.template).or_insert_with(|| {
                 templates.push(template);
                 next
             });
@@ -80,41 +83,41 @@ fn put_service(out: &mut Vec<u8>, service: &Service) {
     put_varint(out, templates.len() as u64);
     for template in templates {
         let (text, tokens) = template.parts();
-        put_text(out, text);
+        put_bytes(out, text);
         put_varint(out, tokens.len() as u64);
         for (end, kind) in tokens {
             put_varint(out, u64::from(*end));
             out.push(match kind {
                 TokenKind::Word => 0,
-                TokenKind::Gap => 1,
+                TokenKind::Separator => 1,
                 TokenKind::Variable => 2,
             });
         }
     }
-    let series = || service.series.iter().filter_map(|(key, s)| Some((key, numbers.get(&key.template)?, s)));
+    let series = || service.series.iter().filter_map(|(key, s)| Some((key, indexes.get(&key.template)?, s)));
     put_varint(out, series().count() as u64);
-    for (key, number, series) in series() {
+    for (key, index, series) in series() {
         out.extend_from_slice(&key.stream.0.to_le_bytes());
-        put_varint(out, *number);
+        put_varint(out, *index);
         out.push(key.level);
         put_varint(out, series.first_received.max(0) as u64);
-        for points in series.layers() {
-            put_varint(out, points.len() as u64);
-            let mut before = 0;
-            for (unit, count) in points {
-                put_varint(out, u64::from(unit - before));
+        for buckets in series.layers() {
+            put_varint(out, buckets.len() as u64);
+            let mut previous = 0;
+            for (tick, count) in buckets {
+                put_varint(out, u64::from(tick - previous));
                 put_varint(out, u64::from(*count));
-                before = *unit;
+                previous = *tick;
             }
         }
     }
 }
 
-/// Decodes a miner. Returns `None` if the bytes are not well formed.
+/// Decodes the output of [`encode`]. Returns `None` if `bytes` is malformed.
 pub(super) fn decode(bytes: &[u8], config: &Config) -> Option<Miner> {
-    let (head, rest) = bytes.split_at_checked(HEAD)?;
-    let length = u64::from_le_bytes(head.get(5..)?.try_into().ok()?);
-    if &head[..4] != MAGIC || head[4] != VERSION || rest.len() as u64 != length.checked_add(4)? {
+    let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
+    let length = u64::from_le_bytes(header.get(5..)?.try_into().ok()?);
+    if &header[..4] != MAGIC || header[4] != VERSION || rest.len() as u64 != length.checked_add(4)? {
         return None;
     }
     let (body, crc) = rest.split_at(rest.len() - 4);
@@ -123,16 +126,16 @@ pub(super) fn decode(bytes: &[u8], config: &Config) -> Option<Miner> {
     }
     let mut miner = Miner::new(config.clone());
     let mut reader = Reader(body);
-    miner.lsn = reader.number()?;
-    for _ in 0..reader.number()? {
-        let id = TenantId::new(std::str::from_utf8(reader.text()?).ok()?).ok()?;
-        let mut tenant = Tenant::default();
-        for _ in 0..reader.number()? {
-            let id = StreamId(reader.fixed()?);
-            tenant.streams.insert(id, Labels::from_packed(reader.text()?)?);
+    miner.lsn = reader.varint()?;
+    for _ in 0..reader.varint()? {
+        let id = TenantId::new(std::str::from_utf8(reader.bytes()?).ok()?).ok()?;
+        let mut tenant = TenantPatterns::default();
+        for _ in 0..reader.varint()? {
+            let id = StreamId(reader.u64_le()?);
+            tenant.streams.insert(id, Labels::from_packed(reader.bytes()?)?);
         }
-        for _ in 0..reader.number()? {
-            let name = std::str::from_utf8(reader.text()?).ok()?;
+        for _ in 0..reader.varint()? {
+            let name = std::str::from_utf8(reader.bytes()?).ok()?;
             let service = reader.service(config)?;
             tenant.services.insert(name.into(), service);
         }
@@ -144,14 +147,14 @@ pub(super) fn decode(bytes: &[u8], config: &Config) -> Option<Miner> {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn number(&mut self) -> Option<u64> {
-        let (number, rest) = get_varint(self.0)?;
+    fn varint(&mut self) -> Option<u64> {
+        let (value, rest) = get_varint(self.0)?;
         self.0 = rest;
-        Some(number)
+        Some(value)
     }
 
-    fn small(&mut self) -> Option<u32> {
-        u32::try_from(self.number()?).ok()
+    fn varint_u32(&mut self) -> Option<u32> {
+        u32::try_from(self.varint()?).ok()
     }
 
     fn byte(&mut self) -> Option<u8> {
@@ -160,47 +163,47 @@ impl<'a> Reader<'a> {
         Some(*byte)
     }
 
-    fn fixed(&mut self) -> Option<u64> {
+    fn u64_le(&mut self) -> Option<u64> {
         let (bytes, rest) = self.0.split_first_chunk::<8>()?;
         self.0 = rest;
         Some(u64::from_le_bytes(*bytes))
     }
 
-    fn text(&mut self) -> Option<&'a [u8]> {
-        let length = usize::try_from(self.number()?).ok()?;
-        let (text, rest) = self.0.split_at_checked(length)?;
+    fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.varint()?).ok()?;
+        let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
-        Some(text)
+        Some(bytes)
     }
 
-    fn service(&mut self, config: &Config) -> Option<Service> {
-        let mut service = Service::default();
+    fn service(&mut self, config: &Config) -> Option<ServicePatterns> {
+        let mut service = ServicePatterns::default();
         let mut ids = Vec::new();
-        for _ in 0..self.number()? {
-            let text = self.text()?.to_vec();
+        for _ in 0..self.varint()? {
+            let text = self.bytes()?.to_vec();
             let mut tokens = Vec::new();
-            for _ in 0..self.number()?.min(2 * TOKENS_MAX as u64) {
-                let end = self.small()?;
+            for _ in 0..self.varint()?.min(2 * MAX_TOKENS as u64) {
+                let end = self.varint_u32()?;
                 let kind = match self.byte()? {
                     0 => TokenKind::Word,
-                    1 => TokenKind::Gap,
+                    1 => TokenKind::Separator,
                     _ => TokenKind::Variable,
                 };
                 tokens.push((end, kind));
             }
             ids.push(service.tree.restore(Template::from_parts(text, tokens)?, config.max_clusters));
         }
-        for _ in 0..self.number()? {
-            let stream = StreamId(self.fixed()?);
-            let template = *ids.get(usize::try_from(self.number()?).ok()?)?;
+        for _ in 0..self.varint()? {
+            let stream = StreamId(self.u64_le()?);
+            let template = *ids.get(usize::try_from(self.varint()?).ok()?)?;
             let level = self.byte()?.min(LEVELS.len() as u8 - 1);
-            let first_received = i64::try_from(self.number()?).ok()?;
+            let first_received = i64::try_from(self.varint()?).ok()?;
             let mut layers: [Vec<(u32, u32)>; 3] = Default::default();
-            for points in &mut layers {
-                let mut unit = 0u32;
-                for _ in 0..self.number()? {
-                    unit = unit.checked_add(self.small()?)?;
-                    points.push((unit, self.small()?));
+            for buckets in &mut layers {
+                let mut tick = 0u32;
+                for _ in 0..self.varint()? {
+                    tick = tick.checked_add(self.varint_u32()?)?;
+                    buckets.push((tick, self.varint_u32()?));
                 }
             }
             let mut series = Series::from_layers(layers);

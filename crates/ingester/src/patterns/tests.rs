@@ -1,4 +1,4 @@
-//! The patterns of sample lines, laws for any lines, and a restart.
+//! Tests of pattern mining: example lines, property tests, memory limits and persistence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,31 +9,33 @@ use skald_model::{Limits, PushStamp, Selector, StreamId, TimeRange};
 use skald_rpc::Ingester as _;
 use skald_rpc::patterns::PatternsTask;
 
+use super::drain::{DrainTree, Template};
 use super::miner::Miner;
-use super::tokens::Tokens;
-use super::tree::{Template, Tree};
+use super::tokenizer::Tokenizer;
 use super::*;
-use crate::samples::{batch, tenant};
+use crate::test_util::{batch, tenant};
 use crate::tests::{Node, START, config};
 
-/// Returns the patterns of lines.
-fn patterns_of(lines: &[&str]) -> Vec<String> {
-    let (mut tree, mut tokens) = (Tree::default(), Tokens::default());
-    let mut ids: Vec<_> =
-        lines.iter().map(|l| tree.insert(l.as_bytes(), tokens.split(l.as_bytes()), 300).unwrap()).collect();
+/// Mines `lines` and returns the distinct patterns.
+fn mine_patterns(lines: &[&str]) -> Vec<String> {
+    let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
+    let mut ids: Vec<_> = lines
+        .iter()
+        .map(|l| tree.insert(l.as_bytes(), tokenizer.tokenize(l.as_bytes()), 300).unwrap())
+        .collect();
     ids.sort();
     ids.dedup();
     ids.into_iter().filter_map(|id| tree.get(id).map(Template::render)).collect()
 }
 
-/// Returns true if a line passes `|> "pattern"`.
-fn passes(pattern: &str, line: &[u8]) -> bool {
+/// Returns `true` if `line` matches the LogQL filter `|> "pattern"`.
+fn matches_pattern(pattern: &str, line: &[u8]) -> bool {
     let mut query = r#"{a="b"} |> "#.to_owned();
     skald_model::labels::write_go_quoted(&mut query, pattern).unwrap();
     match skald_logql::parse(&query) {
         Ok(Expr::Log(log)) => {
             let compiled = LogQuery::compile(&log);
-            assert!(compiled.invalid.is_none(), "{query}: {:?}", compiled.invalid);
+            assert!(compiled.deferred_error.is_none(), "{query}: {:?}", compiled.deferred_error);
             compiled.predicate.matches(line)
         }
         other => panic!("{query}: {other:?}"),
@@ -42,15 +44,15 @@ fn passes(pattern: &str, line: &[u8]) -> bool {
 
 #[track_caller]
 fn check(lines: &[&str], expected: &[&str]) {
-    let patterns = patterns_of(lines);
+    let patterns = mine_patterns(lines);
     assert_eq!(patterns, expected);
     for line in lines {
-        assert!(patterns.iter().any(|p| passes(p, line.as_bytes())), "{line}");
+        assert!(patterns.iter().any(|p| matches_pattern(p, line.as_bytes())), "{line}");
     }
 }
 
 #[test]
-fn patterns_are_readable() {
+fn extracts_patterns_from_common_formats() {
     check(
         &[
             "INFO Executor: Running task 29.0 in stage 6.0 (TID 4467)",
@@ -84,27 +86,27 @@ fn patterns_are_readable() {
         &[r#"<_>"msg":"user <_> \"<_>\" logged in"<_>"#],
     );
     check(&["java.lang.X: failed\n\tat a.b(C.java:1)\n\tat d"], &["java.lang.X: failed<_>"]);
-    // Their tokens differ by nothing but a variable in front.
+    // These lines differ only by a leading variable token.
     check(&[" \n", "0 \n"], &[" <_>", "<_> <_>"]);
     check(&["see <b> and <_>5 or <5>"], &["see <_> and <_> or <<_>>"]);
 }
 
 #[test]
-fn long_lines_and_many_tokens_end_in_a_placeholder() {
+fn truncates_long_lines_with_placeholder() {
     let long = format!("begin {}", "word ".repeat(500));
-    let patterns = patterns_of(&[&long]);
+    let patterns = mine_patterns(&[&long]);
     assert!(patterns[0].ends_with("<_>") && patterns[0].len() < 600, "{patterns:?}");
-    assert!(passes(&patterns[0], long.as_bytes()));
-    assert_eq!(patterns_of(&[&"x".repeat(100_000)]), ["<_>"]);
+    assert!(matches_pattern(&patterns[0], long.as_bytes()));
+    assert_eq!(mine_patterns(&[&"x".repeat(100_000)]), ["<_>"]);
 }
 
 #[test]
-fn templates_are_bounded_and_those_not_seen_for_long_go() {
-    let (mut tree, mut tokens) = (Tree::default(), Tokens::default());
+fn evicts_least_recently_used_template() {
+    let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
     let word = |i: usize| (0..4).map(|d| (b'a' + (i >> (4 * d) & 15) as u8) as char).collect::<String>();
-    let mut insert = |tree: &mut Tree, line: &str| {
+    let mut insert = |tree: &mut DrainTree, line: &str| {
         let line = line.as_bytes();
-        tree.insert(line, tokens.split(line), 10).unwrap()
+        tree.insert(line, tokenizer.tokenize(line), 10).unwrap()
     };
     let first = insert(&mut tree, "kept on being seen");
     let second = insert(&mut tree, "never again");
@@ -113,7 +115,7 @@ fn templates_are_bounded_and_those_not_seen_for_long_go() {
         assert_eq!(insert(&mut tree, "kept on being seen"), first);
     }
     assert!(tree.len() <= 10 && tree.get(first).is_some() && tree.get(second).is_none());
-    assert!(tree.bytes() < 20_000, "{}", tree.bytes());
+    assert!(tree.memory_bytes() < 20_000, "{}", tree.memory_bytes());
 }
 
 fn any_line() -> impl Strategy<Value = String> {
@@ -129,27 +131,27 @@ fn any_line() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn every_line_passes_the_pattern_that_it_was_put_to(lines in proptest::collection::vec(any_line(), 1..40)) {
-        let (mut tree, mut tokens) = (Tree::default(), Tokens::default());
-        let ids: Vec<_> = lines.iter().map(|l| tree.insert(l.as_bytes(), tokens.split(l.as_bytes()), 12).unwrap()).collect();
+    fn every_line_matches_its_pattern(lines in proptest::collection::vec(any_line(), 1..40)) {
+        let (mut tree, mut tokenizer) = (DrainTree::default(), Tokenizer::default());
+        let ids: Vec<_> = lines.iter().map(|l| tree.insert(l.as_bytes(), tokenizer.tokenize(l.as_bytes()), 12).unwrap()).collect();
         for (line, id) in lines.iter().zip(ids) {
-            // A template that had to go says nothing.
+            // Skip evicted templates.
             if let Some(pattern) = tree.get(id).map(Template::render) {
-                prop_assert!(passes(&pattern, line.as_bytes()), "{pattern:?} {line:?}");
+                prop_assert!(matches_pattern(&pattern, line.as_bytes()), "{pattern:?} {line:?}");
             }
         }
     }
 
     #[test]
-    fn tokens_cover_the_line(line in any_line()) {
-        let mut tokens = Tokens::default();
-        let mut at = 0;
-        for token in tokens.split(line.as_bytes()) {
-            prop_assert!(token.start == at && token.end > at);
-            prop_assert!(line.is_char_boundary(at as usize));
-            at = token.end;
+    fn tokens_partition_line(line in any_line()) {
+        let mut tokenizer = Tokenizer::default();
+        let mut offset = 0;
+        for token in tokenizer.tokenize(line.as_bytes()) {
+            prop_assert!(token.start == offset && token.end > offset);
+            prop_assert!(line.is_char_boundary(offset as usize));
+            offset = token.end;
         }
-        prop_assert_eq!(at as usize, line.len());
+        prop_assert_eq!(offset as usize, line.len());
     }
 }
 
@@ -157,36 +159,36 @@ fn selector(text: &str) -> Selector {
     skald_model::label_text::parse_selector(text).unwrap()
 }
 
-fn mine(miner: &mut Miner, batch: &Batch, now: i64) -> MinedLines {
-    let mut all = MinedLines::default();
+fn mine(miner: &mut Miner, batch: &Batch, now: i64) -> MiningStats {
+    let mut total = MiningStats::default();
     for stream in &batch.streams {
         let mined = miner.mine(&tenant("t"), batch, stream, now / SECOND, now, 1);
-        all.lines += mined.lines;
-        all.sampled_out += mined.sampled_out;
-        all.refused += mined.refused;
+        total.lines += mined.lines;
+        total.sampled_out += mined.sampled_out;
+        total.dropped += mined.dropped;
     }
-    all
+    total
 }
 
 const ALL: TimeRange = TimeRange::ALL;
 
 #[test]
-fn counts_are_per_stream_level_and_step() {
+fn counts_by_stream_level_and_step() {
     let mut miner = Miner::new(Config::default());
     let lines: &[_] = &[(START, "took 5 s", ""), (START + 15 * SECOND, "took 6 s", "")];
     let b = batch(&tenant("t"), &[("a", lines), ("b", lines), ("b", &[(START, "other", "")])]);
-    assert_eq!(mine(&mut miner, &b, START), MinedLines { lines: 5, ..MinedLines::default() });
-    let ask = |selector_text: &str, step: i64, exclude: &[StreamId]| {
+    assert_eq!(mine(&mut miner, &b, START), MiningStats { lines: 5, ..MiningStats::default() });
+    let query = |selector_text: &str, step: i64, exclude: &[StreamId]| {
         miner.patterns(&tenant("t"), &selector(selector_text), ALL, step, exclude)
     };
-    let both = ask(r#"{app=~"a|b"}"#, 10 * SECOND, &[]);
+    let both = query(r#"{app=~"a|b"}"#, 10 * SECOND, &[]);
     assert_eq!((both[0].pattern.as_str(), both[0].level.as_str()), ("took <_> s", "unknown"));
     let second = START / SECOND;
     assert_eq!(both[0].samples, [(second, 2), (second + 10, 2)]);
     assert_eq!((both[1].pattern.as_str(), &both[1].samples[..]), ("other", &[(second, 1)][..]));
-    let one = ask(r#"{app="a"}"#, 60 * SECOND, &[]);
+    let one = query(r#"{app="a"}"#, 60 * SECOND, &[]);
     assert_eq!((one.len(), one[0].samples[0]), (1, (second - second % 60, 2)));
-    assert_eq!(ask(r#"{app=~"a|b"}"#, SECOND, &[b.streams[1].id]).len(), 1);
+    assert_eq!(query(r#"{app=~"a|b"}"#, SECOND, &[b.streams[1].id]).len(), 1);
     assert!(miner.patterns(&tenant("other"), &selector("{}"), ALL, SECOND, &[]).is_empty());
     let mut streams = miner.streams(&tenant("t"), &selector("{}"), ALL);
     streams.sort_by_key(|s| s.1);
@@ -196,101 +198,101 @@ fn counts_are_per_stream_level_and_step() {
 }
 
 #[test]
-fn what_is_old_is_not_counted_and_goes() {
+fn ignores_and_expires_counts_past_retention() {
     let mut miner = Miner::new(Config::default());
     let old = START - 4 * 3600 * SECOND;
     let b = batch(&tenant("t"), &[("a", &[(START, "new", ""), (old, "old", "")])]);
     assert_eq!(mine(&mut miner, &b, START).lines, 1);
-    miner.tidy(START + 3600 * SECOND);
+    miner.compact(START + 3600 * SECOND);
     assert_eq!(miner.streams(&tenant("t"), &selector("{}"), ALL)[0].1, 1);
-    miner.tidy(START + 4 * 3600 * SECOND);
+    miner.compact(START + 4 * 3600 * SECOND);
     assert!(miner.tenants.is_empty());
-    assert_eq!(miner.bytes(), 0);
+    assert_eq!(miner.memory_bytes(), 0);
 }
 
 #[test]
-fn a_flood_is_sampled_and_counted_in_full() {
+fn sampling_preserves_approximate_total() {
     let mut miner = Miner::new(Config { max_lines_per_second: 500, ..Config::default() });
     let lines: Vec<_> = (0..5000).map(|i| (START, ["one 1", "two 2"][i % 2], "")).collect();
     let b = batch(&tenant("t"), &[("a", &lines)]);
-    let mut looked_at = 0;
+    let mut mined = 0;
     for _ in 0..20 {
-        looked_at += mine(&mut miner, &b, START).lines;
+        mined += mine(&mut miner, &b, START).lines;
     }
-    assert!(looked_at < 5000, "{looked_at} lines were looked at");
+    assert!(mined < 5000, "mined {mined} lines");
     let total = miner.streams(&tenant("t"), &selector("{}"), ALL)[0].1;
-    assert!(total.abs_diff(100_000) < 10_000, "{total} lines were counted");
+    assert!(total.abs_diff(100_000) < 10_000, "counted {total} lines");
 }
 
 #[test]
-fn memory_is_bounded_by_bytes() {
+fn memory_stays_near_budget() {
     let mut miner = Miner::new(Config { max_bytes: 100_000, ..Config::default() });
     let word = |i: usize| (0..4).map(|d| (b'a' + (i >> (4 * d) & 15) as u8) as char).collect::<String>();
-    let mut refused = 0;
+    let mut dropped = 0;
     for i in 0..2000 {
         let (app, line) = (word(i), format!("{} {}", word(i * 31), word(i * 7)));
         let now = START + i as i64 * SECOND;
-        refused += mine(&mut miner, &batch(&tenant("t"), &[(&app, &[(now, &line, "")])]), now).refused;
-        assert!(miner.bytes() < 120_000, "{} bytes", miner.bytes());
+        dropped += mine(&mut miner, &batch(&tenant("t"), &[(&app, &[(now, &line, "")])]), now).dropped;
+        assert!(miner.memory_bytes() < 120_000, "{} bytes", miner.memory_bytes());
         if i % 500 == 499 {
-            miner.tidy(now);
-            assert!(miner.bytes() < 100_000, "{} bytes after tidying", miner.bytes());
+            miner.compact(now);
+            assert!(miner.memory_bytes() < 100_000, "{} bytes after compaction", miner.memory_bytes());
         }
     }
     let streams = miner.streams(&tenant("t"), &selector("{}"), ALL).len();
-    assert!(refused > 0 && streams > 0, "{refused} lines were refused, {streams} streams are left");
+    assert!(dropped > 0 && streams > 0, "{dropped} lines dropped, {streams} streams remain");
 }
 
-fn filled() -> Miner {
+fn populated_miner() -> Miner {
     let mut miner = Miner::new(Config::default());
     for i in 0..50 {
         let now = START + i * 30 * SECOND;
         let line = format!("took {i} seconds at <{i}>");
         let b = batch(&tenant("t"), &[("a", &[(now, &line, "")]), ("ü", &[(now, "other", "k")])]);
         mine(&mut miner, &b, now);
-        miner.tidy(now);
+        miner.compact(now);
     }
     miner.lsn = 77;
     miner
 }
 
 #[test]
-fn what_was_saved_is_read_again_and_damage_is_ignored() {
-    let miner = filled();
+fn file_round_trips_and_rejects_corruption() {
+    let miner = populated_miner();
     let bytes = file::encode(&miner);
-    let again = file::decode(&bytes, &miner.config).unwrap();
-    assert_eq!(again.lsn, 77);
-    let ask = |m: &Miner| {
-        let mut all = m.patterns(&tenant("t"), &selector("{}"), ALL, 10 * SECOND, &[]);
-        all.sort_by(|a, b| a.pattern.cmp(&b.pattern));
-        all
+    let decoded = file::decode(&bytes, &miner.config).unwrap();
+    assert_eq!(decoded.lsn, 77);
+    let query = |m: &Miner| {
+        let mut patterns = m.patterns(&tenant("t"), &selector("{}"), ALL, 10 * SECOND, &[]);
+        patterns.sort_by(|a, b| a.pattern.cmp(&b.pattern));
+        patterns
     };
-    assert_eq!(ask(&again), ask(&miner));
-    assert_eq!(ask(&again).len(), 2);
-    for cut in 0..bytes.len() {
-        assert!(file::decode(&bytes[..cut], &miner.config).is_none());
+    assert_eq!(query(&decoded), query(&miner));
+    assert_eq!(query(&decoded).len(), 2);
+    for len in 0..bytes.len() {
+        assert!(file::decode(&bytes[..len], &miner.config).is_none());
     }
-    for at in 0..bytes.len() {
-        let mut changed = bytes.clone();
-        changed[at] ^= 0x55;
-        assert!(file::decode(&changed, &miner.config).is_none(), "byte {at}");
+    for offset in 0..bytes.len() {
+        let mut corrupted = bytes.clone();
+        corrupted[offset] ^= 0x55;
+        assert!(file::decode(&corrupted, &miner.config).is_none(), "byte {offset}");
     }
 }
 
 proptest! {
-    /// A checksum does not keep a file from being wrong that another version wrote.
+    /// A valid checksum does not imply a valid body: another version may have written the file.
     #[test]
-    fn any_body_with_a_right_checksum_is_read_without_panic(change in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6)) {
-        let mut bytes = file::encode(&filled());
+    fn decodes_mutated_body_without_panic(mutations in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6)) {
+        let mut bytes = file::encode(&populated_miner());
         let body = 13..bytes.len() - 4;
-        for (at, byte) in change {
-            let at = body.start + at.index(body.len());
-            bytes[at] = byte;
+        for (offset, byte) in mutations {
+            let offset = body.start + offset.index(body.len());
+            bytes[offset] = byte;
         }
         let crc = crc32fast::hash(&bytes[body.clone()]);
         bytes[body.end..].copy_from_slice(&crc.to_le_bytes());
         if let Some(mut miner) = file::decode(&bytes, &Config::default()) {
-            miner.tidy(START);
+            miner.compact(START);
             miner.patterns(&tenant("t"), &selector("{}"), ALL, SECOND, &[]);
         }
     }
@@ -316,47 +318,48 @@ async fn await_count(node: &Node, app: &str, expected: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn patterns_outlive_a_restart_and_a_replay_counts_only_what_was_not() {
+async fn survives_restart_without_double_counting() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::alone(config(dir.path()), Limits::default()).await;
+    let node = Node::standalone(config(dir.path()), Limits::default()).await;
     node.push("t", &[("a", &[(START, "took 1 s", ""), (START, "took 2 s", "")])]).await.unwrap();
     await_count(&node, "a", 2).await;
     node.ingester.stop().await;
 
     let saved = std::fs::read(file::path(dir.path())).unwrap();
-    let node = Node::alone(config(dir.path()), Limits::default()).await;
+    let node = Node::standalone(config(dir.path()), Limits::default()).await;
     await_count(&node, "a", 2).await;
     node.push("t", &[("a", &[(START, "took 3 s", "")])]).await.unwrap();
     await_count(&node, "a", 3).await;
     node.ingester.stop().await;
 
-    // As after a crash: the file is behind the log.
+    // Simulate a crash: the patterns file lags behind the WAL.
     std::fs::write(file::path(dir.path()), saved).unwrap();
-    let node = Node::alone(config(dir.path()), Limits::default()).await;
+    let node = Node::standalone(config(dir.path()), Limits::default()).await;
     await_count(&node, "a", 3).await;
     node.ingester.stop().await;
 
     std::fs::write(file::path(dir.path()), b"torn").unwrap();
-    let node = Node::alone(config(dir.path()), Limits::default()).await;
+    let node = Node::standalone(config(dir.path()), Limits::default()).await;
     await_count(&node, "a", 3).await;
     node.ingester.stop().await;
 
-    let off = Config { enabled: false, retain_for: Duration::ZERO, ..Config::default() };
-    let node = Node::alone(crate::Config { patterns: off, ..config(dir.path()) }, Limits::default()).await;
+    let disabled = Config { enabled: false, retain_for: Duration::ZERO, ..Config::default() };
+    let node =
+        Node::standalone(crate::Config { patterns: disabled, ..config(dir.path()) }, Limits::default()).await;
     assert_eq!(count(&node, "a").await, 0);
     node.ingester.stop().await;
 }
 
 #[tokio::test]
-async fn batches_without_room_are_stood_for_by_the_next() {
+async fn weights_next_batch_when_queue_overflows() {
     let node_dir = tempfile::tempdir().unwrap();
-    let metrics = crate::metrics::Metrics::of_test().patterns;
+    let metrics = crate::metrics::Metrics::for_test().patterns;
     let (patterns, mut queue) = Patterns::open(&Config::default(), Some(node_dir.path()), &metrics);
     let memory = skald_runtime::memory::MemoryBudget::new(64 << 20);
     let lines: Vec<_> = (0..100).map(|i| (START + i, "took 1 s", "")).collect();
-    let held = |lsn| {
-        let reservation = memory.try_reserve(QUEUE_BYTES / 2).unwrap();
-        Arc::new(HeldBatch::new(
+    let make_batch = |lsn| {
+        let reservation = memory.try_reserve(MAX_QUEUED_BYTES / 2).unwrap();
+        Arc::new(BufferedBatch::new(
             batch(&tenant("t"), &[("a", &lines)]),
             lsn,
             PushStamp::default(),
@@ -364,13 +367,13 @@ async fn batches_without_room_are_stood_for_by_the_next() {
         ))
     };
     for lsn in 1..=4 {
-        patterns.offer(&tenant("t"), &held(lsn));
+        patterns.enqueue(&tenant("t"), &make_batch(lsn));
     }
     assert_eq!(metrics.skipped_batches.get(), 2);
-    while let Ok(offer) = queue.try_recv() {
-        patterns.look_at(&offer, START).await;
+    while let Ok(queued) = queue.try_recv() {
+        patterns.mine_batch(&queued, START).await;
     }
     assert_eq!(patterns.streams(&tenant("t"), &selector("{}"), ALL)[0].1, 400);
-    patterns.offer(&tenant("t"), &held(5));
-    assert_eq!(metrics.skipped_batches.get(), 2, "there is room again");
+    patterns.enqueue(&tenant("t"), &make_batch(5));
+    assert_eq!(metrics.skipped_batches.get(), 2, "the drained queue accepts batches again");
 }

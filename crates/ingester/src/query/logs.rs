@@ -1,107 +1,117 @@
-//! Log queries over memory: the first entries in one direction.
+//! Log queries over in-memory segments.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use skald_logql::{LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{EntryHash, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, Timestamp};
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{LogResult, LogTask};
 use skald_runtime::pool::Cancellation;
 
-use super::Budget;
+use super::ScanBudget;
 use super::merge::Merge;
 use super::removals;
-use super::sources::{BodySearch, KnownEntries, Source, Sources};
+use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
 use crate::segment::Segment;
 use crate::wal::Lsn;
 
-/// The bytes of entries after which a scan reserves more memory.
-const MEASURED_BYTES: usize = 256 << 10;
+/// The scan grows its memory reservation each time the result has grown by this many bytes.
+const RESERVATION_STEP_BYTES: usize = 256 << 10;
 
-/// Runs a log task over segments, which come with the oldest first. The memory of the answer is counted in `share`.
+/// Returns the first `task.limit` matching entries in the task's direction. `segments` must be ordered oldest
+/// first. The result's memory is charged to `reservation`.
 pub(crate) fn query_logs(
     segments: &[Arc<Segment>],
     query: &LogQuery,
     task: &LogTask,
-    share: &mut QueryShare,
-    cancelled: &Cancellation,
+    reservation: &mut QueryReservation,
+    cancellation: &Cancellation,
 ) -> Result<LogResult> {
-    let mut sieve = removals::sieve(task.removals.as_ref(), cancelled)?;
-    let sources = Sources::select(segments, &query.selector, task.range, sieve.rules(), |_| true);
-    if let (Some(invalid), true) = (&query.invalid, sources.streams > 0) {
-        return Err(invalid.clone().into());
+    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let sources = Sources::select(segments, &query.selector, task.range, delete_filter.rules(), |_| true);
+    if let Some(error) = &query.deferred_error
+        && sources.stream_count > 0
+    {
+        return Err(error.clone().into());
     }
-    let mut stats = QueryStats { ingesters: 1, streams: sources.streams, ..QueryStats::default() };
-    let mut bodies = BodySearch::new(segments, &query.predicate, &sources);
-    let mut known = KnownEntries::default();
+    let mut stats = QueryStats { ingesters: 1, streams: sources.stream_count, ..QueryStats::default() };
+    let mut prefilter = BodyPrefilter::new(segments, &query.predicate, &sources);
+    let mut dedup = Deduplicator::default();
     let mut stages = Stages::new(query);
-    stages.hold_to(share.bounds(), cancelled);
-    let budget = Budget { bytes_max: task.max_bytes, cancelled };
+    stages.set_bounds(reservation.bounds(), cancellation);
+    let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
     let mut entries = Vec::new();
-    let (mut bytes, mut measured) = (0, 0);
+    let (mut bytes, mut reserved) = (0, 0);
     let cursors = sources.list.iter().map(Source::cursor).collect();
     let mut merge = Merge::new(cursors, task.direction);
     while entries.len() < task.limit {
-        let next = merge.next(|i, row| bodies.may_match(sources.list[i].segment, row));
+        let next = merge.next(|i, row| prefilter.may_match(sources.list[i].segment, row));
         let Some((i, row)) = next else { break };
         let source = &sources.list[i];
         let batches = segments[source.segment].batches();
         let (line, metadata) = (batches.line(row), batches.metadata(row));
-        budget.spend(&mut stats, line, metadata)?;
+        budget.charge(&mut stats, line, metadata)?;
         if !query.predicate.matches(line) {
             continue;
         }
         let stream = source.stream;
         if let Some(rules) = &source.rules
-            && !removals::keeps(&mut sieve, rules, (&segments[source.segment], stream), row, Lsn::MAX)
+            && !removals::is_retained(
+                &mut delete_filter,
+                rules,
+                &segments[source.segment],
+                stream,
+                row,
+                Lsn::MAX,
+            )
         {
             continue;
         }
-        let done = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
-        let Some(done) = done else { continue };
-        let identity = EntryHash::of(row.timestamp, line, metadata);
-        if source.shared && !known.is_new(row.timestamp, source.ordinal, identity) {
+        let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
+        let Some(processed) = processed else { continue };
+        let identity = EntryHash::new(row.timestamp, line, metadata);
+        if source.spans_segments && !dedup.insert(row.timestamp, source.ordinal, identity) {
             stats.duplicates += 1;
             continue;
         }
         stats.post_filter_lines += 1;
         let entry = LogEntry {
             timestamp: row.timestamp,
-            // The line is copied, so that a short one does not keep the body of a whole push in memory.
-            line: Bytes::copy_from_slice(&done.line),
-            labels: done.labels,
+            // Copy the line, so that it does not pin the entire push body in memory.
+            line: Bytes::copy_from_slice(&processed.line),
+            labels: processed.labels,
             stream: stream.id,
             identity,
         };
         bytes += entry.memory_bytes();
         entries.push(entry);
-        if bytes - measured >= MEASURED_BYTES {
-            measured = bytes;
-            share.grow_to(bytes)?;
+        if bytes - reserved >= RESERVATION_STEP_BYTES {
+            reserved = bytes;
+            reservation.grow_to(bytes)?;
         }
     }
     Ok(LogResult { entries, stats })
 }
 
-/// The stages that an entry passes after its stored line has passed the line filters.
+/// The pipeline stages that run after the line filters.
 pub(crate) enum Stages {
     Pipeline(PipelineTask),
-    None(PlainLabels),
+    Passthrough(PlainLabels),
 }
 
 impl Stages {
     pub(crate) fn new(query: &LogQuery) -> Self {
         match &query.pipeline {
             Some(pipeline) => Stages::Pipeline(pipeline.task()),
-            None => Stages::None(PlainLabels::default()),
+            None => Stages::Passthrough(PlainLabels::default()),
         }
     }
 
-    /// Sets the bounds of the pipeline's task; see [`PipelineTask::hold_to`].
-    pub(crate) fn hold_to(&mut self, bounds: QueryBounds, cancelled: &Cancellation) {
+    /// Applies the query's resource limits and cancellation flag to the pipeline task, if there is one.
+    pub(crate) fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
         if let Stages::Pipeline(task) = self {
-            task.hold_to(bounds, cancelled);
+            task.set_bounds(bounds, cancellation);
         }
     }
 
@@ -114,7 +124,7 @@ impl Stages {
     ) -> Result<Option<ProcessedEntry>> {
         match self {
             Stages::Pipeline(task) => task.process(timestamp, line, stream, metadata),
-            Stages::None(plain) => {
+            Stages::Passthrough(plain) => {
                 Ok(Some(ProcessedEntry { line: line.clone(), labels: plain.labels(stream, metadata) }))
             }
         }

@@ -1,4 +1,4 @@
-//! Merges rows of several streams and segments in order of time.
+//! K-way merge of rows from several streams and segments, by timestamp.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,56 +8,56 @@ use skald_model::Direction;
 
 use crate::segment::Row;
 
-/// The rows of one stream in one segment that are still to come.
+/// The unread rows of one stream in one segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Cursor<'a> {
     rows: &'a [Row],
-    left: Range<usize>,
+    remaining: Range<usize>,
 }
 
 impl<'a> Cursor<'a> {
-    /// Returns a cursor over the part `range` of `rows`.
+    /// Creates a cursor over `rows[range]`.
     pub(crate) fn new(rows: &'a [Row], range: Range<usize>) -> Self {
-        Self { rows, left: range }
+        Self { rows, remaining: range }
     }
 
     fn peek(&self, direction: Direction) -> Option<&'a Row> {
-        let at = match direction {
-            _ if self.left.is_empty() => return None,
-            Direction::Forward => self.left.start,
-            Direction::Backward => self.left.end - 1,
+        let index = match direction {
+            _ if self.remaining.is_empty() => return None,
+            Direction::Forward => self.remaining.start,
+            Direction::Backward => self.remaining.end - 1,
         };
-        Some(&self.rows[at])
+        Some(&self.rows[index])
     }
 
-    fn skip(&mut self, direction: Direction) {
+    fn advance(&mut self, direction: Direction) {
         match direction {
-            Direction::Forward => self.left.start += 1,
-            Direction::Backward => self.left.end -= 1,
+            Direction::Forward => self.remaining.start += 1,
+            Direction::Backward => self.remaining.end -= 1,
         }
     }
 }
 
-/// An iterator over the rows of all cursors in order of time. At equal times the order of the cursors counts, or its
-/// reverse when going backward. So one direction gives the reverse of the other.
+/// Yields the rows of all cursors in timestamp order. Ties are broken by cursor index (descending when going
+/// backward), so one direction is the exact reverse of the other.
 pub(crate) struct Merge<'a> {
     cursors: Vec<Cursor<'a>>,
     direction: Direction,
-    heap: BinaryHeap<Reverse<Rank>>,
-    /// The cursor of the last row, which has not been put back yet.
+    heap: BinaryHeap<Reverse<SortKey>>,
+    /// The cursor that yielded the last row. It is not in the heap.
     current: Option<usize>,
 }
 
-/// The rank of a cursor. The lowest comes first.
+/// A cursor's heap key: next timestamp, then cursor index. The lowest key comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank(i64, usize);
+struct SortKey(i64, usize);
 
-impl Rank {
-    fn of(direction: Direction, row: &Row, cursor: usize) -> Self {
+impl SortKey {
+    fn new(direction: Direction, row: &Row, cursor: usize) -> Self {
         match direction {
-            Direction::Forward => Rank(row.timestamp, cursor),
-            // Flipping all bits turns an order around.
-            Direction::Backward => Rank(!row.timestamp, !cursor),
+            Direction::Forward => SortKey(row.timestamp, cursor),
+            // Bitwise negation reverses the order.
+            Direction::Backward => SortKey(!row.timestamp, !cursor),
         }
     }
 
@@ -68,48 +68,49 @@ impl Rank {
 
 impl<'a> Merge<'a> {
     pub(crate) fn new(cursors: Vec<Cursor<'a>>, direction: Direction) -> Self {
-        let first = |(i, c): (usize, &Cursor<'a>)| Some(Reverse(Rank::of(direction, c.peek(direction)?, i)));
-        let heap = cursors.iter().enumerate().filter_map(first).collect();
+        let heap_entry =
+            |(i, c): (usize, &Cursor<'a>)| Some(Reverse(SortKey::new(direction, c.peek(direction)?, i)));
+        let heap = cursors.iter().enumerate().filter_map(heap_entry).collect();
         Self { cursors, direction, heap, current: None }
     }
 
-    /// Returns the next row that `wanted` accepts, with the number of its cursor. May call `wanted` more than once for
-    /// a row.
-    pub(crate) fn next(&mut self, mut wanted: impl FnMut(usize, &Row) -> bool) -> Option<(usize, &'a Row)> {
+    /// Returns the next row that passes `accept`, with its cursor index. May call `accept` more than once per
+    /// row.
+    pub(crate) fn next(&mut self, mut accept: impl FnMut(usize, &Row) -> bool) -> Option<(usize, &'a Row)> {
         loop {
             let (cursor, row) = match self.current.take() {
                 Some(cursor) => {
-                    let Some(row) = self.seek(cursor, &mut wanted) else { continue };
-                    let rank = Rank::of(self.direction, row, cursor);
-                    if self.heap.peek().is_some_and(|Reverse(first)| *first < rank) {
-                        self.heap.push(Reverse(rank));
+                    let Some(row) = self.seek(cursor, &mut accept) else { continue };
+                    let key = SortKey::new(self.direction, row, cursor);
+                    if self.heap.peek().is_some_and(|Reverse(top)| *top < key) {
+                        self.heap.push(Reverse(key));
                         continue;
                     }
                     (cursor, row)
                 }
                 None => {
-                    let Reverse(rank) = self.heap.pop()?;
-                    let cursor = rank.cursor(self.direction);
+                    let Reverse(key) = self.heap.pop()?;
+                    let cursor = key.cursor(self.direction);
                     (cursor, self.cursors[cursor].peek(self.direction)?)
                 }
             };
-            self.cursors[cursor].skip(self.direction);
+            self.cursors[cursor].advance(self.direction);
             self.current = Some(cursor);
-            if wanted(cursor, row) {
+            if accept(cursor, row) {
                 return Some((cursor, row));
             }
         }
     }
 
-    /// Moves the cursor to its next wanted row.
-    fn seek(&mut self, cursor: usize, wanted: &mut impl FnMut(usize, &Row) -> bool) -> Option<&'a Row> {
+    /// Advances the cursor to its next accepted row.
+    fn seek(&mut self, cursor: usize, accept: &mut impl FnMut(usize, &Row) -> bool) -> Option<&'a Row> {
         let rows = &mut self.cursors[cursor];
         loop {
             let row = rows.peek(self.direction)?;
-            if wanted(cursor, row) {
+            if accept(cursor, row) {
                 return Some(row);
             }
-            rows.skip(self.direction);
+            rows.advance(self.direction);
         }
     }
 }
@@ -119,10 +120,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn rows(times: &[i64], batch: u32) -> Vec<Row> {
-        let mut times = times.to_vec();
-        times.sort_unstable();
-        times.iter().enumerate().map(|(i, t)| Row { timestamp: *t, batch, entry: i as u32 }).collect()
+    fn rows(timestamps: &[i64], batch: u32) -> Vec<Row> {
+        let mut timestamps = timestamps.to_vec();
+        timestamps.sort_unstable();
+        timestamps.iter().enumerate().map(|(i, t)| Row { timestamp: *t, batch, entry: i as u32 }).collect()
     }
 
     fn merged(sources: &[Vec<Row>], direction: Direction) -> Vec<(usize, Row)> {
@@ -133,10 +134,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_like_sorting_and_backward_is_the_reverse(
-            times in proptest::collection::vec(proptest::collection::vec(0i64..9, 0..12), 0..6)
+        fn matches_sort_in_both_directions(
+            timestamps in proptest::collection::vec(proptest::collection::vec(0i64..9, 0..12), 0..6)
         ) {
-            let sources: Vec<_> = times.iter().enumerate().map(|(i, t)| rows(t, i as u32)).collect();
+            let sources: Vec<_> = timestamps.iter().enumerate().map(|(i, t)| rows(t, i as u32)).collect();
             let mut expected: Vec<_> = sources
                 .iter()
                 .enumerate()

@@ -1,109 +1,129 @@
-//! Metric queries over memory: the partial states of a query's range aggregations.
+//! Metric queries over in-memory segments: one partial aggregate per range aggregation.
 
 use std::sync::Arc;
 
 use skald_logql::metric::{MetricQuery, RangeLeaf, Steps};
 use skald_model::{Direction, EntryHash, QueryBounds, QueryStats, Result};
-use skald_removal::RowSieve;
+use skald_removal::DeleteFilter;
 use skald_rpc::ingester::MemorySource;
-use skald_rpc::memory::QueryShare;
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{MetricResult, MetricTask};
 use skald_runtime::pool::Cancellation;
 
-use super::Budget;
+use super::ScanBudget;
 use super::merge::Merge;
 use super::removals;
-use super::sources::{BodySearch, KnownEntries, Source, Sources};
+use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
 use crate::segment::{Row, Segment};
 
-/// The memory that is reserved at once while a state grows.
-const GROWTH_BYTES: usize = 64 << 10;
+/// Headroom reserved each time a partial aggregate outgrows its memory reservation.
+const RESERVATION_STEP_BYTES: usize = 64 << 10;
 
-/// Runs a metric task over segments, which come with the oldest first. The memory of the states is counted in `share`.
+/// The inputs shared by all range aggregations of a query.
+#[derive(Clone, Copy)]
+struct MetricScan<'a> {
+    segments: &'a [Arc<Segment>],
+    steps: Steps,
+    memory_source: &'a MemorySource,
+    budget: &'a ScanBudget<'a>,
+}
+
+/// Runs a metric task over `segments`, which must be ordered oldest first. The memory of the partial
+/// aggregates is charged to `reservation`.
 pub(crate) fn query_metric(
     segments: &[Arc<Segment>],
     query: &MetricQuery,
     task: &MetricTask,
-    source: &MemorySource,
-    share: &mut QueryShare,
-    cancelled: &Cancellation,
+    memory_source: &MemorySource,
+    reservation: &mut QueryReservation,
+    cancellation: &Cancellation,
 ) -> Result<MetricResult> {
     let steps = Steps::range(task.start, task.end, task.step);
-    let budget = Budget { bytes_max: task.max_bytes, cancelled };
+    let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
+    let scan = MetricScan { segments, steps, memory_source, budget: &budget };
     let mut stats = QueryStats { ingesters: 1, ..QueryStats::default() };
     let mut partials: Vec<u8> = Vec::new();
     for leaf in query.leaves() {
-        let sieve = removals::sieve(task.removals.as_ref(), cancelled)?;
-        let bounds = share.bounds();
-        let hold = &mut |bytes| share.grow_to(partials.len() + bytes);
-        let state = aggregate(segments, (leaf, steps, bounds), (source, sieve), &budget, &mut stats, hold)?;
-        partials.extend_from_slice(&(state.len() as u32).to_le_bytes());
-        partials.extend_from_slice(&state);
+        let delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+        let bounds = reservation.bounds();
+        let reserve = &mut |bytes| reservation.grow_to(partials.len() + bytes);
+        let partial = aggregate(scan, leaf, bounds, delete_filter, &mut stats, reserve)?;
+        partials.extend_from_slice(&(partial.len() as u32).to_le_bytes());
+        partials.extend_from_slice(&partial);
     }
     Ok(MetricResult { partials: partials.into(), stats })
 }
 
-/// Returns the encoded state of one range aggregation; empty if no stream matches. `hold` is called with the bytes that
-/// the state takes.
+/// Returns the encoded partial aggregate of one range aggregation, or an empty buffer if no stream matches.
+/// Calls `reserve` with the total bytes it needs.
 fn aggregate(
-    segments: &[Arc<Segment>],
-    (leaf, steps, bounds): (&Arc<RangeLeaf>, Steps, QueryBounds),
-    (memory, mut sieve): (&MemorySource, RowSieve),
-    budget: &Budget<'_>,
+    scan: MetricScan<'_>,
+    leaf: &Arc<RangeLeaf>,
+    bounds: QueryBounds,
+    mut delete_filter: DeleteFilter,
     stats: &mut QueryStats,
-    hold: &mut dyn FnMut(usize) -> Result<()>,
+    reserve: &mut dyn FnMut(usize) -> Result<()>,
 ) -> Result<Vec<u8>> {
-    let sources = Sources::select(segments, &leaf.selector, leaf.times(steps), sieve.rules(), |id| {
-        !memory.skip.contains(&id)
-    });
-    let cut = memory.cut.unwrap_or(u64::MAX);
+    let MetricScan { segments, steps, memory_source, budget } = scan;
+    let sources =
+        Sources::select(segments, &leaf.selector, leaf.time_range(steps), delete_filter.rules(), |id| {
+            !memory_source.skip.contains(&id)
+        });
+    let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
     if sources.list.is_empty() {
         return Ok(Vec::new());
     }
-    stats.streams += sources.streams;
+    stats.streams += sources.stream_count;
     let mut observer = leaf.observer(steps)?;
-    observer.hold_to(bounds, budget.cancelled);
-    let mut held = 0;
-    let mut bodies = BodySearch::new(segments, &leaf.predicate, &sources);
-    // This goes stream by stream, because only copies of one stream have to be brought into one order.
-    for same in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
-        let mut known = KnownEntries::default();
-        let cursors = same.iter().map(Source::cursor).collect();
+    observer.set_bounds(bounds, budget.cancellation);
+    let mut reserved = 0;
+    let mut prefilter = BodyPrefilter::new(segments, &leaf.predicate, &sources);
+    // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
+    for stream_sources in sources.list.chunk_by(|a, b| a.ordinal == b.ordinal) {
+        let mut dedup = Deduplicator::default();
+        let cursors = stream_sources.iter().map(Source::cursor).collect();
         let mut merge = Merge::new(cursors, Direction::Forward);
-        let mut wanted = |i: usize, row: &Row| {
-            let segment = same[i].segment;
-            segments[segment].batches().get(row.batch).lsn <= cut && bodies.may_match(segment, row)
+        let mut accept = |i: usize, row: &Row| {
+            let segment = stream_sources[i].segment;
+            segments[segment].batches().get(row.batch).lsn <= read_lsn && prefilter.may_match(segment, row)
         };
-        while let Some((i, row)) = merge.next(&mut wanted) {
-            let source = &same[i];
+        while let Some((i, row)) = merge.next(&mut accept) {
+            let source = &stream_sources[i];
             let batches = segments[source.segment].batches();
             let (line, metadata) = (batches.line(row), batches.metadata(row));
-            budget.spend(stats, line, metadata)?;
+            budget.charge(stats, line, metadata)?;
             if !leaf.predicate.matches(line) {
                 continue;
             }
             if let Some(rules) = &source.rules
-                && !removals::keeps(&mut sieve, rules, (&segments[source.segment], source.stream), row, cut)
+                && !removals::is_retained(
+                    &mut delete_filter,
+                    rules,
+                    &segments[source.segment],
+                    source.stream,
+                    row,
+                    read_lsn,
+                )
             {
                 continue;
             }
-            if source.shared || !memory.exclude.is_empty() {
-                let identity = EntryHash::of(row.timestamp, line, metadata);
-                let is_new = !source.shared || known.is_new(row.timestamp, source.ordinal, identity);
-                if !is_new || memory.exclude.contains(&(source.stream.id, identity)) {
+            if source.spans_segments || !memory_source.exclude.is_empty() {
+                let identity = EntryHash::new(row.timestamp, line, metadata);
+                let is_new = !source.spans_segments || dedup.insert(row.timestamp, source.ordinal, identity);
+                if !is_new || memory_source.exclude.contains(&(source.stream.id, identity)) {
                     stats.duplicates += 1;
                     continue;
                 }
             }
             stats.post_filter_lines += 1;
             observer.observe(row.timestamp, line, &source.stream.labels, metadata)?;
-            if observer.memory_bytes() > held {
-                held = observer.memory_bytes() + GROWTH_BYTES;
-                hold(held)?;
+            if observer.memory_bytes() > reserved {
+                reserved = observer.memory_bytes() + RESERVATION_STEP_BYTES;
+                reserve(reserved)?;
             }
         }
     }
-    // The encoded form needs memory beside the state.
-    hold(2 * observer.memory_bytes())?;
+    // The partial aggregate and its encoding are in memory at the same time.
+    reserve(2 * observer.memory_bytes())?;
     Ok(observer.finish().encode())
 }

@@ -1,10 +1,10 @@
-//! Queries over memory with rules of removal, against a model that looks at every row.
+//! Checks in-memory queries with delete and retention rules against a brute-force model.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skald_logql::metric::{PartialState, QueryLimits, QueryValue, Steps};
+use skald_logql::metric::{PartialAggregate, QueryLimits, QueryValue, Steps};
 use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
 use skald_model::{Direction, PushStamp, StreamId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_rpc::ingester::MemorySource;
@@ -15,14 +15,14 @@ use skald_runtime::pool::Cancellation;
 
 use super::tests::log_query;
 use super::*;
-use crate::samples::{Sample, batch, tenant};
-use crate::segment::{HeldBatch, Segment};
+use crate::segment::{BufferedBatch, Segment};
+use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::Lsn;
 
 const APPS: [&str; 2] = ["a", "b"];
 const LINES: [&str; 2] = ["plain", "secret"];
 
-/// A push: its second, and its entries by stream, time and line.
+/// A push: its receive time in Unix seconds, and its entries as (stream index, timestamp, line index).
 type Push = (i64, BTreeSet<(usize, i64, usize)>);
 
 #[derive(Clone, Debug)]
@@ -33,21 +33,21 @@ struct Rule {
     accepted: i64,
 }
 
-/// Segments of consecutive pushes. Each entry comes once, so that it has one time at which it came.
+/// Groups consecutive pushes into segments.
 fn segments(pushes: &[Push], per_segment: usize) -> Vec<Arc<Segment>> {
     let memory = MemoryBudget::new(1 << 20);
     let mut lsn = 0;
     let segment = |pushes: &[Push]| {
         let mut segment = Segment::new(true);
         for (second, entries) in pushes {
-            let of = |app: usize| -> Vec<Sample<'_>> {
+            let samples = |app: usize| -> Vec<TestEntry<'_>> {
                 entries.iter().filter(|e| e.0 == app).map(|e| (e.1, LINES[e.2], "")).collect()
             };
-            let (a, b) = (of(0), of(1));
+            let (a, b) = (samples(0), samples(1));
             let batch = batch(&tenant("t"), &[(APPS[0], &a), (APPS[1], &b)]);
             lsn += 1;
             let stamp = PushStamp::unnumbered(*second);
-            segment.insert(HeldBatch::new(batch, lsn, stamp, memory.try_reserve(1).unwrap()));
+            segment.insert(BufferedBatch::new(batch, lsn, stamp, memory.try_reserve(1).unwrap()));
         }
         Arc::new(segment)
     };
@@ -73,6 +73,7 @@ fn spec(rules: &[Rule], cutoff: i64) -> Arc<RemovalSpec> {
     })
 }
 
+/// Generates pushes without duplicate entries, so that each entry has a single receive time.
 fn pushes() -> impl Strategy<Value = Vec<Push>> {
     let entry = (0..2usize, 0..20i64, 0..2usize);
     let pushes = prop::collection::vec((0..8i64, prop::collection::btree_set(entry, 0..8)), 1..5);
@@ -98,23 +99,23 @@ fn rules() -> impl Strategy<Value = Vec<Rule>> {
 
 proptest! {
     #[test]
-    fn queries_see_what_is_left(
+    fn queries_return_only_retained_entries(
         pushes in pushes(), per_segment in 1..4usize, rules in rules(), cutoff in 0..20i64,
     ) {
-        let takes = |r: &Rule, second: i64, (app, time, line): (usize, i64, usize)| {
+        let deletes = |r: &Rule, second: i64, (app, timestamp, line): (usize, i64, usize)| {
             r.app == app && r.line.is_none_or(|l| l == line)
-                && (r.range.0..r.range.1).contains(&time) && second <= r.accepted
+                && (r.range.0..r.range.1).contains(&timestamp) && second <= r.accepted
         };
         let mut expected = BTreeSet::new();
         for (second, entries) in &pushes {
-            let stays = |e: &&(usize, i64, usize)| {
-                (e.0 == 0 || e.1 >= cutoff) && !rules.iter().any(|r| takes(r, *second, **e))
+            let is_retained = |e: &&(usize, i64, usize)| {
+                (e.0 == 0 || e.1 >= cutoff) && !rules.iter().any(|r| deletes(r, *second, **e))
             };
-            expected.extend(entries.iter().filter(stays).copied());
+            expected.extend(entries.iter().filter(is_retained).copied());
         }
         let segments = segments(&pushes, per_segment);
         let removals = Some(spec(&rules, cutoff));
-        let (cancelled, mut share) = (Cancellation::default(), QueryMemory::default().share());
+        let (cancellation, mut reservation) = (Cancellation::default(), QueryMemory::default().new_reservation());
 
         let task = LogTask {
             tenant: tenant("t"),
@@ -126,73 +127,74 @@ proptest! {
             removals: removals.clone(),
         };
         let query = log_query(&task.query).unwrap();
-        let found = query_logs(&segments, &query, &task, &mut share, &cancelled).unwrap().entries;
-        let place = |all: &[&str], text: &str| all.iter().position(|x| *x == text).unwrap();
+        let found = query_logs(&segments, &query, &task, &mut reservation, &cancellation).unwrap().entries;
+        let position = |names: &[&str], name: &str| names.iter().position(|x| *x == name).unwrap();
         let row = |e: &skald_model::LogEntry| {
             let line = std::str::from_utf8(&e.line).unwrap();
-            (place(&APPS, e.labels.stream.get("app").unwrap()), e.timestamp, place(&LINES, line))
+            (position(&APPS, e.labels.stream.get("app").unwrap()), e.timestamp, position(&LINES, line))
         };
         let rows: Vec<_> = found.iter().map(row).collect();
         prop_assert_eq!(rows.iter().copied().collect::<BTreeSet<_>>(), expected.clone());
         prop_assert_eq!(rows.len(), expected.len());
 
-        let text = r#"count_over_time({app=~".+"}[1h])"#;
+        let logql = r#"count_over_time({app=~".+"}[1h])"#;
         let task = MetricTask {
             tenant: tenant("t"),
-            query: text.into(),
+            query: logql.into(),
             start: 100,
             end: 100,
             step: 0,
             max_bytes: u64::MAX,
             removals: removals.clone(),
         };
-        let (query, _) = parse_metric(text, QueryBounds::default()).unwrap();
-        let result = query_metric(&segments, &query, &task, &MemorySource::at(-1), &mut share, &cancelled).unwrap();
-        let states = MetricResult::unpack(&result.partials).unwrap();
-        let states: Vec<_> = query.leaves().iter().zip(states).map(|(leaf, state)| match state {
-            [] => leaf.empty(),
-            state => PartialState::decode(state).unwrap(),
+        let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
+        let result = query_metric(&segments, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
+        let partials = MetricResult::unpack(&result.partials).unwrap();
+        let partials: Vec<_> = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {
+            [] => leaf.empty_aggregate(),
+            partial => PartialAggregate::decode(partial).unwrap(),
         }).collect();
-        let value = query.evaluate(&states, Steps::instant(100), QueryLimits { max_series: 0 }).unwrap();
+        let value = query.evaluate(&partials, Steps::instant(100), QueryLimits { max_series: 0 }).unwrap();
         let QueryValue::Vector(samples) = value else { panic!("{value:?}") };
         let counted: BTreeMap<_, _> =
-            samples.iter().map(|s| (place(&APPS, s.labels.get("app").unwrap()), s.value as usize)).collect();
+            samples.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.value as usize)).collect();
         let count = |app: usize| expected.iter().filter(|e| e.0 == app).count();
         let counts: BTreeMap<_, _> = (0..2).map(|a| (a, count(a))).filter(|(_, n)| *n > 0).collect();
         prop_assert_eq!(counted, counts.clone());
 
-        // In memory these are exact, too.
+        // Stream statistics and volumes are also exact for in-memory data.
         let (tenant, range, selectors) = (tenant("t"), TimeRange::ALL, [].into());
-        let all = StreamsTask { tenant: tenant.clone(), range, selectors, removals: removals.clone() };
-        let held = streams(&segments, &all, &cancelled).unwrap().streams;
-        let held: BTreeMap<_, _> =
-            held.iter().map(|s| (place(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
-        prop_assert_eq!(held, counts.clone());
-        let volume = VolumeSpec { step: 0, groups: VolumeGroups::Streams, whole_kib: false };
-        let task = VolumesTask { streams: all, spec: volume };
-        let found = volumes(&segments, task, &HashSet::new(), &cancelled).unwrap();
+        let streams_task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: removals.clone() };
+        let listed = streams(&segments, &streams_task, &cancellation).unwrap().streams;
+        let listed: BTreeMap<_, _> =
+            listed.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
+        prop_assert_eq!(listed, counts.clone());
+        let volume = VolumeSpec { step: 0, groups: VolumeGroups::Streams, round_to_kib: false };
+        let task = VolumesTask { streams: streams_task, spec: volume };
+        let found = volumes(&segments, task, &HashSet::new(), &cancellation).unwrap();
         let found: BTreeMap<_, _> = found.iter().map(|g| {
             let entries: u64 = g.steps.iter().map(|s| s.entries).sum();
-            (place(&APPS, g.labels.get("app").unwrap()), entries as usize)
+            (position(&APPS, g.labels.get("app").unwrap()), entries as usize)
         }).collect();
         prop_assert_eq!(found, counts);
 
         let ids: BTreeSet<StreamId> = segments.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
         let task = IdentitiesTask { tenant, range, streams: ids.into_iter().collect(), removals };
-        prop_assert_eq!(identities(&segments, &task, u64::MAX, &cancelled).unwrap().len(), expected.len());
+        prop_assert_eq!(identities(&segments, &task, u64::MAX, &cancellation).unwrap().len(), expected.len());
     }
 }
 
-/// A copy that comes after the request is seen, although the one before it is not.
+/// The request deletes the first copy. The copy in the second segment arrived later and stays visible.
 #[test]
-fn a_deleted_copy_does_not_hide_a_later_one_in_another_segment() {
+fn retains_duplicate_received_after_delete_request() {
     let entry = BTreeSet::from([(0, 5, 1)]);
     let segments = segments(&[(1, entry.clone()), (7, entry)], 1);
     let rules = [Rule { app: 0, line: None, range: (0, 9), accepted: 3 }];
-    let mut sieve = removals::sieve(Some(&spec(&rules, NEVER)), &Cancellation::default()).unwrap();
-    let left = segments.iter().map(|s| {
+    let mut delete_filter =
+        removals::delete_filter(Some(&spec(&rules, NEVER)), &Cancellation::default()).unwrap();
+    let retained = segments.iter().map(|s| {
         let stream = s.streams().iter().find(|s| s.labels.get("app") == Some("a")).unwrap();
-        removals::rows(&mut sieve, s, stream, &TimeRange::ALL, Lsn::MAX).len()
+        removals::retained_rows(&mut delete_filter, s, stream, &TimeRange::ALL, Lsn::MAX).len()
     });
-    assert_eq!(left.collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(retained.collect::<Vec<_>>(), [0, 1]);
 }

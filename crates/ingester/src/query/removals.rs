@@ -1,65 +1,77 @@
-//! Applies removal rules to segments, for queries and flushes.
+//! Applies delete and retention rules to segments, for queries and flushes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use skald_model::{RemovalSpec, Result, TimeRange, Verdict};
-use skald_removal::{Entry, EntrySource, RemovalRules, RowRules, RowSieve};
+use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules};
 use skald_runtime::pool::Cancellation;
 
 use crate::segment::{Row, Segment, StreamRows};
 use crate::wal::Lsn;
 
-/// Returns a sieve of the rules that came with a request. Without rules everything stays.
-pub(crate) fn sieve(spec: Option<&Arc<RemovalSpec>>, cancelled: &Cancellation) -> Result<RowSieve> {
+/// Compiles a request's removal rules into a delete filter. Without rules, the filter retains every row.
+pub(crate) fn delete_filter(
+    spec: Option<&Arc<RemovalSpec>>,
+    cancellation: &Cancellation,
+) -> Result<DeleteFilter> {
     let rules = spec.map_or_else(|| Ok(RemovalRules::default()), |spec| RemovalRules::compile(spec));
-    Ok(RowSieve::new(rules?).ended_by(cancelled))
+    Ok(DeleteFilter::new(rules?).with_cancellation(cancellation))
 }
 
-/// Returns the verdict on a stream of a segment.
-pub(crate) fn verdict(rules: &RemovalRules, segment: &Segment, stream: &StreamRows) -> Verdict<RowRules> {
-    let (Some((min, max)), Some((received_min, received_max))) = (stream.bounds(), segment.seconds()) else {
+/// Decides whether a stream of a segment is retained, dropped, or must be checked row by row.
+pub(crate) fn stream_verdict(
+    rules: &RemovalRules,
+    segment: &Segment,
+    stream: &StreamRows,
+) -> Verdict<RowRules> {
+    let (Some((min, max)), Some((min_received, max_received))) =
+        (stream.time_bounds(), segment.received_range())
+    else {
         return Verdict::Keep;
     };
-    let source = EntrySource::Memory { received_min, received_max };
-    rules.stream(&source, stream.labels.as_ref(), min, max)
+    let source = EntrySource::Memory { min_received, max_received };
+    rules.stream_verdict(&source, stream.labels.as_ref(), min, max)
 }
 
-/// Returns true if a row of a stream stays, by the rules of the verdict on that stream. Copies of its entry that came after
-/// the log record `cut` do not count.
-pub(crate) fn keeps(
-    sieve: &mut RowSieve,
+/// Returns `true` if `row` survives `rules`, which come from [`stream_verdict`]. Duplicates logged after
+/// `read_lsn` do not affect the row's receive time.
+pub(crate) fn is_retained(
+    delete_filter: &mut DeleteFilter,
     rules: &RowRules,
-    (segment, stream): (&Segment, &StreamRows),
+    segment: &Segment,
+    stream: &StreamRows,
     row: &Row,
-    cut: Lsn,
+    read_lsn: Lsn,
 ) -> bool {
     let batches = segment.batches();
     let entry = Entry {
         timestamp: row.timestamp,
-        received: Some(batches.received(row, cut)),
+        received: Some(batches.received_second(row, read_lsn)),
         line: batches.line(row),
         metadata: batches.metadata(row),
     };
-    sieve.keeps(rules, &stream.labels, entry)
+    delete_filter.keeps(rules, &stream.labels, entry)
 }
 
-/// Returns the rows of a stream in `range` that stay; see [`keeps`].
-pub(crate) fn rows<'a>(
-    sieve: &mut RowSieve,
+/// Returns the stream's rows in `range` that are neither deleted nor expired; see [`is_retained`].
+pub(crate) fn retained_rows<'a>(
+    delete_filter: &mut DeleteFilter,
     segment: &Segment,
     stream: &'a StreamRows,
     range: &TimeRange,
-    cut: Lsn,
+    read_lsn: Lsn,
 ) -> Cow<'a, [Row]> {
-    let rules = match verdict(sieve.rules(), segment, stream) {
-        Verdict::Keep => return Cow::Borrowed(&stream.rows[stream.range(range)]),
+    let rules = match stream_verdict(delete_filter.rules(), segment, stream) {
+        Verdict::Keep => return Cow::Borrowed(&stream.rows[stream.row_range(range)]),
         Verdict::Drop => return Cow::Borrowed(&[]),
         Verdict::Check(rules) => rules,
     };
-    if let Some(stays) = rules.range() {
-        return Cow::Borrowed(&stream.rows[stream.range(&range.intersect(&stays))]);
+    if let Some(retained_range) = rules.range() {
+        return Cow::Borrowed(&stream.rows[stream.row_range(&range.intersect(&retained_range))]);
     }
-    let rows = stream.rows[stream.range(range)].iter();
-    Cow::Owned(rows.filter(|r| keeps(sieve, &rules, (segment, stream), r, cut)).copied().collect())
+    let rows = stream.rows[stream.row_range(range)].iter();
+    Cow::Owned(
+        rows.filter(|r| is_retained(delete_filter, &rules, segment, stream, r, read_lsn)).copied().collect(),
+    )
 }

@@ -1,4 +1,4 @@
-//! Selects the rows of segments that a query looks at.
+//! Row selection for in-memory queries: stream matching, batch pruning and deduplication.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use skald_model::{EntryHash, LinePredicate, Selector, StreamId, TimeRange, Times
 use skald_removal::{RemovalRules, RowRules};
 
 use super::merge::Cursor;
-use super::removals::verdict;
+use super::removals::stream_verdict;
 use crate::segment::{Row, Segment, StreamRows};
 
-/// A body is searched as a whole only if at least one in this many of its rows is asked about.
-const BODY_SEARCH_SHARE: u64 = 8;
+/// The body prefilter runs only if the query selects at least one in this many rows.
+const PREFILTER_RATIO: u64 = 8;
 
-/// The streams that a query looks at, once for each segment that has them.
+/// The streams that a query scans, with one [`Source`] per stream and segment.
 pub(super) struct Sources<'a> {
     pub(super) list: Vec<Source<'a>>,
     /// The number of distinct streams.
-    pub(super) streams: u64,
+    pub(super) stream_count: u64,
 }
 
 /// A stream in one segment.
@@ -26,11 +26,11 @@ pub(super) struct Source<'a> {
     pub(super) segment: usize,
     pub(super) stream: &'a StreamRows,
     rows: std::ops::Range<usize>,
-    /// The number of the stream among all streams of the query.
+    /// Index of the stream among the query's distinct streams.
     pub(super) ordinal: u32,
-    /// Another segment has the stream, too.
-    pub(super) shared: bool,
-    /// The rules to try its rows by, if not all of them stay.
+    /// Whether the stream also occurs in another segment, so that its entries need deduplication.
+    pub(super) spans_segments: bool,
+    /// Removal rules to check per row, or `None` if all selected rows are retained.
     pub(super) rules: Option<RowRules>,
 }
 
@@ -41,104 +41,107 @@ impl<'a> Source<'a> {
 }
 
 impl<'a> Sources<'a> {
-    /// Selects the `wanted` streams that match the selector and have rows in the range.
+    /// Selects the streams that pass `include`, match `selector`, and have rows in `range`.
     pub(super) fn select(
         segments: &'a [Arc<Segment>],
         selector: &Selector,
         range: TimeRange,
         removals: &RemovalRules,
-        wanted: impl Fn(StreamId) -> bool,
+        include: impl Fn(StreamId) -> bool,
     ) -> Self {
         let mut list = Vec::new();
-        for (segment, held) in segments.iter().enumerate() {
-            for stream in held.streams() {
-                let mut rows = stream.range(&range);
-                if rows.is_empty() || !wanted(stream.id) || !selector.matches(stream.labels.as_ref()) {
+        for (segment, data) in segments.iter().enumerate() {
+            for stream in data.streams() {
+                let mut rows = stream.row_range(&range);
+                if rows.is_empty() || !include(stream.id) || !selector.matches(stream.labels.as_ref()) {
                     continue;
                 }
-                let mut rules = match verdict(removals, held, stream) {
+                let mut rules = match stream_verdict(removals, data, stream) {
                     Verdict::Keep => None,
                     Verdict::Drop => continue,
                     Verdict::Check(rules) => Some(rules),
                 };
-                if let Some(stays) = rules.as_ref().and_then(RowRules::range) {
-                    (rows, rules) = (stream.range(&range.intersect(&stays)), None);
+                if let Some(retained_range) = rules.as_ref().and_then(RowRules::range) {
+                    (rows, rules) = (stream.row_range(&range.intersect(&retained_range)), None);
                 }
                 if !rows.is_empty() {
-                    list.push(Source { segment, stream, rows, ordinal: 0, shared: false, rules });
+                    list.push(Source { segment, stream, rows, ordinal: 0, spans_segments: false, rules });
                 }
             }
         }
-        // Sources have the order of blocks. KnownEntries of a stream stand next to each other, those of older segments first.
+        // Use the same stream order as blocks. The sources of one stream are adjacent, oldest segment first.
         list.sort_by(|a, b| {
             let labels = a.stream.labels.cmp(&b.stream.labels);
             labels.then(a.stream.id.cmp(&b.stream.id)).then(a.segment.cmp(&b.segment))
         });
-        let mut streams = 0;
-        for same in list.chunk_by_mut(|a, b| identity(a) == identity(b)) {
-            let shared = same.len() > 1;
-            for source in same {
-                (source.ordinal, source.shared) = (streams, shared);
+        let mut stream_count = 0;
+        for stream_sources in list.chunk_by_mut(|a, b| stream_key(a) == stream_key(b)) {
+            let spans_segments = stream_sources.len() > 1;
+            for source in stream_sources {
+                (source.ordinal, source.spans_segments) = (stream_count, spans_segments);
             }
-            streams += 1;
+            stream_count += 1;
         }
-        Self { list, streams: u64::from(streams) }
+        Self { list, stream_count: u64::from(stream_count) }
     }
 }
 
-fn identity<'a>(source: &Source<'a>) -> (StreamId, &'a [u8]) {
+fn stream_key<'a>(source: &Source<'a>) -> (StreamId, &'a [u8]) {
     (source.stream.id, source.stream.labels.packed())
 }
 
-/// The identities of entries of one time, to find copies of an entry in several segments.
+/// Deduplicates entries across segments. Input is sorted, so only the current timestamp's identities are
+/// tracked.
 #[derive(Default)]
-pub(super) struct KnownEntries {
-    at: Timestamp,
+pub(super) struct Deduplicator {
+    timestamp: Timestamp,
     seen: FxHashSet<(u32, EntryHash)>,
 }
 
-impl KnownEntries {
-    pub(super) fn is_new(&mut self, at: Timestamp, ordinal: u32, identity: EntryHash) -> bool {
-        if self.at != at {
-            self.at = at;
+impl Deduplicator {
+    /// Records an entry. Returns `false` if it is a duplicate.
+    pub(super) fn insert(&mut self, timestamp: Timestamp, ordinal: u32, identity: EntryHash) -> bool {
+        if self.timestamp != timestamp {
+            self.timestamp = timestamp;
             self.seen.clear();
         }
         self.seen.insert((ordinal, identity))
     }
 }
 
-/// Excludes batches whose body has none of the literals that a matching line must have. A body is searched once, at the
-/// speed of memory, when the query comes to the first of its rows.
-pub(super) struct BodySearch<'a> {
+/// Prunes batches whose body does not contain the literals that the line filters require. Each body is
+/// searched once, when the query reaches its first row.
+pub(super) struct BodyPrefilter<'a> {
     segments: &'a [Arc<Segment>],
     clauses: Vec<Vec<&'a Needle>>,
-    /// The result of the search for each batch of each segment, if there is one yet.
-    known: Vec<Vec<Option<bool>>>,
+    /// Cached search results, indexed by segment and batch.
+    cache: Vec<Vec<Option<bool>>>,
 }
 
-impl<'a> BodySearch<'a> {
+impl<'a> BodyPrefilter<'a> {
     pub(super) fn new(
         segments: &'a [Arc<Segment>],
         predicate: &'a LinePredicate,
         sources: &Sources<'_>,
     ) -> Self {
-        let asked: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
-        let held: u64 = segments.iter().map(|s| s.entries()).sum();
-        let worth_it = asked * BODY_SEARCH_SHARE >= held;
-        let clauses = if worth_it { predicate.required() } else { Vec::new() };
-        let known = match clauses.is_empty() {
-            true => Vec::new(),
-            false => segments.iter().map(|s| vec![None; s.batches().len()]).collect(),
+        let selected_rows: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
+        let total_rows: u64 = segments.iter().map(|s| s.entries()).sum();
+        let is_worthwhile = selected_rows * PREFILTER_RATIO >= total_rows;
+        let clauses = if is_worthwhile { predicate.required_needles() } else { Vec::new() };
+        let cache = if clauses.is_empty() {
+            Vec::new()
+        } else {
+            segments.iter().map(|s| vec![None; s.batches().len()]).collect()
         };
-        Self { segments, clauses, known }
+        Self { segments, clauses, cache }
     }
 
     pub(super) fn may_match(&mut self, segment: usize, row: &Row) -> bool {
         if self.clauses.is_empty() {
             return true;
         }
-        let Self { segments, clauses, known } = self;
-        *known[segment][row.batch as usize].get_or_insert_with(|| {
+        let Self { segments, clauses, cache } = self;
+        *cache[segment][row.batch as usize].get_or_insert_with(|| {
             let body = &segments[segment].batches().get(row.batch).batch.entries.body;
             clauses.iter().all(|literals| literals.iter().any(|n| n.finder().find(body).is_some()))
         })

@@ -7,16 +7,16 @@ use skald_rpc::tasks::{LogResult, LogTask, StreamsTask, VolumesTask};
 use std::collections::HashSet;
 
 use super::*;
-use crate::samples::{Sample, batch, tenant};
-use crate::segment::{HeldBatch, Segment};
+use crate::segment::{BufferedBatch, Segment};
+use crate::test_util::{TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 
-/// A segment of one push.
-fn segment(lsn: u64, streams: &[(&str, &[Sample<'_>])]) -> Arc<Segment> {
+/// Builds a segment from a single push.
+fn segment(lsn: u64, streams: &[(&str, &[TestEntry<'_>])]) -> Arc<Segment> {
     let reservation = MemoryBudget::new(1 << 20).try_reserve(64).unwrap();
     let mut segment = Segment::default();
-    segment.insert(HeldBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation));
+    segment.insert(BufferedBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation));
     Arc::new(segment)
 }
 
@@ -37,30 +37,30 @@ fn streams_task(selectors: &[&str], range: TimeRange) -> StreamsTask {
     StreamsTask { tenant: tenant("t"), range, selectors, removals: None }
 }
 
-pub(super) fn log_query(text: &str) -> Result<LogQuery> {
-    parse_log(text, QueryBounds::default()).map(|(query, _)| query)
+pub(super) fn log_query(logql: &str) -> Result<LogQuery> {
+    parse_log(logql, QueryBounds::default()).map(|(query, _)| query)
 }
 
 fn run(segments: &[Arc<Segment>], task: &LogTask) -> Result<LogResult> {
-    let mut share = QueryMemory::default().share();
-    query_logs(segments, &log_query(&task.query)?, task, &mut share, &Cancellation::default())
+    let mut reservation = QueryMemory::default().new_reservation();
+    query_logs(segments, &log_query(&task.query)?, task, &mut reservation, &Cancellation::default())
 }
 
-fn show(e: &LogEntry) -> String {
+fn format_entry(e: &LogEntry) -> String {
     format!("{}{}", e.timestamp, String::from_utf8_lossy(&e.line))
 }
 
 #[track_caller]
 fn check(segments: &[Arc<Segment>], query: &str, direction: Direction, limit: usize, expected: &[&str]) {
     let got: Vec<_> =
-        run(segments, &task(query, direction, limit)).unwrap().entries.iter().map(show).collect();
+        run(segments, &task(query, direction, limit)).unwrap().entries.iter().map(format_entry).collect();
     assert_eq!(got, expected, "{query} {direction:?} {limit}");
 }
 
 use Direction::{Backward, Forward};
 
 #[test]
-fn gives_the_first_entries_of_the_direction_over_streams_and_segments() {
+fn merges_streams_and_segments_up_to_limit() {
     let segments = [
         segment(1, &[("a", &[(1, "x", ""), (4, "y", "")]), ("b", &[(2, "x", "")])]),
         segment(2, &[("a", &[(3, "z", "")]), ("c", &[(5, "x", "")])]),
@@ -74,27 +74,27 @@ fn gives_the_first_entries_of_the_direction_over_streams_and_segments() {
 }
 
 #[test]
-fn copies_in_several_segments_are_one_entry_and_ties_keep_their_order() {
+fn deduplicates_across_segments_with_stable_ties() {
     let segments = [
         segment(1, &[("a", &[(1, "p", ""), (1, "q", "m"), (2, "r", "")])]),
         segment(2, &[("a", &[(1, "q", "m"), (1, "q", ""), (2, "r", "")])]),
     ];
     let result = run(&segments, &task(r#"{app="a"}"#, Forward, 9)).unwrap();
-    assert_eq!(result.entries.iter().map(show).collect::<Vec<_>>(), ["1p", "1q", "1q", "2r"]);
+    assert_eq!(result.entries.iter().map(format_entry).collect::<Vec<_>>(), ["1p", "1q", "1q", "2r"]);
     assert_eq!((result.stats.duplicates, result.stats.streams, result.stats.head_lines), (2, 1, 6));
     let backward: Vec<_> = run(&segments, &task(r#"{app="a"}"#, Backward, 9)).unwrap().entries;
     let metadata = |e: &LogEntry| e.labels.structured_metadata.get("k").unwrap_or("").to_owned();
-    assert_eq!(backward.iter().map(show).collect::<Vec<_>>(), ["2r", "1q", "1q", "1p"]);
+    assert_eq!(backward.iter().map(format_entry).collect::<Vec<_>>(), ["2r", "1q", "1q", "1p"]);
     assert_eq!(backward.iter().map(metadata).collect::<Vec<_>>(), ["", "", "m", ""]);
 }
 
 #[test]
-fn stages_run_and_their_labels_are_kept_apart() {
+fn runs_pipeline_and_separates_label_categories() {
     let segments = [segment(1, &[("a", &[(1, "level=info n=1", "m"), (2, "level=warn n=2", "")])])];
     let result =
         run(&segments, &task(r#"{app="a"} | logfmt | level="info" | line_format "{{.n}}""#, Backward, 9));
     let entries = result.unwrap().entries;
-    assert_eq!(entries.iter().map(show).collect::<Vec<_>>(), ["11"]);
+    assert_eq!(entries.iter().map(format_entry).collect::<Vec<_>>(), ["11"]);
     let labels = &entries[0].labels;
     assert_eq!(labels.stream.get("app"), Some("a"));
     assert_eq!(labels.structured_metadata.get("k"), Some("m"));
@@ -102,11 +102,11 @@ fn stages_run_and_their_labels_are_kept_apart() {
 }
 
 #[test]
-fn ranges_are_half_open_and_budgets_are_kept() {
+fn enforces_half_open_range_and_byte_limit() {
     let segments = [segment(1, &[("a", &[(1, "xx", ""), (2, "yy", ""), (3, "zz", "")])])];
     let mut t = task(r#"{app="a"}"#, Forward, 9);
     t.range = TimeRange::new(2, 3);
-    assert_eq!(run(&segments, &t).unwrap().entries.iter().map(show).collect::<Vec<_>>(), ["2yy"]);
+    assert_eq!(run(&segments, &t).unwrap().entries.iter().map(format_entry).collect::<Vec<_>>(), ["2yy"]);
     t.range = TimeRange::ALL;
     t.max_bytes = 5;
     let error = run(&segments, &t).unwrap_err();
@@ -114,22 +114,22 @@ fn ranges_are_half_open_and_budgets_are_kept() {
 }
 
 #[test]
-fn what_is_not_a_log_query_is_refused_and_invalid_stages_only_where_they_meet_a_stream() {
+fn rejects_invalid_queries_and_defers_stage_errors() {
     assert!(log_query(r#"rate({app="a"}[1m])"#).is_err());
     assert!(log_query("{").is_err());
     let segments = [segment(1, &[("a", &[(1, "x", "")])])];
     let run = |selector: &str| {
         let mut query = log_query(selector).unwrap();
-        query.invalid = skald_logql::parse("{").err();
-        let mut share = QueryMemory::default().share();
-        query_logs(&segments, &query, &task(selector, Forward, 9), &mut share, &Cancellation::default())
+        query.deferred_error = skald_logql::parse("{").err();
+        let mut reservation = QueryMemory::default().new_reservation();
+        query_logs(&segments, &query, &task(selector, Forward, 9), &mut reservation, &Cancellation::default())
     };
     assert!(run(r#"{app="a"}"#).is_err());
     assert!(run(r#"{app="b"}"#).unwrap().entries.is_empty());
 }
 
 #[test]
-fn streams_are_told_with_what_is_known_of_them() {
+fn lists_streams_with_stats() {
     let segments = [
         segment(1, &[("b", &[(1, "x", "")]), ("a", &[(1, "xx", ""), (4, "y", "")])]),
         segment(2, &[("a", &[(3, "zzz", "")])]),
@@ -137,10 +137,10 @@ fn streams_are_told_with_what_is_known_of_them() {
     let find = |selectors: &[&str], range| {
         let task = streams_task(selectors, range);
         let found = streams(&segments, &task, &Cancellation::default()).unwrap().streams;
-        let show = |s: &skald_rpc::tasks::HeldStream| {
+        let summarize = |s: &skald_rpc::tasks::StreamStats| {
             (s.labels.get("app").unwrap().to_owned(), s.min_ts, s.max_ts, s.entries, s.bytes)
         };
-        found.iter().map(show).collect::<Vec<_>>()
+        found.iter().map(summarize).collect::<Vec<_>>()
     };
     assert_eq!(find(&[], TimeRange::ALL), [("a".into(), 1, 4, 3, 6), ("b".into(), 1, 1, 1, 1)]);
     assert_eq!(find(&[r#"{app="a"}"#], TimeRange::new(2, 5)), [("a".into(), 3, 4, 2, 4)]);
@@ -149,7 +149,7 @@ fn streams_are_told_with_what_is_known_of_them() {
 
 proptest! {
     #[test]
-    fn is_like_sorting_everything(
+    fn matches_sorted_model(
         pushes in proptest::collection::vec(
             proptest::collection::vec((0usize..3, 0i64..6, "[xy]{1,2}"), 0..10), 0..5),
         needle in "[xy]{0,2}", limit in 1usize..12, backward in any::<bool>(),
@@ -158,7 +158,7 @@ proptest! {
         let names = ["a", "b", "c"];
         let mut all = std::collections::BTreeSet::new();
         let segments: Vec<_> = pushes.iter().enumerate().map(|(lsn, push)| {
-            let mut by_stream: Vec<Vec<Sample<'_>>> = vec![Vec::new(); 3];
+            let mut by_stream: Vec<Vec<TestEntry<'_>>> = vec![Vec::new(); 3];
             for (s, t, line) in push {
                 by_stream[*s].push((*t, line, ""));
                 all.insert((*t, names[*s], line.clone()));
@@ -172,28 +172,28 @@ proptest! {
         let got = run(&segments, &t).unwrap().entries;
         let mut expected: Vec<_> = all
             .into_iter()
-            .filter(|(time, name, line)| t.range.contains(*time) && *name != "c" && line.contains(&needle))
+            .filter(|(timestamp, name, line)| t.range.contains(*timestamp) && *name != "c" && line.contains(&needle))
             .collect();
         if backward {
             expected.reverse();
         }
-        let times: Vec<_> = expected.iter().take(limit).map(|e| e.0).collect();
-        prop_assert_eq!(got.iter().map(|e| e.timestamp).collect::<Vec<_>>(), times);
+        let timestamps: Vec<_> = expected.iter().take(limit).map(|e| e.0).collect();
+        prop_assert_eq!(got.iter().map(|e| e.timestamp).collect::<Vec<_>>(), timestamps);
         let key = |e: &LogEntry| {
             (e.timestamp, e.labels.stream.get("app").unwrap().to_owned(), String::from_utf8(e.line.to_vec()).unwrap())
         };
         let mut keys: Vec<_> = got.iter().map(key).collect();
         keys.sort();
         keys.dedup();
-        prop_assert_eq!(keys.len(), got.len(), "nothing twice");
-        let known: Vec<_> = expected.iter().map(|(t, n, l)| (*t, (*n).to_owned(), l.clone())).collect();
-        prop_assert!(keys.iter().all(|k| known.contains(k)));
+        prop_assert_eq!(keys.len(), got.len(), "no duplicates");
+        let candidates: Vec<_> = expected.iter().map(|(t, n, l)| (*t, (*n).to_owned(), l.clone())).collect();
+        prop_assert!(keys.iter().all(|k| candidates.contains(k)));
     }
 }
 
 #[test]
-fn range_aggregations_count_each_entry_once() {
-    use skald_logql::metric::{PartialState, QueryLimits, Steps};
+fn range_aggregations_deduplicate_entries() {
+    use skald_logql::metric::{PartialAggregate, QueryLimits, Steps};
     use skald_model::{EntryHash, LabelsRef, StreamId};
     use skald_rpc::ingester::MemorySource;
     use skald_rpc::tasks::{MetricResult, MetricTask};
@@ -202,12 +202,12 @@ fn range_aggregations_count_each_entry_once() {
         segment(1, &[("a", &[(S, "x", ""), (2 * S, "y", "")]), ("b", &[(S, "x", "")])]),
         segment(2, &[("a", &[(2 * S, "y", ""), (3 * S, "x", "")])]),
     ];
-    let text = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
-    let (query, _) = parse_metric(text, QueryBounds::default()).unwrap();
+    let logql = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
+    let (query, _) = parse_metric(logql, QueryBounds::default()).unwrap();
     let run = |skip: &[StreamId], exclude: &[(StreamId, EntryHash)]| {
         let task = MetricTask {
             tenant: tenant("t"),
-            query: text.into(),
+            query: logql.into(),
             start: 5 * S,
             end: 5 * S,
             step: 0,
@@ -216,53 +216,59 @@ fn range_aggregations_count_each_entry_once() {
         };
         let (skip, exclude) = (skip.iter().copied().collect(), exclude.iter().copied().collect());
         let source =
-            MemorySource { skip: Arc::new(skip), exclude: Arc::new(exclude), ..MemorySource::at(-1) };
-        let mut share = QueryMemory::default().share();
-        query_metric(&segments, &query, &task, &source, &mut share, &Cancellation::default()).unwrap()
+            MemorySource { skip: Arc::new(skip), exclude: Arc::new(exclude), ..MemorySource::at_version(-1) };
+        let mut reservation = QueryMemory::default().new_reservation();
+        query_metric(&segments, &query, &task, &source, &mut reservation, &Cancellation::default()).unwrap()
     };
-    let whole = run(&[], &[]);
-    assert_eq!((whole.stats.duplicates, whole.stats.post_filter_lines), (1, 6));
-    let states = MetricResult::unpack(&whole.partials).unwrap();
-    let states: Vec<_> = states.into_iter().map(|s| PartialState::decode(s).unwrap()).collect();
-    let value = query.evaluate(&states, Steps::instant(5 * S), QueryLimits { max_series: 9 }).unwrap();
-    assert!(format!("{value:?}").contains("6.0"), "three with x and three of a: {value:?}");
+    let unfiltered = run(&[], &[]);
+    assert_eq!((unfiltered.stats.duplicates, unfiltered.stats.post_filter_lines), (1, 6));
+    let partials = MetricResult::unpack(&unfiltered.partials).unwrap();
+    let partials: Vec<_> = partials.into_iter().map(|s| PartialAggregate::decode(s).unwrap()).collect();
+    let value = query.evaluate(&partials, Steps::instant(5 * S), QueryLimits { max_series: 9 }).unwrap();
+    assert!(format!("{value:?}").contains("6.0"), "3 lines with x plus 3 entries in stream a: {value:?}");
     let a = &segments[0].streams()[0];
-    assert_eq!(run(&[a.id], &[]).stats.post_filter_lines, 1, "another source answers for all of a");
-    let in_table = (a.id, EntryHash::of(S, b"x", LabelsRef::EMPTY));
-    let rest = run(&[], &[in_table]);
-    assert_eq!(rest.stats.post_filter_lines, 4, "both aggregations leave it out");
+    assert_eq!(run(&[a.id], &[]).stats.post_filter_lines, 1, "stream a is served by another source");
+    let in_table = (a.id, EntryHash::new(S, b"x", LabelsRef::EMPTY));
+    let excluded = run(&[], &[in_table]);
+    assert_eq!(excluded.stats.post_filter_lines, 4, "both aggregations skip the excluded entry");
 }
 
 #[test]
-fn what_a_query_holds_is_held_against_the_memory_of_queries() {
+fn enforces_query_memory_limit() {
     use skald_model::Kind;
     use skald_rpc::memory::QueryMemoryConfig;
     let line = "x".repeat(100_000);
-    let entries: Vec<Sample<'_>> = (0..20).map(|t| (t, line.as_str(), "")).collect();
+    let entries: Vec<TestEntry<'_>> = (0..20).map(|t| (t, line.as_str(), "")).collect();
     let segments = [segment(1, &[("a", &entries)])];
-    let run = |query_max, limit| {
-        let config = QueryMemoryConfig { budget: 1 << 20, query_max, ..QueryMemoryConfig::default() };
-        let mut share = QueryMemory::new(&config).share();
+    let run = |max_query_bytes, limit| {
+        let config = QueryMemoryConfig { budget: 1 << 20, max_query_bytes, ..QueryMemoryConfig::default() };
+        let mut reservation = QueryMemory::new(&config).new_reservation();
         let task = task(r#"{app="a"}"#, Direction::Forward, limit);
-        query_logs(&segments, &log_query(&task.query).unwrap(), &task, &mut share, &Cancellation::default())
+        query_logs(
+            &segments,
+            &log_query(&task.query).unwrap(),
+            &task,
+            &mut reservation,
+            &Cancellation::default(),
+        )
     };
     assert_eq!(run(1 << 20, 9).unwrap().entries.len(), 9);
     let error = run(1 << 20, 20).unwrap_err();
     assert!(
-        error.kind == Kind::InvalidArgument && error.message.contains("querier.query_memory_max"),
+        error.kind == Kind::InvalidArgument && error.message.contains("querier.max_query_memory"),
         "{error}"
     );
 }
 
 #[test]
-fn volumes_are_counted_entry_by_entry() {
+fn computes_exact_volumes() {
     use skald_model::{StepVolume, VolumeGroups, VolumeSpec};
     let segments = [
         segment(1, &[("a", &[(1, "xx", ""), (12, "y", "meta"), (25, "z", "")])]),
         segment(2, &[("a", &[(13, "zzz", "")]), ("b", &[(14, "q", "")])]),
     ];
     let count = |step, selector: &str, range| {
-        let spec = VolumeSpec { step, groups: VolumeGroups::Streams, whole_kib: false };
+        let spec = VolumeSpec { step, groups: VolumeGroups::Streams, round_to_kib: false };
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
         volumes(&segments, task, &HashSet::new(), &Cancellation::default()).unwrap()
     };
@@ -274,10 +280,10 @@ fn volumes_are_counted_entry_by_entry() {
     let a = StepVolume { step: 0, chunks: 2, entries: 4, bytes: 7 + metadata };
     let b = StepVolume { step: 0, chunks: 1, entries: 1, bytes: 1 };
     assert_eq!(all.iter().map(|g| g.steps.clone()).collect::<Vec<_>>(), [[a], [b]]);
-    let cut = count(10, r#"{app="a"}"#, TimeRange::new(2, 26));
+    let stepped = count(10, r#"{app="a"}"#, TimeRange::new(2, 26));
     let steps = [
         StepVolume { step: 1, chunks: 2, entries: 2, bytes: 4 + metadata },
         StepVolume { step: 2, chunks: 1, entries: 1, bytes: 1 },
     ];
-    assert_eq!(cut[0].steps, steps);
+    assert_eq!(stepped[0].steps, steps);
 }

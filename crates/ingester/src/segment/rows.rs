@@ -1,4 +1,4 @@
-//! Inserts entries into the sorted rows of a stream.
+//! Sorted insertion and deduplication of a stream's rows.
 
 use std::collections::hash_map::Entry;
 
@@ -7,76 +7,78 @@ use skald_model::{Digest, EntryHash, Timestamp};
 
 use super::Batches;
 
-/// The time of an entry and its place in a segment.
+/// An entry's timestamp and its position in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
-    /// The number of the batch in the segment.
+    /// Index of the batch in the segment.
     pub batch: u32,
-    /// The number of the entry in the batch.
+    /// Index of the entry in the batch.
     pub entry: u32,
 }
 
-/// The most entries of one time that are compared one by one. Beyond it they are compared by hash, so that a flood of
-/// entries of one time costs a hash each, and not a comparison with all before.
-const COMPARED_MAX: usize = 16;
+/// Maximum number of entries with equal timestamps to deduplicate by linear scan. Larger groups use a hash
+/// table to avoid quadratic cost.
+const MAX_LINEAR_SCAN: usize = 16;
 
-/// The hashes of the entries at the newest time of a stream, once there are many, with their rows.
+/// Hash index of the rows at a stream's newest timestamp. Built once there are more than [`MAX_LINEAR_SCAN`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewestHashes {
-    at: Timestamp,
+    timestamp: Timestamp,
     hashes: Option<Box<FxHashMap<u128, Row>>>,
 }
 
-/// The totals of the entries that were inserted.
+/// Totals for the inserted entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct InsertedRows {
     pub(super) entries: u64,
-    /// The number of entries that were there and have come again later.
-    pub(super) renewed: u64,
+    /// Number of duplicates that advanced an existing entry's receive time.
+    pub(super) refreshed: u64,
     pub(super) bytes: u64,
     pub(super) metadata_bytes: u64,
-    /// The digest of the entries, if digests are kept.
+    /// Digest of the entries, if digests are enabled.
     pub(super) digest: Option<Digest>,
 }
 
-/// Inserts `new`, which come in the order of arrival. Entries in order of time go straight to the end. Late ones are
-/// merged at once for the whole push.
+/// Inserts `new_rows`, given in arrival order, and skips duplicates. In-order rows are appended. Out-of-order
+/// rows are merged in a single pass at the end.
 pub(super) fn insert(
     rows: &mut Vec<Row>,
-    newest: &mut NewestHashes,
-    mut new: impl ExactSizeIterator<Item = Row>,
+    newest_hashes: &mut NewestHashes,
+    mut new_rows: impl ExactSizeIterator<Item = Row>,
     batches: &Batches,
-    digests: bool,
+    has_digests: bool,
 ) -> InsertedRows {
-    let mut added = InsertedRows { digest: digests.then(Digest::default), ..InsertedRows::default() };
+    let mut added = InsertedRows { digest: has_digests.then(Digest::default), ..InsertedRows::default() };
     let mut late = Vec::new();
-    rows.reserve_exact_amortized(new.len());
-    for row in new.by_ref() {
-        let known = match rows.last() {
+    rows.reserve_exact_amortized(new_rows.len());
+    for row in new_rows.by_ref() {
+        let existing = match rows.last() {
             Some(last) if row.timestamp < last.timestamp => {
                 late.push(row);
                 continue;
             }
-            Some(last) if row.timestamp == last.timestamp => newest.find_or_add(rows, &row, batches),
+            Some(last) if row.timestamp == last.timestamp => {
+                newest_hashes.find_or_insert(rows, &row, batches)
+            }
             _ => None,
         };
-        match known {
-            Some(known) => added.renew(&known, &row, batches),
+        match existing {
+            Some(existing) => added.record_duplicate(&existing, &row, batches),
             None => {
-                added.count(&row, batches);
+                added.add_row(&row, batches);
                 rows.push(row);
             }
         }
     }
     if !late.is_empty() {
-        merge(rows, late, batches, &mut added);
+        merge_late(rows, late, batches, &mut added);
     }
     added
 }
 
-/// Lets a vector grow by a quarter instead of doubling, because rows live long and many streams have few.
+/// Grows a vector by 25% instead of doubling it, because rows are long-lived and many streams have few.
 trait ReserveExactAmortized {
     fn reserve_exact_amortized(&mut self, additional: usize);
 }
@@ -90,7 +92,7 @@ impl ReserveExactAmortized for Vec<Row> {
 }
 
 impl InsertedRows {
-    fn count(&mut self, row: &Row, batches: &Batches) {
+    fn add_row(&mut self, row: &Row, batches: &Batches) {
         self.entries += 1;
         self.bytes += batches.line_len(row);
         self.metadata_bytes += batches.metadata_text_len(row);
@@ -99,33 +101,34 @@ impl InsertedRows {
         }
     }
 
-    /// Notes that `row` repeats the entry of `known`.
-    fn renew(&mut self, known: &Row, row: &Row, batches: &Batches) {
-        self.renewed += u64::from(batches.renew(known, row.batch));
+    /// Records that `row` is a duplicate of `existing`.
+    fn record_duplicate(&mut self, existing: &Row, row: &Row, batches: &Batches) {
+        self.refreshed += u64::from(batches.record_duplicate(existing, row.batch));
     }
 }
 
 impl NewestHashes {
-    /// Returns the row with the entry of `row`, which has the time of the last row. If there is none, it remembers `row`.
-    fn find_or_add(&mut self, rows: &[Row], row: &Row, batches: &Batches) -> Option<Row> {
-        if self.at != row.timestamp {
-            *self = Self { at: row.timestamp, hashes: None };
+    /// Returns the existing row that `row` duplicates. If there is none, adds `row` to the hash index, if one
+    /// is in use. `row` must have the same timestamp as the last of `rows`.
+    fn find_or_insert(&mut self, rows: &[Row], row: &Row, batches: &Batches) -> Option<Row> {
+        if self.timestamp != row.timestamp {
+            *self = Self { timestamp: row.timestamp, hashes: None };
         }
         let hashes = match &mut self.hashes {
             Some(hashes) => hashes,
             None => {
-                let same_time = || rows.iter().rev().take_while(|r| r.timestamp == row.timestamp);
-                if same_time().take(COMPARED_MAX + 1).count() <= COMPARED_MAX {
-                    return same_time().find(|r| batches.same(r, row)).copied();
+                let same_timestamp = || rows.iter().rev().take_while(|r| r.timestamp == row.timestamp);
+                if same_timestamp().take(MAX_LINEAR_SCAN + 1).count() <= MAX_LINEAR_SCAN {
+                    return same_timestamp().find(|r| batches.is_same_entry(r, row)).copied();
                 }
-                let known = same_time().map(|r| (hash(r, batches), *r)).collect();
-                self.hashes.insert(Box::new(known))
+                let by_hash = same_timestamp().map(|r| (hash(r, batches), *r)).collect();
+                self.hashes.insert(Box::new(by_hash))
             }
         };
         match hashes.entry(hash(row, batches)) {
-            Entry::Occupied(known) => Some(*known.get()),
-            Entry::Vacant(free) => {
-                free.insert(*row);
+            Entry::Occupied(existing) => Some(*existing.get()),
+            Entry::Vacant(vacant) => {
+                vacant.insert(*row);
                 None
             }
         }
@@ -133,59 +136,60 @@ impl NewestHashes {
 }
 
 fn hash(row: &Row, batches: &Batches) -> u128 {
-    EntryHash::of(row.timestamp, batches.line(row), batches.metadata(row)).0
+    EntryHash::new(row.timestamp, batches.line(row), batches.metadata(row)).0
 }
 
-/// Merges `late` rows, given in the order of arrival, into `rows`. At equal times what was there comes first.
-fn merge(rows: &mut Vec<Row>, mut late: Vec<Row>, batches: &Batches, added: &mut InsertedRows) {
+/// Merges out-of-order rows, given in arrival order, into `rows`. On equal timestamps, existing rows come
+/// first.
+fn merge_late(rows: &mut Vec<Row>, mut late: Vec<Row>, batches: &Batches, added: &mut InsertedRows) {
     late.sort_by_key(|r| r.timestamp);
-    let late = without_duplicates(rows, &late, batches, added);
+    let late = deduplicate(rows, &late, batches, added);
     for row in &late {
-        added.count(row, batches);
+        added.add_row(row, batches);
     }
-    // This goes from the back, so that every row moves at most once.
-    let (mut old, mut new) = (rows.len(), late.len());
+    // Merge back to front, so that each row moves at most once.
+    let (mut old_len, mut late_len) = (rows.len(), late.len());
     rows.extend_from_slice(&late);
-    while new > 0 {
-        let to = old + new - 1;
-        if old > 0 && rows[old - 1].timestamp > late[new - 1].timestamp {
-            old -= 1;
-            rows[to] = rows[old];
+    while late_len > 0 {
+        let dest = old_len + late_len - 1;
+        if old_len > 0 && rows[old_len - 1].timestamp > late[late_len - 1].timestamp {
+            old_len -= 1;
+            rows[dest] = rows[old_len];
         } else {
-            new -= 1;
-            rows[to] = late[new];
+            late_len -= 1;
+            rows[dest] = late[late_len];
         }
     }
 }
 
-/// Returns the rows of `late` (one push, sorted by time) that are neither in `rows` nor twice in `late`.
-fn without_duplicates(rows: &[Row], late: &[Row], batches: &Batches, added: &mut InsertedRows) -> Vec<Row> {
-    let mut kept: Vec<Row> = Vec::with_capacity(late.len());
+/// Returns the distinct rows of `late` (one push, sorted by timestamp) that are not already in `rows`.
+fn deduplicate(rows: &[Row], late: &[Row], batches: &Batches, added: &mut InsertedRows) -> Vec<Row> {
+    let mut unique: Vec<Row> = Vec::with_capacity(late.len());
     for group in late.chunk_by(|a, b| a.timestamp == b.timestamp) {
-        let at = group[0].timestamp;
-        let start = rows.partition_point(|r| r.timestamp < at);
-        let len = rows[start..].partition_point(|r| r.timestamp == at);
-        let there = &rows[start..start + len];
-        if there.len() + group.len() <= 2 * COMPARED_MAX {
-            let first = kept.len();
+        let timestamp = group[0].timestamp;
+        let start = rows.partition_point(|r| r.timestamp < timestamp);
+        let len = rows[start..].partition_point(|r| r.timestamp == timestamp);
+        let stored = &rows[start..start + len];
+        if stored.len() + group.len() <= 2 * MAX_LINEAR_SCAN {
+            let first = unique.len();
             for row in group {
-                match there.iter().chain(&kept[first..]).find(|r| batches.same(r, row)) {
-                    Some(known) => added.renew(known, row, batches),
-                    None => kept.push(*row),
+                match stored.iter().chain(&unique[first..]).find(|r| batches.is_same_entry(r, row)) {
+                    Some(existing) => added.record_duplicate(existing, row, batches),
+                    None => unique.push(*row),
                 }
             }
         } else {
-            let mut hashes: FxHashMap<u128, Row> = there.iter().map(|r| (hash(r, batches), *r)).collect();
+            let mut hashes: FxHashMap<u128, Row> = stored.iter().map(|r| (hash(r, batches), *r)).collect();
             for row in group {
                 match hashes.entry(hash(row, batches)) {
-                    Entry::Occupied(known) => added.renew(known.get(), row, batches),
-                    Entry::Vacant(free) => {
-                        free.insert(*row);
-                        kept.push(*row);
+                    Entry::Occupied(existing) => added.record_duplicate(existing.get(), row, batches),
+                    Entry::Vacant(vacant) => {
+                        vacant.insert(*row);
+                        unique.push(*row);
                     }
                 }
             }
         }
     }
-    kept
+    unique
 }

@@ -2,30 +2,35 @@ use proptest::prelude::*;
 use skald_model::time::DAY;
 
 use super::*;
-use crate::samples::{self, Sample, batch, tenant};
+use crate::test_util::{self, TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
 
-fn held(batch: Batch, lsn: Lsn, second: i64) -> HeldBatch {
+fn buffered(batch: Batch, lsn: Lsn, second: i64) -> BufferedBatch {
     let bytes = memory_cost(&batch);
     let reservation = MemoryBudget::new(1 << 40).try_reserve(bytes).unwrap();
-    HeldBatch::new(batch, lsn, PushStamp::unnumbered(second), reservation)
+    BufferedBatch::new(batch, lsn, PushStamp::unnumbered(second), reservation)
 }
 
-fn push(segment: &mut Segment, lsn: Lsn, streams: &[(&str, &[Sample<'_>])]) -> Inserted {
+fn push(segment: &mut Segment, lsn: Lsn, streams: &[(&str, &[TestEntry<'_>])]) -> InsertStats {
     push_at(segment, lsn, 7, streams)
 }
 
-/// A push that was received in second `second`.
-fn push_at(segment: &mut Segment, lsn: Lsn, second: i64, streams: &[(&str, &[Sample<'_>])]) -> Inserted {
-    segment.insert(held(batch(&tenant("t"), streams), lsn, second))
+/// Inserts a push that was received at Unix time `second`.
+fn push_at(
+    segment: &mut Segment,
+    lsn: Lsn,
+    second: i64,
+    streams: &[(&str, &[TestEntry<'_>])],
+) -> InsertStats {
+    segment.insert(buffered(batch(&tenant("t"), streams), lsn, second))
 }
 
-/// The entries of a stream as (time, line, metadata).
+/// Returns a stream's entries as (timestamp, line, metadata).
 fn dump(segment: &Segment, stream: &StreamRows) -> Vec<(i64, String, String)> {
     let batches = segment.batches();
-    let text = |row: &Row| String::from_utf8(batches.line(row).to_vec()).unwrap();
+    let line = |row: &Row| String::from_utf8(batches.line(row).to_vec()).unwrap();
     let value = |row: &Row| batches.metadata(row).get("k").unwrap_or("").to_owned();
-    stream.rows.iter().map(|r| (r.timestamp, text(r), value(r))).collect()
+    stream.rows.iter().map(|r| (r.timestamp, line(r), value(r))).collect()
 }
 
 fn lines(segment: &Segment) -> Vec<String> {
@@ -33,7 +38,7 @@ fn lines(segment: &Segment) -> Vec<String> {
 }
 
 #[test]
-fn entries_of_one_time_keep_the_order_of_arrival_and_late_ones_find_their_place() {
+fn sorts_late_entries_with_stable_ties() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "y", ""), (9, "z", "")])]);
     push(&mut s, 2, &[("a", &[(7, "q", ""), (5, "w", ""), (9, "v", ""), (1, "u", ""), (5, "x", "")])]);
@@ -42,57 +47,57 @@ fn entries_of_one_time_keep_the_order_of_arrival_and_late_ones_find_their_place(
 }
 
 #[test]
-fn duplicates_differ_in_nothing() {
+fn deduplicates_only_identical_entries() {
     let mut s = Segment::default();
     let first = push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "x", "m"), (5, "x", "")])]);
     assert_eq!((first.entries, first.duplicates), (2, 1));
-    let again = push(&mut s, 2, &[("a", &[(5, "x", "m")]), ("b", &[(5, "x", "m")])]);
-    assert_eq!((again.entries, again.duplicates, again.new_streams), (1, 1, 1));
+    let second = push(&mut s, 2, &[("a", &[(5, "x", "m")]), ("b", &[(5, "x", "m")])]);
+    assert_eq!((second.entries, second.duplicates, second.new_streams), (1, 1, 1));
 }
 
 #[test]
-fn a_push_of_known_entries_is_not_held_but_its_lsn_counts() {
+fn drops_duplicate_batch_but_advances_lsn() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
     let memory = s.memory_bytes();
     push(&mut s, 9, &[("a", &[(5, "x", "")])]);
-    assert_eq!((s.batches().len(), s.memory_bytes(), s.lsns()), (1, memory, Some((1, 9))));
+    assert_eq!((s.batches().len(), s.memory_bytes(), s.lsn_range()), (1, memory, Some((1, 9))));
 }
 
-/// A delete request may have come between the copies, and is only about the first one.
+/// A delete request accepted between two copies of an entry must apply only to the first.
 #[test]
-fn an_entry_counts_as_received_when_it_came_last() {
-    let seconds = |s: &Segment, cut| -> Vec<i64> {
-        s.streams()[0].rows.iter().map(|r| s.batches().received(r, cut)).collect()
+fn duplicate_advances_receive_time() {
+    let seconds = |s: &Segment, read_lsn| -> Vec<i64> {
+        s.streams()[0].rows.iter().map(|r| s.batches().received_second(r, read_lsn)).collect()
     };
     let mut s = Segment::default();
     push_at(&mut s, 1, 7, &[("a", &[(5, "x", ""), (9, "z", "")])]);
-    let (memory, reader) = (s.memory_bytes(), s.frozen());
+    let (memory, reader) = (s.memory_bytes(), s.read_view());
     push_at(&mut s, 2, 9, &[("a", &[(5, "x", ""), (9, "z", "")])]);
-    assert_eq!((s.entries(), s.memory_bytes()), (2, memory), "the copies are not held");
+    assert_eq!((s.entries(), s.memory_bytes()), (2, memory), "duplicates are not buffered");
     assert_eq!((seconds(&s, Lsn::MAX), seconds(&s, 1)), (vec![9, 9], vec![7, 7]));
-    assert_eq!(seconds(&reader, Lsn::MAX), [7, 7], "a reader keeps what it saw");
-    // Stamps need not come in order.
+    assert_eq!(seconds(&reader, Lsn::MAX), [7, 7], "existing read views are unaffected");
+    // Stamps may arrive out of order.
     push_at(&mut s, 3, 8, &[("a", &[(5, "x", ""), (9, "z", "")])]);
     push_at(&mut s, 4, 10, &[("a", &[(9, "z", ""), (9, "new", "")])]);
     assert_eq!(seconds(&s, Lsn::MAX), [9, 10, 10]);
-    assert_eq!(lines(&s.without(2)), ["9z", "9new"], "the table may have the first copies only");
+    assert_eq!(lines(&s.after_lsn(2)), ["9z", "9new"], "later duplicates are still unflushed");
 }
 
 #[test]
-fn streams_that_share_an_id_stay_apart() {
+fn separates_streams_with_colliding_ids() {
     let mut s = Segment::default();
     for (lsn, name) in [(1, "a"), (2, "b"), (3, "c"), (4, "b")] {
         let mut b = batch(&tenant("t"), &[(name, &[(lsn as i64, name, "")])]);
         b.streams[0].id = StreamId(42);
-        s.insert(held(b, lsn, 7));
+        s.insert(buffered(b, lsn, 7));
     }
     let names: Vec<_> = s.streams().iter().map(|s| (s.labels.get("app").unwrap(), s.rows.len())).collect();
     assert_eq!(names, [("a", 1), ("b", 2), ("c", 1)]);
 }
 
 #[test]
-fn a_reader_keeps_what_it_saw() {
+fn isolates_readers_from_later_inserts() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
     let (seen, batches) = (s.streams()[0].rows.clone(), s.batches().clone());
@@ -102,48 +107,48 @@ fn a_reader_keeps_what_it_saw() {
 }
 
 #[test]
-fn days_are_cut_at_midnight_with_streams_by_labels() {
+fn partitions_by_day_in_label_order() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("b", &[(-1, "x", ""), (0, "y", ""), (DAY, "z", "")]), ("a", &[(DAY - 1, "w", "")])]);
-    let days: Vec<_> = s.days().into_iter().collect();
+    let days: Vec<_> = s.rows_by_day().into_iter().collect();
     let rows = |stream, rows| DayRows { stream, rows };
     assert_eq!(
         days,
         [(-1, vec![rows(0, 0..1)]), (0, vec![rows(1, 0..1), rows(0, 1..2)]), (1, vec![rows(0, 2..3)])]
     );
     push(&mut s, 2, &[("b", &[(i64::MAX, "end", ""), (i64::MIN, "start", "")])]);
-    assert_eq!(s.days().values().flatten().map(|d| d.rows.len()).sum::<usize>(), 6);
+    assert_eq!(s.rows_by_day().values().flatten().map(|d| d.rows.len()).sum::<usize>(), 6);
 }
 
 #[test]
-fn ranges_are_half_open() {
+fn row_range_is_half_open() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(1, "x", ""), (2, "y", ""), (3, "z", "")])]);
     let stream = &s.streams()[0];
-    assert_eq!(stream.range(&TimeRange::new(2, 3)), 1..2);
-    assert_eq!(stream.range(&TimeRange::ALL), 0..3);
-    assert_eq!(stream.range(&TimeRange::new(3, 2)).len(), 0);
-    assert_eq!(stream.bounds(), Some((1, 3)));
+    assert_eq!(stream.row_range(&TimeRange::new(2, 3)), 1..2);
+    assert_eq!(stream.row_range(&TimeRange::ALL), 0..3);
+    assert_eq!(stream.row_range(&TimeRange::new(3, 2)).len(), 0);
+    assert_eq!(stream.time_bounds(), Some((1, 3)));
 }
 
 #[test]
-fn what_the_table_has_can_be_taken_out() {
+fn after_lsn_drops_flushed_entries() {
     let mut s = Segment::default();
     push(&mut s, 1, &[("a", &[(1, "x", "")]), ("b", &[(1, "x", "")])]);
     push(&mut s, 2, &[("a", &[(1, "x", ""), (2, "y", "")])]);
     push(&mut s, 3, &[("c", &[(3, "z", "")])]);
-    let rest = s.without(1);
-    assert_eq!((rest.entries(), rest.lsns(), rest.streams().len()), (2, Some((2, 3)), 2));
+    let rest = s.after_lsn(1);
+    assert_eq!((rest.entries(), rest.lsn_range(), rest.streams().len()), (2, Some((2, 3)), 2));
     assert_eq!(lines(&rest), ["2y"]);
-    assert!(s.without(3).is_empty());
+    assert!(s.after_lsn(3).is_empty());
 }
 
 #[test]
-fn memory_is_given_back_with_the_last_holder() {
+fn releases_memory_with_last_reference() {
     let memory = MemoryBudget::new(1 << 20);
     let b = batch(&tenant("t"), &[("a", &[(1, "x", "")])]);
     let mut s = Segment::default();
-    s.insert(HeldBatch::new(b, 1, PushStamp::default(), memory.try_reserve(1024).unwrap()));
+    s.insert(BufferedBatch::new(b, 1, PushStamp::default(), memory.try_reserve(1024).unwrap()));
     let reader = s.batches().clone();
     assert_eq!((memory.used(), s.memory_bytes()), (1024, 1024));
     drop(s);
@@ -152,8 +157,8 @@ fn memory_is_given_back_with_the_last_holder() {
     assert_eq!(memory.used(), 0);
 }
 
-/// The obvious way: append, drop what is there, sort by time keeping the order.
-fn naive(pushes: &[Vec<(i64, String, String)>]) -> Vec<(i64, String, String)> {
+/// Reference model: append, skip duplicates, then stable-sort by timestamp.
+fn naive_insert(pushes: &[Vec<(i64, String, String)>]) -> Vec<(i64, String, String)> {
     let mut all: Vec<(i64, String, String)> = Vec::new();
     for e in pushes.iter().flatten() {
         if !all.contains(e) {
@@ -164,19 +169,19 @@ fn naive(pushes: &[Vec<(i64, String, String)>]) -> Vec<(i64, String, String)> {
     all
 }
 
-fn check_like_naive(pushes: &[Vec<(i64, String, String)>]) -> std::result::Result<(), TestCaseError> {
+fn check_against_naive(pushes: &[Vec<(i64, String, String)>]) -> std::result::Result<(), TestCaseError> {
     let mut s = Segment::default();
-    // The seconds do not come in order.
+    // Receive times are deliberately out of order.
     let second = |push: usize| [3, 5, 4, 8, 7][push % 5];
     for (lsn, entries) in pushes.iter().enumerate() {
         let entries: Vec<_> = entries.iter().map(|(t, l, m)| (*t, l.as_str(), m.as_str())).collect();
         push_at(&mut s, lsn as Lsn, second(lsn), &[("a", &entries)]);
     }
-    let expected = naive(pushes);
+    let expected = naive_insert(pushes);
     for (row, entry) in s.streams().iter().flat_map(|s| s.rows.iter()).zip(&expected) {
         let copies = pushes.iter().enumerate().filter(|(_, entries)| entries.contains(entry));
         let last = copies.map(|(push, _)| second(push)).max();
-        prop_assert_eq!(Some(s.batches().received(row, Lsn::MAX)), last);
+        prop_assert_eq!(Some(s.batches().received_second(row, Lsn::MAX)), last);
     }
     let got = s.streams().first().map(|stream| dump(&s, stream)).unwrap_or_default();
     prop_assert_eq!(&got, &expected);
@@ -188,30 +193,30 @@ fn check_like_naive(pushes: &[Vec<(i64, String, String)>]) -> std::result::Resul
 
 proptest! {
     #[test]
-    fn insertion_is_like_sorting_without_duplicates(
+    fn insert_matches_naive_model(
         pushes in proptest::collection::vec(
             proptest::collection::vec((0i64..12, "[xy]{0,2}", "[m]{0,1}"), 0..8), 0..8)
     ) {
-        check_like_naive(&pushes)?;
+        check_against_naive(&pushes)?;
     }
 
     #[test]
-    fn many_entries_of_one_time_are_compared_by_hash_to_the_same_end(
+    fn hash_deduplication_matches_naive_model(
         pushes in proptest::collection::vec(
             proptest::collection::vec((0i64..2, "[a-e]{2}", ""), 0..60), 0..5)
     ) {
-        check_like_naive(&pushes)?;
+        check_against_naive(&pushes)?;
     }
 
     #[test]
-    fn a_round_trip_through_the_batch_encoding_changes_nothing(
+    fn batch_encoding_round_trips(
         entries in proptest::collection::vec((any::<i64>(), ".{0,9}", "[a-z]{0,2}"), 0..9)
     ) {
         let entries: Vec<_> = entries.iter().map(|(t, l, m)| (*t, l.as_str(), m.as_str())).collect();
         let b = batch(&tenant("t"), &[("a", &entries)]);
         let (head, body) = b.encode();
-        let glued: bytes::Bytes = [&head[..], &body].concat().into();
-        let back = Batch::decode(&glued, &|_, _| None).unwrap();
-        prop_assert_eq!(samples::entries(&back), samples::entries(&b));
+        let encoded: bytes::Bytes = [&head[..], &body].concat().into();
+        let decoded = Batch::decode(&encoded, &|_, _| None).unwrap();
+        prop_assert_eq!(test_util::entries(&decoded), test_util::entries(&b));
     }
 }

@@ -1,8 +1,9 @@
-//! Tracks which pushes of a sealed segment are not yet confirmed to be in the table.
+//! Cross-replica flush deduplication: tracks which pushes of a sealed segment are still unflushed.
 //!
-//! The unit is the part of one push that belongs to one stream. An ingester has all of it or none: what it refused it
-//! marks (see [`PushStamp::partial`](skald_model::PushStamp)). Every block that one of several replicas writes lists which
-//! of these parts it holds. So a replica needs to look at no entry to know that the table has its copy.
+//! The unit of tracking is a (push, stream) pair. An ingester holds either all of a pair's entries or none,
+//! unless it rejected some and marked the push as [partial](skald_model::PushStamp::partial). With
+//! replication, each block carries a push list that names the pairs it contains. A replica can thus detect
+//! that its copy is flushed without comparing entries.
 
 use rustc_hash::FxHashMap;
 use skald_model::{PushId, StreamId};
@@ -11,26 +12,26 @@ use skald_storage::block::PushList;
 use crate::segment::{Segment, StreamSelection};
 use crate::wal::Lsn;
 
-/// The pushes of a segment that the table is not known to have, for each stream.
+/// The pushes of a segment that are not confirmed as flushed, per stream.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPushes {
-    /// In the order of the segment's streams.
+    /// Parallel to [`Segment::streams`].
     streams: Vec<PendingStream>,
-    /// The number of streams with batches that are not covered.
-    left: usize,
-    /// Made when the first list of pushes comes, which an ingester that keeps its streams alone never sees.
+    /// Number of streams with unflushed batches.
+    pending_count: usize,
+    /// Built lazily for the first push list, so never built without replication.
     index: Option<PushIndex>,
 }
 
 #[derive(Debug)]
 struct PendingStream {
-    /// The numbers of the batches that brought entries of the stream last and are not covered, sorted.
+    /// Sorted indexes of the unflushed batches that hold the latest copy of an entry of this stream.
     batches: Vec<u32>,
-    /// No batch of the stream is covered.
-    is_whole: bool,
+    /// Whether all batches of the stream are still pending.
+    is_complete: bool,
 }
 
-/// Finds the streams and pushes that lists name in a segment.
+/// Maps the stream and push IDs of a push list to stream and batch indexes in a segment.
 #[derive(Debug, Default)]
 struct PushIndex {
     streams: FxHashMap<StreamId, Vec<u32>>,
@@ -38,113 +39,116 @@ struct PushIndex {
 }
 
 impl PendingPushes {
-    /// Returns all pushes of `segment`.
-    pub(crate) fn all_of(segment: &Segment) -> Self {
+    /// Starts with all pushes of `segment` pending.
+    pub(crate) fn new(segment: &Segment) -> Self {
         let streams: Vec<PendingStream> = segment
             .streams()
             .iter()
             .map(|stream| {
                 let mut batches: Vec<u32> = Vec::new();
                 for row in stream.rows.iter() {
-                    // Until the table has the last copy, a delete request may take the ones before.
-                    let batch = segment.batches().last_with(row, Lsn::MAX);
+                    // Wait for the latest duplicate: a delete request may remove the earlier copies.
+                    let batch = segment.batches().latest_batch(row, Lsn::MAX);
                     if batches.last() != Some(&batch) {
                         batches.push(batch);
                     }
                 }
                 batches.sort_unstable();
                 batches.dedup();
-                PendingStream { batches, is_whole: true }
+                PendingStream { batches, is_complete: true }
             })
             .collect();
-        let left = streams.iter().filter(|s| !s.batches.is_empty()).count();
-        Self { streams, left, index: None }
+        let pending_count = streams.iter().filter(|s| !s.batches.is_empty()).count();
+        Self { streams, pending_count, index: None }
     }
 
-    /// Takes the pushes out that a block lists. `segment` is the one that this was made of.
-    pub(crate) fn cover(&mut self, segment: &Segment, list: &PushList) {
-        let index = self.index.take().unwrap_or_else(|| PushIndex::of(segment));
+    /// Marks the pushes in a block's push list as flushed. `segment` must be the one passed to [`Self::new`].
+    pub(crate) fn mark_flushed(&mut self, segment: &Segment, list: &PushList) {
+        let index = self.index.take().unwrap_or_else(|| PushIndex::new(segment));
         for (stream, pushes) in list.streams() {
-            let Some(numbers) = index.streams.get(&stream) else { continue };
+            let Some(stream_indexes) = index.streams.get(&stream) else { continue };
             let mut batches: Vec<u32> =
                 pushes.filter_map(|p| index.batches.get(&p)).flatten().copied().collect();
             batches.sort_unstable();
-            for number in numbers {
-                self.cover_batches(*number, &batches);
+            for stream_index in stream_indexes {
+                self.remove_batches(*stream_index, &batches);
             }
         }
         self.index = Some(index);
     }
 
-    /// Takes the pushes of a selection out, because the table has them.
-    pub(crate) fn cover_selection(&mut self, selection: &[StreamSelection]) {
+    /// Marks the selected pushes as flushed.
+    pub(crate) fn mark_selection_flushed(&mut self, selection: &[StreamSelection]) {
         for selected in selection {
-            self.cover_batches(selected.stream, &selected.batches);
+            self.remove_batches(selected.stream, &selected.batches);
         }
     }
 
-    fn cover_batches(&mut self, stream: u32, covered: &[u32]) {
+    fn remove_batches(&mut self, stream: u32, flushed: &[u32]) {
         let stream = &mut self.streams[stream as usize];
         let before = stream.batches.len();
-        stream.batches.retain(|b| covered.binary_search(b).is_err());
-        stream.is_whole &= stream.batches.len() == before;
-        self.left -= usize::from(before > 0 && stream.batches.is_empty());
+        stream.batches.retain(|b| flushed.binary_search(b).is_err());
+        stream.is_complete &= stream.batches.len() == before;
+        self.pending_count -= usize::from(before > 0 && stream.batches.is_empty());
     }
 
-    /// Returns the number of streams of which the table lacks something.
-    pub(crate) fn streams_left(&self) -> usize {
-        self.left
+    /// Returns the number of streams with unflushed pushes.
+    pub(crate) fn stream_count(&self) -> usize {
+        self.pending_count
     }
 
-    /// Selects what the table lacks of the streams that `is_due` accepts.
+    /// Selects the unflushed batches of the streams for which `is_due` returns `true`.
     pub(crate) fn select(&self, mut is_due: impl FnMut(u32) -> bool) -> Vec<StreamSelection> {
-        let selected = self.numbers_left().filter(|stream| is_due(*stream)).map(|stream| {
-            let PendingStream { batches, is_whole } = &self.streams[stream as usize];
-            StreamSelection { stream, batches: batches.clone(), is_whole: *is_whole }
+        let selected = self.stream_indexes().filter(|stream| is_due(*stream)).map(|stream| {
+            let PendingStream { batches, is_complete } = &self.streams[stream as usize];
+            StreamSelection { stream, batches: batches.clone(), is_complete: *is_complete }
         });
         selected.collect()
     }
 
-    /// Returns the numbers of the streams of which the table lacks something.
-    pub(crate) fn numbers_left(&self) -> impl Iterator<Item = u32> + '_ {
-        (0u32..).zip(&self.streams).filter(|(_, s)| !s.batches.is_empty()).map(|(number, _)| number)
+    /// Returns the indexes of the streams with unflushed pushes.
+    pub(crate) fn stream_indexes(&self) -> impl Iterator<Item = u32> + '_ {
+        (0u32..)
+            .zip(&self.streams)
+            .filter(|(_, s)| !s.batches.is_empty())
+            .map(|(stream_index, _)| stream_index)
     }
 }
 
 impl PushIndex {
-    fn of(segment: &Segment) -> Self {
+    fn new(segment: &Segment) -> Self {
         let mut index = Self::default();
-        for (number, stream) in (0u32..).zip(segment.streams()) {
-            index.streams.entry(stream.id).or_default().push(number);
+        for (stream_index, stream) in (0u32..).zip(segment.streams()) {
+            index.streams.entry(stream.id).or_default().push(stream_index);
         }
-        for number in 0..segment.batches().len() as u32 {
-            if let Some(push) = segment.batches().get(number).stamp.push() {
-                index.batches.entry(push).or_default().push(number);
+        for batch_index in 0..segment.batches().len() as u32 {
+            if let Some(push) = segment.batches().get(batch_index).stamp.push_id() {
+                index.batches.entry(push).or_default().push(batch_index);
             }
         }
         index
     }
 }
 
-/// Lists the pushes whose entries of a stream are all in the selection, for each stream. Where all batches of a stream are
-/// selected, pushes count, too, that brought only entries which an earlier one had brought.
+/// Builds the push list for a block: for each stream, the pushes whose entries are all in `selection`. If a
+/// stream is selected completely, this includes pushes that contained only duplicates.
 pub(super) fn push_list(segment: &Segment, selection: &[StreamSelection]) -> PushList {
     let mut by_stream: FxHashMap<StreamId, Vec<u32>> = FxHashMap::default();
-    for number in 0..segment.batches().len() as u32 {
-        let held = segment.batches().get(number);
-        for stream in held.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
-            by_stream.entry(stream.id).or_default().push(number);
+    for batch_index in 0..segment.batches().len() as u32 {
+        let buffered = segment.batches().get(batch_index);
+        for stream in buffered.batch.streams.iter().filter(|s| !s.entries.is_empty()) {
+            by_stream.entry(stream.id).or_default().push(batch_index);
         }
     }
     PushList::new(selection.iter().map(|selected| {
         let id = segment.streams()[selected.stream as usize].id;
-        let is_selected = |b: &&u32| selected.is_whole || selected.batches.binary_search(b).is_ok();
+        let is_selected = |b: &&u32| selected.is_complete || selected.batches.binary_search(b).is_ok();
         let batches = by_stream.get(&id).into_iter().flatten().filter(is_selected);
         let stamps = batches.map(|b| segment.batches().get(*b).stamp);
-        let mut pushes: Vec<PushId> = stamps.filter(|s| !s.partial).filter_map(|s| s.push()).collect();
-        if selected.is_whole {
-            let repeated = segment.repeated().iter().filter(|(_, streams)| streams.contains(&id));
-            pushes.extend(repeated.map(|(push, _)| *push));
+        let mut pushes: Vec<PushId> = stamps.filter(|s| !s.partial).filter_map(|s| s.push_id()).collect();
+        if selected.is_complete {
+            let duplicates = segment.duplicate_pushes().iter().filter(|(_, streams)| streams.contains(&id));
+            pushes.extend(duplicates.map(|(push, _)| *push));
         }
         (id, pushes)
     }))
@@ -159,8 +163,8 @@ mod tests {
     use skald_runtime::memory::MemoryBudget;
 
     use super::*;
-    use crate::samples::{batch, tenant};
-    use crate::segment::HeldBatch;
+    use crate::segment::BufferedBatch;
+    use crate::test_util::{batch, tenant};
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -173,7 +177,7 @@ mod tests {
             let batch = batch(&tenant("t"), &streams);
             let reservation = MemoryBudget::new(1 << 30).try_reserve(100).unwrap();
             let stamp = PushStamp { origin: 1, sequence: *sequence, ..PushStamp::default() };
-            segment.insert(HeldBatch::new(batch, lsn as u64 + 1, stamp, reservation));
+            segment.insert(BufferedBatch::new(batch, lsn as u64 + 1, stamp, reservation));
         }
         segment
     }
@@ -184,45 +188,49 @@ mod tests {
     }
 
     proptest! {
-        /// Replicas get different pushes, and one of them writes some of its streams. The other one then waits for exactly
-        /// those pushes that are not listed.
+        /// Two replicas receive different pushes, and one flushes some of its streams. On the other, exactly
+        /// the unlisted pushes stay pending.
         #[test]
-        fn exactly_the_listed_pushes_are_covered(mine in pushes(), theirs in pushes(), written in 0u8..8) {
-            let (mine, theirs) = (segment(&mine), segment(&theirs));
+        fn marks_only_listed_pushes_flushed(local in pushes(), remote in pushes(), written in 0u8..8) {
+            let (local, remote) = (segment(&local), segment(&remote));
             let is_written = |stream: u32| {
-                let app = theirs.streams()[stream as usize].labels.get("app").unwrap();
+                let app = remote.streams()[stream as usize].labels.get("app").unwrap();
                 written & 1 << NAMES.iter().position(|n| *n == app).unwrap() != 0
             };
-            let selection = PendingPushes::all_of(&theirs).select(is_written);
-            let list = push_list(&theirs, &selection);
+            let selection = PendingPushes::new(&remote).select(is_written);
+            let list = push_list(&remote, &selection);
             let listed: BTreeSet<_> =
-                list.streams().flat_map(|(s, of)| of.map(move |p| (s, p)).collect::<Vec<_>>()).collect();
-            let mut pending = PendingPushes::all_of(&mine);
-            pending.cover(&mine, &list);
-            for (number, stream) in mine.streams().iter().enumerate() {
+                list.streams().flat_map(|(s, ids)| ids.map(move |p| (s, p)).collect::<Vec<_>>()).collect();
+            let mut pending = PendingPushes::new(&local);
+            pending.mark_flushed(&local, &list);
+            for (stream_index, stream) in local.streams().iter().enumerate() {
                 for row in stream.rows.iter() {
-                    let push = mine.batches().get(row.batch).stamp.push().unwrap();
-                    let is_pending = pending.streams[number].batches.contains(&row.batch);
+                    let push = local.batches().get(row.batch).stamp.push_id().unwrap();
+                    let is_pending = pending.streams[stream_index].batches.contains(&row.batch);
                     prop_assert_eq!(is_pending, !listed.contains(&(stream.id, push)));
                 }
             }
-            let rest = pending.select(|_| true);
-            prop_assert_eq!(pending.streams_left(), rest.len());
-            pending.cover_selection(&rest);
-            prop_assert_eq!(pending.streams_left(), 0);
+            let remaining = pending.select(|_| true);
+            prop_assert_eq!(pending.stream_count(), remaining.len());
+            pending.mark_selection_flushed(&remaining);
+            prop_assert_eq!(pending.stream_count(), 0);
         }
     }
 
     #[test]
-    fn a_stream_that_the_writer_did_not_get_with_a_push_is_not_covered_by_it() {
-        let mine = segment(&[(1, vec![0, 1]), (2, vec![0, 1])]);
-        // The writer keeps b only since the second push, and has the first one for another stream's sake.
-        let theirs = segment(&[(1, vec![0]), (2, vec![0, 1])]);
-        let all = PendingPushes::all_of(&theirs).select(|_| true);
-        let mut pending = PendingPushes::all_of(&mine);
-        pending.cover(&mine, &push_list(&theirs, &all));
-        let rest = pending.select(|_| true);
-        assert_eq!(rest.len(), 1);
-        assert_eq!((&*rest[0].batches, rest[0].is_whole), (&[0][..], false), "the first push's part of b");
+    fn tracks_pushes_per_stream() {
+        let local = segment(&[(1, vec![0, 1]), (2, vec![0, 1])]);
+        // The flushing replica received the first push for stream a only.
+        let remote = segment(&[(1, vec![0]), (2, vec![0, 1])]);
+        let all = PendingPushes::new(&remote).select(|_| true);
+        let mut pending = PendingPushes::new(&local);
+        pending.mark_flushed(&local, &push_list(&remote, &all));
+        let remaining = pending.select(|_| true);
+        assert_eq!(remaining.len(), 1);
+        assert_eq!(
+            (&*remaining[0].batches, remaining[0].is_complete),
+            (&[0][..], false),
+            "first push of stream b"
+        );
     }
 }

@@ -1,17 +1,18 @@
-//! The sealed segments of a tenant on their way to the table.
+//! Flush queue: a tenant's sealed segments and their visibility to queries.
 //!
-//! A segment goes there by the same steps whether this ingester keeps the tenant's streams alone or with others:
+//! Flushing takes the same steps with and without replication:
 //!
-//! 1. A look at the table tells what it has ([`SealedSegments::settle`]): the records that this ingester's own commits cover,
-//!    and the pushes that blocks of other replicas list.
-//! 2. What the table lacks is written as soon as it is this ingester's turn ([`SealedSegments::next_part`]). For an ingester
-//!    alone it always is, so its part is the whole segment.
-//! 3. Queries no longer see the streams that the table has. Segments that it has leave memory, the oldest first.
+//! 1. A table refresh determines what is already flushed ([`SealedSegments::release_flushed`]): the records
+//!    that this ingester committed, and the pushes listed in other replicas' blocks.
+//! 2. The rest is written when it becomes due for this replica ([`SealedSegments::next_part`]). Without
+//!    replication, the entire segment is due immediately.
+//! 3. Flushed streams are hidden from queries. Fully flushed segments are released from memory, oldest first.
 //!
-//! A query reads one version of the table, and from memory what that version lacks
-//! ([`SealedSegments::visible_at`]). An entry that has left memory is in the version at which it left and in all later ones,
-//! so queries at older versions are refused. While a commit is under way, or nobody knows whether it took place, only the
-//! table can tell whether a version newer than the last look has it.
+//! # Snapshot consistency
+//! A query reads one table version, plus the in-memory entries that are not in that version
+//! ([`SealedSegments::visible_at`]). A released entry is only guaranteed to be in the version at which it was
+//! released and in later ones, so queries at older versions are rejected. While a commit is in flight or its
+//! outcome is unknown, a query at a version newer than the last observed one needs a table refresh first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,28 +22,28 @@ use skald_model::{Error, Kind, Result, StreamId, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::pending::{PendingPushes, push_list};
-use crate::push_lists::PushLists;
+use crate::push_lists::PushListCache;
 use crate::segment::{Segment, StreamSelection};
-use crate::table::{FlushPart, PartCoverage, TableCoverage};
+use crate::table::{FlushPart, PartWatermark, TableWatermark};
+use crate::takeover::TakeoverDelay;
 use crate::wal::Lsn;
-use crate::writers::TakeoverTime;
 
-/// Why a segment was sealed; a label of metrics.
+/// Why a segment was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealReason {
-    /// Its epoch has ended.
+    /// Its epoch ended.
     Epoch,
-    /// It has reached its size.
+    /// It reached the size limit.
     Full,
-    /// The memory budget is nearly used up.
+    /// The memory budget is nearly exhausted.
     Memory,
-    /// It keeps too much of the log.
-    Log,
-    /// Somebody asked for a flush.
+    /// It pins old segment files of a WAL that exceeds its size target.
+    WalSize,
+    /// A flush was requested explicitly.
     Forced,
-    /// A replay filled the memory.
+    /// WAL replay reached its memory ceiling.
     Replay,
-    /// No quorum of ingesters has its newest pushes, and they wait for the table.
+    /// Its newest pushes have no write quorum and must be flushed before they are acknowledged.
     WriteThrough,
 }
 
@@ -52,7 +53,7 @@ impl SealReason {
             SealReason::Epoch => "max_age",
             SealReason::Full => "full",
             SealReason::Memory => "memory",
-            SealReason::Log => "log",
+            SealReason::WalSize => "log",
             SealReason::Forced => "forced",
             SealReason::Replay => "replay",
             SealReason::WriteThrough => "write_through",
@@ -60,85 +61,85 @@ impl SealReason {
     }
 }
 
-/// The sealed segments of a tenant, the oldest first, and what is known of its table.
+/// A tenant's sealed segments, oldest first, and its last observed table state.
 #[derive(Debug)]
 pub(crate) struct SealedSegments {
     queue: VecDeque<SealedSegment>,
-    /// Other ingesters keep the same streams, and read the lists of pushes in blocks.
+    /// Whether other ingesters replicate the same streams, so that blocks need push lists.
     is_replicated: bool,
-    lists: PushLists,
-    /// The table has all records up to this one.
-    covered: Option<Lsn>,
-    /// The last record that the newest commit covers, if it took place.
-    committing: Option<Lsn>,
-    /// `None` until the first look at the table.
+    push_lists: PushListCache,
+    /// All records up to this LSN are flushed.
+    flushed_lsn: Option<Lsn>,
+    /// The flushed LSN that the latest commit establishes if it succeeds.
+    committing_lsn: Option<Lsn>,
+    /// `None` until the first table refresh.
     versions: Option<TableVersions>,
 }
 
-/// The versions of the table that decide what a query sees of memory.
+/// The table versions that determine which in-memory entries a query sees.
 #[derive(Clone, Copy, Debug)]
 struct TableVersions {
-    /// Everything that has left memory is in this version and all later ones.
+    /// All released entries are in this version and in all later ones.
     released: i64,
-    /// The newest version that the ingester has looked at.
-    looked_at: i64,
+    /// The newest version that the ingester has observed.
+    observed: i64,
 }
 
-/// A segment that no longer grows.
+/// An immutable segment that awaits a flush.
 #[derive(Debug)]
 pub(crate) struct SealedSegment {
     segment: Arc<Segment>,
-    /// The first and the last record of the segment.
-    records: (Lsn, Lsn),
+    /// First and last LSN, inclusive.
+    lsn_range: (Lsn, Lsn),
     pub(crate) reason: SealReason,
-    /// The number of streams when the segment was sealed.
-    pub(crate) chunks: usize,
-    /// The bytes of the budget that the segment held when it was sealed.
+    /// Number of streams when the segment was sealed.
+    pub(crate) stream_count: usize,
+    /// Reserved bytes when the segment was sealed.
     pub(crate) bytes: usize,
     pending: PendingPushes,
-    /// The number of the first list of pushes that `pending` has not seen.
+    /// Sequence number of the first push list not yet applied to `pending`.
     next_list: u64,
-    /// The streams of which the table lacks something, unless these are all.
-    rest: Option<Arc<Segment>>,
+    /// The streams that still have unflushed entries, or `None` if all of them do.
+    unflushed: Option<Arc<Segment>>,
     sealed_at: Timestamp,
-    /// Somebody waits for the segment.
-    is_hurried: bool,
-    /// The segment is written at once, whatever other replicas do.
+    /// Whether a caller is waiting for the flush, which shortens the takeover delay.
+    is_expedited: bool,
+    /// Whether the segment is due immediately, regardless of replica rank.
     is_written_through: bool,
-    /// The time at which the part that is written now was tried first.
-    first_try: Option<Timestamp>,
+    /// When the first attempt to flush the current part started.
+    first_attempt_at: Option<Timestamp>,
 }
 
-/// A part of a segment that it is this ingester's turn to write.
+/// A part of a segment that this replica is due to flush.
 #[derive(Debug)]
 pub(crate) struct DuePart {
     pub(crate) part: FlushPart,
-    /// The number of its streams that another replica should have written.
+    /// Number of streams taken over from a replica that did not flush them in time.
     pub(crate) taken_over: usize,
     selection: Vec<StreamSelection>,
-    /// The records of the segment that the part was taken from.
-    records: (Lsn, Lsn),
+    /// LSN range of the source segment, which identifies it in the queue.
+    lsn_range: (Lsn, Lsn),
 }
 
-/// The segments that have left memory, because the table has them.
+/// Flushed segments that were removed from the queue.
 #[derive(Debug, Default)]
 pub(crate) struct ReleasedSegments {
     pub(crate) segments: Vec<SealedSegment>,
-    /// The table has all records up to this one; `None` if nothing new is covered.
-    pub(crate) covered: Option<Lsn>,
-    /// The version of the table that has them.
+    /// The new flushed LSN, or `None` if it did not advance.
+    pub(crate) flushed_lsn: Option<Lsn>,
+    /// A table version that contains the flushed records.
     pub(crate) version: i64,
 }
 
 impl SealedSegments {
-    /// Returns an empty queue. `is_replicated` if other ingesters keep the tenant's streams, too.
+    /// Creates an empty queue.
     pub(super) fn new(is_replicated: bool) -> Self {
         Self {
             queue: VecDeque::new(),
             is_replicated,
-            lists: PushLists::default(),
-            covered: None,
-            committing: None,
+            push_lists: PushListCache::default(),
+            flushed_lsn: None,
+            committing_lsn: None,
             versions: None,
         }
     }
@@ -151,14 +152,14 @@ impl SealedSegments {
         self.queue.is_empty()
     }
 
-    /// Returns the newest record that waits for the table.
-    pub(crate) fn last_record(&self) -> Option<Lsn> {
-        self.queue.back().map(|s| s.records.1)
+    /// Returns the last LSN of the newest sealed segment.
+    pub(crate) fn last_lsn(&self) -> Option<Lsn> {
+        self.queue.back().map(|s| s.lsn_range.1)
     }
 
-    /// Returns the lowest second of the stamps that wait for the table.
+    /// Returns the oldest push stamp in the sealed segments, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
-        self.queue.iter().filter_map(|s| s.segment.seconds()).map(|(lowest, _)| lowest).min()
+        self.queue.iter().filter_map(|s| s.segment.received_range()).map(|(oldest, _)| oldest).min()
     }
 
     /// Returns how long ago the oldest segment was sealed.
@@ -166,157 +167,161 @@ impl SealedSegments {
         self.queue.front().map(|s| s.age(now))
     }
 
-    /// Notes that somebody waits for what is sealed.
-    pub(crate) fn hurry(&mut self) {
-        self.queue.iter_mut().for_each(|s| s.is_hurried = true);
+    /// Shortens the takeover delay of all sealed segments.
+    pub(crate) fn expedite(&mut self) {
+        self.queue.iter_mut().for_each(|s| s.is_expedited = true);
     }
 
-    /// Lets everything that is sealed be written at once, whatever other replicas do.
+    /// Makes all sealed segments due immediately, regardless of replica rank.
     pub(super) fn write_through(&mut self) {
         self.queue.iter_mut().for_each(|s| s.is_written_through = true);
     }
 
-    /// Returns true if a segment waits to be written through.
+    /// Returns `true` if a write-through is pending for any segment.
     pub(super) fn is_written_through(&self) -> bool {
         self.queue.iter().any(|s| s.is_written_through)
     }
 
-    /// Returns the segments that hold what `version` of the table lacks, the oldest first. `None` if the ingester has to look
-    /// at the table before it can tell.
+    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if the
+    /// caller must refresh the table state first.
     pub(super) fn visible_at(&self, version: i64) -> Result<Option<Vec<Arc<Segment>>>> {
-        let Some(TableVersions { released, looked_at }) = self.versions else { return Ok(None) };
+        let Some(TableVersions { released, observed }) = self.versions else { return Ok(None) };
         if version < released {
             return Err(Error::new(
                 Kind::SnapshotTooOld,
                 format!(
-                    "version {version} of the table is too old: entries up to version {released} have left memory"
+                    "table version {version} is too old: entries flushed up to version {released} are no longer in memory"
                 ),
             ));
         }
-        if self.committing > self.covered && version > looked_at {
+        if self.committing_lsn > self.flushed_lsn && version > observed {
             return Ok(None);
         }
         Ok(Some(self.queue.iter().map(|s| s.visible().clone()).collect()))
     }
 
-    /// Takes the lists of pushes out, for a look at the table that adds to them.
-    pub(super) fn take_lists(&mut self) -> PushLists {
-        std::mem::take(&mut self.lists)
+    /// Takes the cached push lists, so that a table refresh can extend them without holding the tenant lock.
+    pub(super) fn take_lists(&mut self) -> PushListCache {
+        std::mem::take(&mut self.push_lists)
     }
 
-    /// Puts the lists of pushes back.
-    pub(crate) fn keep_lists(&mut self, lists: PushLists) {
-        self.lists = lists;
+    /// Puts back the lists from [`Self::take_lists`].
+    pub(crate) fn restore_lists(&mut self, lists: PushListCache) {
+        self.push_lists = lists;
     }
 
-    /// Forgets the lists of blocks whose entries were all received before `second`.
-    pub(super) fn forget_lists(&mut self, second: i64) {
-        self.lists.forget_before(second);
+    /// Evicts the push lists of blocks whose entries were all received before Unix time `second`.
+    pub(super) fn evict_lists(&mut self, second: i64) {
+        self.push_lists.evict_before(second);
     }
 
-    /// Lets go of what the table has, as a look at it and the lists of pushes tell.
-    pub(super) fn settle(&mut self, table: TableCoverage) -> ReleasedSegments {
+    /// Releases the entries that `table` or the cached push lists report as flushed.
+    pub(super) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
         for sealed in &mut self.queue {
-            let (lists, next) = self.lists.since(sealed.next_list);
-            lists.for_each(|list| sealed.pending.cover(&sealed.segment, list));
+            let (lists, next) = self.push_lists.iter_from(sealed.next_list);
+            lists.for_each(|list| sealed.pending.mark_flushed(&sealed.segment, list));
             sealed.next_list = next;
         }
-        let first_look = TableVersions { released: table.version, looked_at: table.version };
-        let versions = self.versions.get_or_insert(first_look);
-        versions.looked_at = versions.looked_at.max(table.version);
+        let initial = TableVersions { released: table.version, observed: table.version };
+        let versions = self.versions.get_or_insert(initial);
+        versions.observed = versions.observed.max(table.version);
         self.release(table)
     }
 
-    /// Selects what is to be written next. `rank` tells this ingester's place among the replicas of a stream.
+    /// Selects the next part to flush. `rank` returns this ingester's position among a stream's replicas,
+    /// starting at 0.
     pub(crate) fn next_part(
         &mut self,
         now: Timestamp,
         rank: &dyn Fn(StreamId) -> usize,
-        takeover: TakeoverTime,
+        takeover: TakeoverDelay,
         abandon_after: Duration,
     ) -> Option<DuePart> {
         for (position, sealed) in self.queue.iter_mut().enumerate() {
-            let (age, mut taken_over) = (sealed.age(now), 0);
-            let selection = sealed.pending.select(|number| {
+            let age = sealed.age(now);
+            let mut taken_over = 0;
+            let selection = sealed.pending.select(|index| {
                 if sealed.is_written_through {
                     return true;
                 }
-                let rank = rank(sealed.segment.streams()[number as usize].id);
-                let is_due = takeover.has_passed(age, rank, sealed.is_hurried);
+                let rank = rank(sealed.segment.streams()[index as usize].id);
+                let is_due = takeover.has_elapsed(age, rank, sealed.is_expedited);
                 taken_over += usize::from(is_due && rank > 0);
                 is_due
             });
             if selection.is_empty() {
                 continue;
             }
-            let is_rest = selection.len() == sealed.pending.streams_left();
-            let coverage = match position == 0 && is_rest {
-                true => PartCoverage::Complete(sealed.records.1),
-                false => PartCoverage::Partial(self.covered),
+            let is_last_part = selection.len() == sealed.pending.stream_count();
+            let watermark = if position == 0 && is_last_part {
+                PartWatermark::Complete(sealed.lsn_range.1)
+            } else {
+                PartWatermark::Partial(self.flushed_lsn)
             };
             let part = FlushPart {
-                name: name(&sealed.segment, &selection),
+                fingerprint: selection_hash(&sealed.segment, &selection),
                 attempt: sealed.attempt(now, abandon_after),
                 pushes: self.is_replicated.then(|| push_list(&sealed.segment, &selection)),
-                segment: only(&sealed.segment, &selection),
-                coverage,
+                segment: select_part(&sealed.segment, &selection),
+                watermark,
             };
-            return Some(DuePart { part, taken_over, selection, records: sealed.records });
+            return Some(DuePart { part, taken_over, selection, lsn_range: sealed.lsn_range });
         }
         None
     }
 
-    /// Notes that the commit of a part begins. Whether it takes place is known for sure only when it has succeeded, or when
-    /// a later look finds it.
-    pub(crate) fn commit_begins(&mut self, due: &DuePart) {
-        if let PartCoverage::Complete(last) = due.part.coverage {
-            self.committing = Some(last);
+    /// Records that a part's commit is starting. Its outcome is unknown until it succeeds or a later table
+    /// refresh finds it.
+    pub(crate) fn begin_commit(&mut self, due: &DuePart) {
+        if let PartWatermark::Complete(last) = due.part.watermark {
+            self.committing_lsn = Some(last);
         }
     }
 
-    /// Lets go of a part that the table has since `version`.
-    pub(crate) fn settle_written(&mut self, due: &DuePart, version: i64) -> ReleasedSegments {
-        if let PartCoverage::Complete(last) = due.part.coverage {
-            return self.settle(TableCoverage { version, covered: Some(last) });
+    /// Releases a part that was committed in table `version`.
+    pub(crate) fn finish_commit(&mut self, due: &DuePart, version: i64) -> ReleasedSegments {
+        if let PartWatermark::Complete(last) = due.part.watermark {
+            return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) });
         }
-        if let Some(sealed) = self.queue.iter_mut().find(|s| s.records == due.records) {
-            sealed.first_try = None;
-            sealed.pending.cover_selection(&due.selection);
+        if let Some(sealed) = self.queue.iter_mut().find(|s| s.lsn_range == due.lsn_range) {
+            sealed.first_attempt_at = None;
+            sealed.pending.mark_selection_flushed(&due.selection);
         }
-        self.release(TableCoverage { version, covered: None })
+        self.release(TableWatermark { version, flushed_lsn: None })
     }
 
-    /// Takes the oldest segments out as long as the table has all of them, and hides from queries what it has of the others.
-    fn release(&mut self, table: TableCoverage) -> ReleasedSegments {
-        let known = self.covered;
-        self.covered = known.max(table.covered);
+    /// Dequeues the fully flushed segments at the front, and hides the flushed streams of the others from
+    /// queries.
+    fn release(&mut self, table: TableWatermark) -> ReleasedSegments {
+        let previous = self.flushed_lsn;
+        self.flushed_lsn = previous.max(table.flushed_lsn);
         let mut segments = Vec::new();
         while let Some(front) = self.queue.front()
-            && (front.pending.streams_left() == 0 || Some(front.records.1) <= self.covered)
+            && (front.pending.stream_count() == 0 || Some(front.lsn_range.1) <= self.flushed_lsn)
         {
-            self.covered = self.covered.max(Some(front.records.1));
+            self.flushed_lsn = self.flushed_lsn.max(Some(front.lsn_range.1));
             segments.extend(self.queue.pop_front());
         }
         let mut has_shrunk = !segments.is_empty();
-        // Only the commit of a process before this one, late on its way, can end inside a segment.
-        if let (Some(front), Some(covered)) = (self.queue.front_mut(), self.covered)
-            && front.records.0 <= covered
+        // Only a delayed commit from a previous process can end in the middle of a segment.
+        if let (Some(front), Some(flushed_lsn)) = (self.queue.front_mut(), self.flushed_lsn)
+            && front.lsn_range.0 <= flushed_lsn
         {
-            front.drop_records(covered);
+            front.drop_flushed_records(flushed_lsn);
             has_shrunk = true;
         }
         for sealed in &mut self.queue {
-            has_shrunk |= sealed.hide_covered();
+            has_shrunk |= sealed.hide_flushed_streams();
         }
         if has_shrunk {
-            self.note_release(table.version);
+            self.record_release(table.version);
         }
-        let covered = self.covered.filter(|_| self.covered > known);
-        ReleasedSegments { segments, covered, version: table.version }
+        let flushed_lsn = self.flushed_lsn.filter(|_| self.flushed_lsn > previous);
+        ReleasedSegments { segments, flushed_lsn, version: table.version }
     }
 
-    /// Notes that entries have left memory which `version` of the table has.
-    pub(super) fn note_release(&mut self, version: i64) {
+    /// Records that entries in table `version` were released, which invalidates older versions for queries.
+    pub(super) fn record_release(&mut self, version: i64) {
         if let Some(versions) = &mut self.versions {
             versions.released = versions.released.max(version);
         }
@@ -324,51 +329,54 @@ impl SealedSegments {
 }
 
 impl SealedSegment {
-    /// Seals a segment, whose first and last records are `records`.
-    pub(super) fn new(segment: Segment, records: (Lsn, Lsn), reason: SealReason, now: Timestamp) -> Self {
+    /// Seals `segment`, whose first and last LSN are `lsn_range`.
+    pub(super) fn new(segment: Segment, lsn_range: (Lsn, Lsn), reason: SealReason, now: Timestamp) -> Self {
         Self {
-            records,
+            lsn_range,
             reason,
-            chunks: segment.streams().len(),
+            stream_count: segment.streams().len(),
             bytes: segment.memory_bytes(),
-            pending: PendingPushes::all_of(&segment),
+            pending: PendingPushes::new(&segment),
             segment: Arc::new(segment),
             next_list: 0,
-            rest: None,
+            unflushed: None,
             sealed_at: now,
-            is_hurried: reason == SealReason::Forced,
+            is_expedited: reason == SealReason::Forced,
             is_written_through: false,
-            first_try: None,
+            first_attempt_at: None,
         }
     }
 
-    /// Returns what queries see of the segment.
+    /// Returns the part of the segment that is visible to queries.
     fn visible(&self) -> &Arc<Segment> {
-        self.rest.as_ref().unwrap_or(&self.segment)
+        self.unflushed.as_ref().unwrap_or(&self.segment)
     }
 
-    /// Hides the streams from queries that the table has. Returns true if any of them was visible.
-    fn hide_covered(&mut self) -> bool {
-        let is_less = self.pending.streams_left() < self.visible().streams().len();
-        if is_less {
-            self.rest = Some(Arc::new(self.segment.with_streams(self.pending.numbers_left())));
+    /// Hides fully flushed streams from queries. Returns `true` if any of them were still visible.
+    fn hide_flushed_streams(&mut self) -> bool {
+        let has_shrunk = self.pending.stream_count() < self.visible().streams().len();
+        if has_shrunk {
+            self.unflushed = Some(Arc::new(self.segment.with_streams(self.pending.stream_indexes())));
         }
-        is_less
+        has_shrunk
     }
 
-    /// Drops the records up to `covered`, which is before the last one.
-    fn drop_records(&mut self, covered: Lsn) {
-        let rest = self.segment.without(covered);
-        self.records.0 = covered + 1;
-        (self.pending, self.next_list, self.rest) = (PendingPushes::all_of(&rest), 0, None);
-        self.segment = Arc::new(rest);
+    /// Drops the records up to `flushed_lsn`, which must be below the segment's last LSN.
+    fn drop_flushed_records(&mut self, flushed_lsn: Lsn) {
+        let unflushed = self.segment.after_lsn(flushed_lsn);
+        self.lsn_range.0 = flushed_lsn + 1;
+        self.pending = PendingPushes::new(&unflushed);
+        self.next_list = 0;
+        self.unflushed = None;
+        self.segment = Arc::new(unflushed);
     }
 
-    /// Returns the number of file names that were tried for longer than `abandon_after` each.
+    /// Returns the attempt number for the block's file name. It increases, and so changes the name, every
+    /// `abandon_after`.
     fn attempt(&mut self, now: Timestamp, abandon_after: Duration) -> u32 {
-        let first_try = *self.first_try.get_or_insert(now);
-        let tried_for = now.saturating_sub(first_try).max(0) as u128;
-        u32::try_from(tried_for / abandon_after.as_nanos().max(1)).unwrap_or(u32::MAX)
+        let first_attempt_at = *self.first_attempt_at.get_or_insert(now);
+        let elapsed = now.saturating_sub(first_attempt_at).max(0) as u128;
+        u32::try_from(elapsed / abandon_after.as_nanos().max(1)).unwrap_or(u32::MAX)
     }
 
     fn age(&self, now: Timestamp) -> Duration {
@@ -376,20 +384,21 @@ impl SealedSegment {
     }
 }
 
-/// Returns the selected part of a segment, without a copy if that is all of it.
-fn only(segment: &Arc<Segment>, selection: &[StreamSelection]) -> Arc<Segment> {
-    match selection.len() == segment.streams().len() && selection.iter().all(|s| s.is_whole) {
-        true => segment.clone(),
-        false => Arc::new(segment.only(selection)),
+/// Returns the selected part of a segment, reusing the segment if all of it is selected.
+fn select_part(segment: &Arc<Segment>, selection: &[StreamSelection]) -> Arc<Segment> {
+    if selection.len() == segment.streams().len() && selection.iter().all(|s| s.is_complete) {
+        segment.clone()
+    } else {
+        Arc::new(segment.select(selection))
     }
 }
 
-/// Returns a number made of the streams and records of a selection.
-fn name(segment: &Segment, selection: &[StreamSelection]) -> u64 {
-    let mut name = Xxh3::new();
+/// Hashes the stream IDs and LSNs of a selection, so that a retried flush gets the same block name.
+fn selection_hash(segment: &Segment, selection: &[StreamSelection]) -> u64 {
+    let mut hasher = Xxh3::new();
     for StreamSelection { stream, batches, .. } in selection {
-        name.update(&segment.streams()[*stream as usize].id.0.to_le_bytes());
-        batches.iter().for_each(|b| name.update(&segment.batches().get(*b).lsn.to_le_bytes()));
+        hasher.update(&segment.streams()[*stream as usize].id.0.to_le_bytes());
+        batches.iter().for_each(|b| hasher.update(&segment.batches().get(*b).lsn.to_le_bytes()));
     }
-    name.digest()
+    hasher.digest()
 }

@@ -1,5 +1,5 @@
-//! Several ingesters over one table in memory: nothing is lost, nothing is let go that the table lacks, and in steady
-//! state the table has each entry once.
+//! Replication tests: several ingesters share one in-memory table. No entry may be lost or released before it
+//! is flushed, and without failures the table stores each entry exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use tokio::sync::Notify;
 
 use super::{Entry, Fault, MemoryTable, Node, START, config};
 use crate::Config;
-use crate::samples::{Sample, batch, entries, tenant};
-use crate::writers::{Ranks, Writers};
+use crate::takeover::{RankFn, ReplicaRanker};
+use crate::test_util::{TestEntry, batch, entries, tenant};
 
-/// The replicas of a stream are all members, beginning at one that the stream's id chooses.
-struct Turns {
-    own: usize,
+/// Replicates every stream to all members. The primary is the stream ID modulo the member count.
+struct ModuloRanker {
+    own_index: usize,
     members: usize,
 }
 
-impl Writers for Turns {
-    fn ranks(&self, _: &TenantId) -> Ranks {
-        let (own, members) = (self.own, self.members);
-        Box::new(move |stream| (own + members - stream.0 as usize % members) % members)
+impl ReplicaRanker for ModuloRanker {
+    fn rank_fn(&self, _: &TenantId) -> RankFn {
+        let (own_index, members) = (self.own_index, self.members);
+        Box::new(move |stream| (own_index + members - stream.0 as usize % members) % members)
     }
 }
 
@@ -40,19 +40,19 @@ struct Cluster {
     nodes: Vec<Option<Node>>,
     sequence: u64,
     pushed: BTreeSet<Entry>,
-    /// The nanoseconds by which the clock advances in five milliseconds, while members flush.
-    pace: i64,
+    /// Nanoseconds that the manual clock advances per 5 ms of real time during a flush.
+    clock_step: i64,
 }
 
-/// So fast that a replica which is kept from its work for a moment may find that another one has taken it over.
-const FAST: i64 = SECOND / 4;
-/// So slow that nobody takes over from a replica that lives.
-const SLOW: i64 = SECOND / 50;
+/// Fast enough that a briefly delayed replica may have its streams taken over.
+const FAST_CLOCK: i64 = SECOND / 4;
+/// Slow enough that no takeover from a live replica occurs.
+const SLOW_CLOCK: i64 = SECOND / 50;
 
 impl Cluster {
-    async fn start(members: usize, pace: i64) -> Self {
+    async fn start(members: usize, clock_step: i64) -> Self {
         let mut cluster = Self {
-            pace,
+            clock_step,
             table: Arc::default(),
             clock: ManualClock::new(START),
             dirs: (0..members).map(|_| tempfile::tempdir().unwrap()).collect(),
@@ -68,13 +68,15 @@ impl Cluster {
 
     async fn restart(&mut self, member: usize) {
         let config = Config {
-            // Housekeeping comes often; the clock of the test says when something is due.
+            // Run housekeeping often. The manual clock determines when work is due.
             flush_interval: Duration::from_secs(1),
             ..config(self.dirs[member].path())
         };
-        let writers: Arc<dyn Writers> = Arc::new(Turns { own: member, members: self.nodes.len() });
+        let ranker: Arc<dyn ReplicaRanker> =
+            Arc::new(ModuloRanker { own_index: member, members: self.nodes.len() });
         let (clock, limits) = (self.clock.clone(), Limits::default());
-        self.nodes[member] = Some(Node::start_as(config, &self.table, limits, clock, Some(writers)).await);
+        self.nodes[member] =
+            Some(Node::start_with_ranker(config, &self.table, limits, clock, Some(ranker)).await);
     }
 
     async fn crash(&mut self, member: usize) {
@@ -83,71 +85,71 @@ impl Cluster {
         }
     }
 
-    /// Pushes to some of the living members. The push counts as acknowledged.
-    async fn push(&mut self, to: &[usize], streams: &[(&str, &[Sample<'_>])]) {
+    /// Pushes to the live members among `targets` and records the entries as acknowledged.
+    async fn push(&mut self, targets: &[usize], streams: &[(&str, &[TestEntry<'_>])]) {
         self.sequence += 1;
         let id = tenant("t");
         let second = self.clock.now() / SECOND;
         let stamp = PushStamp { origin: 9, sequence: self.sequence, second, partial: false, imported: false };
         let batch = Arc::new(batch(&id, streams));
         self.pushed.extend(entries(&batch));
-        for member in to {
+        for member in targets {
             let Some(node) = &self.nodes[*member] else { continue };
             let push = IngesterPush { tenant: id.clone(), stamp, batch: batch.clone(), write_through: false };
             node.ingester.push(push).await.unwrap();
         }
     }
 
-    /// Flushes some members at a time until all have succeeded, while time goes on.
+    /// Flushes `members` concurrently, retrying until all succeed, while advancing the clock.
     async fn flush(&self, members: &[usize]) {
         let flushes = members
             .iter()
             .filter_map(|m| self.nodes[*m].as_ref())
             .map(|node| async move { while node.ingester.flush(None).await.is_err() {} });
-        let time = async {
+        let advance_clock = async {
             loop {
                 tokio::time::sleep(Duration::from_millis(5)).await;
-                self.clock.set(self.clock.now() + self.pace);
+                self.clock.set(self.clock.now() + self.clock_step);
             }
         };
         tokio::select! {
             _ = futures::future::join_all(flushes) => {}
-            () = time => {}
+            () = advance_clock => {}
         }
     }
 
-    /// Returns the entries that queries of all living members see at one version of the table, with the number of
-    /// times.
-    async fn seen(&self) -> BTreeMap<Entry, usize> {
-        'again: loop {
+    /// Counts the copies of each entry in the table and in the memory of all live members, at one table
+    /// version.
+    async fn visible_counts(&self) -> BTreeMap<Entry, usize> {
+        'retry: loop {
             let version = self.table.version(&tenant("t"));
             let mut seen: BTreeMap<Entry, usize> = BTreeMap::new();
             let mut add = |entries: Vec<Entry>| {
                 entries.into_iter().for_each(|e| *seen.entry(e).or_default() += 1);
             };
-            add(self.table.at(&tenant("t"), version));
+            add(self.table.entries_at(&tenant("t"), version));
             for node in self.nodes.iter().flatten() {
-                match node.held("t", version).await {
-                    Some(held) => add(held),
-                    None => continue 'again,
+                match node.unflushed("t", version).await {
+                    Some(unflushed) => add(unflushed),
+                    None => continue 'retry,
                 }
             }
             return seen;
         }
     }
 
-    /// Returns the entries in the table, with repetitions.
+    /// Returns the entries in the table, including duplicates.
     fn stored(&self) -> Vec<Entry> {
         let id: TenantId = tenant("t");
-        self.table.at(&id, self.table.version(&id))
+        self.table.entries_at(&id, self.table.version(&id))
     }
 
-    async fn assert_all_are_seen(&self, when: &str) {
-        let seen: BTreeSet<_> = self.seen().await.into_keys().collect();
-        assert_eq!(seen, self.pushed, "{when}");
+    async fn assert_all_visible(&self, context: &str) {
+        let seen: BTreeSet<_> = self.visible_counts().await.into_keys().collect();
+        assert_eq!(seen, self.pushed, "{context}");
     }
 
-    async fn end(mut self) {
+    async fn stop(mut self) {
         for member in 0..self.nodes.len() {
             self.crash(member).await;
         }
@@ -155,103 +157,106 @@ impl Cluster {
 }
 
 const ALL: [usize; 3] = [0, 1, 2];
-const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+const STREAMS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// A push of one entry to each stream.
-async fn push_to_each(cluster: &mut Cluster, to: &[usize], n: i64) {
+/// Pushes one entry to each stream.
+async fn push_to_all_streams(cluster: &mut Cluster, targets: &[usize], n: i64) {
     let line = format!("line {n}");
     let entry = [(START + n, line.as_str(), "")];
-    let streams: Vec<_> = NAMES.iter().map(|name| (*name, &entry[..])).collect();
-    cluster.push(to, &streams).await;
+    let streams: Vec<_> = STREAMS.iter().map(|name| (*name, &entry[..])).collect();
+    cluster.push(targets, &streams).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_copies_in_memory_are_one_in_the_table() {
-    let mut cluster = Cluster::start(3, SLOW).await;
+async fn three_replicas_flush_one_copy() {
+    let mut cluster = Cluster::start(3, SLOW_CLOCK).await;
     for n in 0..20 {
-        push_to_each(&mut cluster, &ALL, n).await;
+        push_to_all_streams(&mut cluster, &ALL, n).await;
     }
-    cluster.assert_all_are_seen("in memory").await;
+    cluster.assert_all_visible("in memory").await;
     cluster.flush(&ALL).await;
     assert_eq!(cluster.stored().len(), cluster.pushed.len(), "one copy");
-    cluster.assert_all_are_seen("in the table").await;
+    cluster.assert_all_visible("in the table").await;
     for node in cluster.nodes.iter().flatten() {
         assert_eq!(node.ingester.core.memory.used(), 0);
     }
-    cluster.end().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_dead_writer_did_not_write_others_do() {
-    let mut cluster = Cluster::start(3, SLOW).await;
+async fn replicas_take_over_from_crashed_primary() {
+    let mut cluster = Cluster::start(3, SLOW_CLOCK).await;
     for n in 0..10 {
-        push_to_each(&mut cluster, &ALL, n).await;
+        push_to_all_streams(&mut cluster, &ALL, n).await;
     }
     cluster.crash(1).await;
     cluster.flush(&[0, 2]).await;
     assert_eq!(cluster.stored().len(), cluster.pushed.len());
-    // It comes back with its log, finds everything in the table, and writes nothing.
+    // The restarted member replays its WAL, finds all pushes in the table, and writes nothing.
     cluster.restart(1).await;
-    cluster.assert_all_are_seen("after the restart").await;
+    cluster.assert_all_visible("after the restart").await;
     cluster.flush(&ALL).await;
     assert_eq!(cluster.stored().len(), cluster.pushed.len());
-    cluster.end().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_writer_did_not_get_is_written_by_those_who_did() {
-    let mut cluster = Cluster::start(3, SLOW).await;
-    push_to_each(&mut cluster, &ALL, 0).await;
-    push_to_each(&mut cluster, &[0, 2], 1).await;
-    push_to_each(&mut cluster, &[1, 2], 2).await;
-    push_to_each(&mut cluster, &[0, 1], 3).await;
+async fn replicas_flush_pushes_missed_by_primary() {
+    let mut cluster = Cluster::start(3, SLOW_CLOCK).await;
+    push_to_all_streams(&mut cluster, &ALL, 0).await;
+    push_to_all_streams(&mut cluster, &[0, 2], 1).await;
+    push_to_all_streams(&mut cluster, &[1, 2], 2).await;
+    push_to_all_streams(&mut cluster, &[0, 1], 3).await;
     cluster.flush(&ALL).await;
     let stored: BTreeSet<_> = cluster.stored().into_iter().collect();
     assert_eq!(stored, cluster.pushed);
-    assert_eq!(cluster.stored().len(), cluster.pushed.len(), "and by one of them");
-    cluster.end().await;
+    assert_eq!(cluster.stored().len(), cluster.pushed.len(), "each push should be flushed by one replica");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_does_not_let_go_before_the_table_has_what_it_holds() {
-    let mut cluster = Cluster::start(3, FAST).await;
-    push_to_each(&mut cluster, &ALL, 0).await;
-    // Time stands still, so nobody takes over.
+async fn replica_retains_entries_until_flushed() {
+    let mut cluster = Cluster::start(3, FAST_CLOCK).await;
+    push_to_all_streams(&mut cluster, &ALL, 0).await;
+    // The clock is frozen, so no takeover occurs.
     let node = cluster.nodes[0].as_ref().unwrap();
     let core = node.ingester.core.clone();
-    let known = core.tenant(&tenant("t"));
-    core.seal_and_schedule(&known, crate::tenant::SealReason::Epoch);
+    let tenant_state = core.get_or_create_tenant(&tenant("t"));
+    core.seal_and_schedule(&tenant_state, crate::tenant::SealReason::Epoch);
     while cluster.table.version(&tenant("t")) < 0 {
         tokio::task::yield_now().await;
     }
     let written: BTreeSet<_> = cluster.stored().into_iter().collect();
-    assert!(!written.is_empty() && written.len() < NAMES.len(), "only its own: {written:?}");
+    assert!(
+        !written.is_empty() && written.len() < STREAMS.len(),
+        "should flush only its primary streams: {written:?}"
+    );
     cluster.crash(1).await;
     cluster.crash(2).await;
-    cluster.assert_all_are_seen("of one replica and the table").await;
-    // Its own copies are shown by the table alone.
+    cluster.assert_all_visible("with one surviving replica").await;
+    // Eventually the flushed streams are served only from the table.
     loop {
-        let seen = cluster.seen().await;
+        let seen = cluster.visible_counts().await;
         if seen.values().all(|n| *n == 1) {
             break;
         }
         tokio::task::yield_now().await;
     }
-    cluster.end().await;
+    cluster.stop().await;
 }
 
-/// The ring's order does not count, and pushes that come while a block is written share the next one.
+/// Write-through ignores replica rank. Pushes that arrive during a flush are batched into the next block.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_through_is_in_the_table_before_the_answer() {
-    let cluster = Cluster::start(3, FAST).await;
+async fn write_through_commits_before_acknowledging() {
+    let cluster = Cluster::start(3, FAST_CLOCK).await;
     let node = cluster.nodes[0].as_ref().unwrap();
     let gate = Arc::new(Notify::new());
-    *cluster.table.stalled.lock() = Some(gate.clone());
+    *cluster.table.commit_gate.lock() = Some(gate.clone());
     let push = |n: i64| {
         let (ingester, id) = (node.ingester.clone(), tenant("t"));
         let line = format!("line {n}");
         let entry = [(START + n, line.as_str(), "")];
-        let streams: Vec<_> = NAMES.iter().map(|name| (*name, &entry[..])).collect();
+        let streams: Vec<_> = STREAMS.iter().map(|name| (*name, &entry[..])).collect();
         let batch = Arc::new(batch(&id, &streams));
         let stamp = PushStamp {
             origin: 9,
@@ -260,59 +265,60 @@ async fn what_is_written_through_is_in_the_table_before_the_answer() {
             partial: false,
             imported: false,
         };
-        // Time stands still, so nobody takes over.
+        // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
             ingester.push(IngesterPush { tenant: id, stamp, batch, write_through: true }).await
         })
     };
-    let known = node.ingester.core.tenant(&tenant("t"));
+    let tenant_state = node.ingester.core.get_or_create_tenant(&tenant("t"));
     let mut pushes = vec![push(1)];
-    while known.lock().sealed.last_record().is_none() {
+    while tenant_state.lock().sealed.last_lsn().is_none() {
         tokio::task::yield_now().await;
     }
     pushes.extend((2..=9).map(push));
-    while known.waiting.lock().pushes() < 9 {
+    while tenant_state.write_through_waiters.lock().waiter_count() < 9 {
         tokio::task::yield_now().await;
     }
     assert!(pushes.iter().all(|p| !p.is_finished()) && cluster.stored().is_empty());
-    *cluster.table.stalled.lock() = None;
+    *cluster.table.commit_gate.lock() = None;
     gate.notify_one();
     for pushed in pushes {
         pushed.await.unwrap().unwrap();
     }
-    assert_eq!(cluster.stored().len(), 9 * NAMES.len());
+    assert_eq!(cluster.stored().len(), 9 * STREAMS.len());
     assert_eq!(cluster.table.version(&tenant("t")), 1, "two blocks for nine pushes");
-    cluster.end().await;
+    cluster.stop().await;
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
 
-    /// Pushes reach any two or three of three, in any order; commits fail or lose their answers; members crash and come
-    /// back. Queries see everything all the time, and in the end the table has everything.
+    /// Pushes reach any two or three of the three members, commits fail or lose their responses, and members
+    /// crash and restart. Queries must always see every entry, and the table must eventually contain all of
+    /// them.
     #[test]
-    fn any_history_keeps_everything(
+    fn no_data_loss_under_random_faults_and_crashes(
         steps in proptest::collection::vec((0u8..8, 0usize..3, proptest::sample::subsequence(vec![0usize, 1, 2, 3, 4], 1..4)), 5..25),
-        faults in proptest::collection::vec(prop_oneof![Just(Fault::Refused), Just(Fault::Lost)], 0..4),
+        faults in proptest::collection::vec(prop_oneof![Just(Fault::Rejected), Just(Fault::LostResponse)], 0..4),
     ) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let mut cluster = Cluster::start(3, FAST).await;
-            for (n, (what, member, streams)) in steps.into_iter().enumerate() {
-                match what {
+            let mut cluster = Cluster::start(3, FAST_CLOCK).await;
+            for (n, (action, member, streams)) in steps.into_iter().enumerate() {
+                match action {
                     0..=4 => {
                         let line = format!("line {n}");
-                        // Some pushes repeat what was pushed before.
+                        // Every push also repeats an earlier entry.
                         let entry = [(START + n as i64 / 2, line.as_str(), ""), (START, "again", "")];
-                        let streams: Vec<_> = streams.iter().map(|s| (NAMES[*s], &entry[..])).collect();
-                        // Two at least are alive, and a push is acknowledged by two.
-                        let to: Vec<usize> =
-                            if what < 3 { ALL.into_iter().filter(|m| *m != member).collect() } else { ALL.to_vec() };
-                        let dead = to.iter().filter(|m| cluster.nodes[**m].is_none()).count();
-                        if to.len() - dead < 2 {
+                        let streams: Vec<_> = streams.iter().map(|s| (STREAMS[*s], &entry[..])).collect();
+                        // An acknowledgment needs a quorum of two live members.
+                        let targets: Vec<usize> =
+                            if action < 3 { ALL.into_iter().filter(|m| *m != member).collect() } else { ALL.to_vec() };
+                        let dead = targets.iter().filter(|m| cluster.nodes[**m].is_none()).count();
+                        if targets.len() - dead < 2 {
                             continue;
                         }
-                        cluster.push(&to, &streams).await;
+                        cluster.push(&targets, &streams).await;
                     }
                     5 => cluster.flush(&[member]).await,
                     6 => {
@@ -322,9 +328,9 @@ proptest! {
                             None => cluster.crash(member).await,
                         }
                     }
-                    _ => cluster.table.fail(faults.iter().copied()),
+                    _ => cluster.table.inject_faults(faults.iter().copied()),
                 }
-                cluster.assert_all_are_seen(&format!("after step {n}")).await;
+                cluster.assert_all_visible(&format!("after step {n}")).await;
             }
             for member in ALL {
                 if cluster.nodes[member].is_none() {
@@ -334,7 +340,7 @@ proptest! {
             cluster.flush(&ALL).await;
             let stored: BTreeSet<_> = cluster.stored().into_iter().collect();
             assert_eq!(stored, cluster.pushed);
-            cluster.end().await;
+            cluster.stop().await;
         });
     }
 }

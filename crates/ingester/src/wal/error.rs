@@ -1,41 +1,41 @@
-//! The errors of the write-ahead log.
+//! Write-ahead log (WAL) errors.
 
 use std::path::{Path, PathBuf};
 
-/// A result with an error of the log.
+/// The result of a WAL operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An error that keeps the write-ahead log from being opened, replayed or written.
+/// An error from opening, replaying or writing the WAL.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file system returned an error.
-    #[error("write-ahead log: {action} {path}: {source}", path = path.display())]
+    /// A file system operation failed.
+    #[error("write-ahead log: error {action} {path}: {source}", path = path.display())]
     Io {
-        /// The action that failed.
+        /// The operation that failed, such as `"reading"`.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The error of the file system.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
 
-    /// Bytes of acknowledged records have changed since they were written.
+    /// Acknowledged records are corrupt.
     #[error(
-        "write-ahead log: {path} is damaged at byte {offset}: {reason}; restore the file, or set ingester.wal.corrupt_action to `skip` to start without the damaged records, which are then lost",
+        "write-ahead log: {path} is corrupt at byte {offset}: {reason}; restore the file, or set ingester.wal.corrupt_action to `skip` to discard the corrupt records",
         path = path.display()
     )]
     Corrupt {
-        /// The file.
+        /// The segment file.
         path: PathBuf,
-        /// The offset of the damage in the file.
+        /// Byte offset of the corruption.
         offset: u64,
-        /// The kind of damage, in words.
+        /// Description of the corruption.
         reason: String,
     },
 
-    /// Another process works in the directory.
+    /// Another process holds the lock on the WAL directory.
     #[error(
-        "write-ahead log: {path} is in use by another process; give each ingester a directory of its own (ingester.wal.dir)",
+        "write-ahead log: {path} is in use by another process; give each ingester its own directory (ingester.wal.dir)",
         path = path.display()
     )]
     InUse {
@@ -43,38 +43,36 @@ pub enum Error {
         path: PathBuf,
     },
 
-    /// The identity of this instance can't be read.
-    #[error("write-ahead log: {path} does not hold an instance id: {reason}", path = path.display())]
+    /// The instance ID file is malformed.
+    #[error("write-ahead log: invalid instance file {path}: {reason}", path = path.display())]
     Instance {
-        /// The file.
+        /// The instance ID file.
         path: PathBuf,
-        /// The mistake in the file, in words.
+        /// Description of the parse error.
         reason: String,
     },
 
-    /// The log stopped taking records after a failure.
-    #[error(
-        "write-ahead log refuses writes after a failure: {0}; restart the ingester once the disk is well"
-    )]
+    /// The WAL rejects all writes after an unrecoverable failure.
+    #[error("write-ahead log rejects writes after a failure: {0}; fix the disk and restart the ingester")]
     Failed(String),
 
-    /// The disk is full. Nothing was written, and the log goes on once there is room.
-    #[error("write-ahead log: no space left on the disk of {path}", path = path.display())]
+    /// The disk is full. The write was rolled back, and later writes succeed once space is available.
+    #[error("write-ahead log: no space left on device for {path}", path = path.display())]
     DiskFull {
-        /// The directory.
+        /// The WAL directory.
         path: PathBuf,
     },
 
-    /// One push is larger than a record may be.
-    #[error("write-ahead log: a push of {len} bytes is over the largest record of {max} bytes")]
+    /// A push exceeds the maximum record size.
+    #[error("write-ahead log: push of {len} bytes exceeds the maximum record size of {max} bytes")]
     TooLarge {
-        /// The encoded length of the push.
+        /// Encoded size of the push in bytes.
         len: usize,
-        /// The largest length of a record.
+        /// Maximum payload size in bytes.
         max: usize,
     },
 
-    /// The log is being closed.
+    /// The WAL is closed or closing.
     #[error("write-ahead log is closed: the ingester is shutting down")]
     Closed,
 }
@@ -84,7 +82,7 @@ impl Error {
         Error::Io { action, path: path.to_owned(), source }
     }
 
-    /// Returns the kind of the error, which tells what the caller should do.
+    /// Returns the error kind, which determines whether the caller should retry.
     pub fn kind(&self) -> skald_model::Kind {
         use skald_model::Kind;
         match self {

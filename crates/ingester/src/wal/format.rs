@@ -1,42 +1,44 @@
-//! The bytes of the log: a header per file, then records.
+//! On-disk format of a WAL segment file: a file header followed by records.
 //!
 //! ```text
-//! file    "SKALDWAL" · u32 version (2) · u64 sequence · u64 first LSN · u32 crc32 of the 28 bytes before
+//! file    "SKALDWAL" · u32 version (2) · u64 sequence · u64 first LSN · u32 crc32 of the preceding 28 bytes
 //! record  u32 magic · u32 payload length · u64 LSN · u64 synced · u32 crc32 of the payload
-//!         u32 crc32 of the 28 bytes before · payload
+//!         u32 crc32 of the preceding 28 bytes · payload
 //! payload u8 tenant length · tenant · stamp (u64 origin · u64 sequence · i64 second) · encoded batch (head, body)
 //! ```
 //!
-//! All numbers are little endian. The header of a record is checked before its length is believed. `synced` is the
-//! length of the file that was known to be on disk when the record was written. Damage before it, with a whole record
-//! after it, is damage to something that had been acknowledged. Damage beyond it is a torn write.
+//! All integers are little-endian. A record header's checksum is verified before its length is trusted.
+//!
+//! `synced` is the file length that was durable when the record was written. It distinguishes corruption from
+//! a torn write: invalid bytes below a later valid record's `synced` offset had been acknowledged, while
+//! those beyond it may be a torn tail.
 
 use bytes::Bytes;
 use skald_model::{PushStamp, TenantId};
 
 use super::Lsn;
 
-/// The version that this build writes.
+/// The format version that this build writes.
 pub(crate) const VERSION: u32 = 2;
-/// Bytes of a file's header.
+/// Size of a file header in bytes.
 pub(crate) const FILE_HEADER_LEN: usize = 32;
-/// Bytes of a record's header.
+/// Size of a record header in bytes.
 pub(crate) const RECORD_HEADER_LEN: usize = 32;
-/// The largest payload of one record in bytes.
-pub(crate) const PAYLOAD_LEN_MAX: usize = 512 << 20;
-/// The first bytes of a record, which make records findable behind damage.
+/// Maximum size of a record's payload in bytes.
+pub(crate) const MAX_PAYLOAD_LEN: usize = 512 << 20;
+/// Starts every record, so that replay can resynchronize after corruption.
 pub(crate) const RECORD_MAGIC: [u8; 4] = [0xd7, b'S', b'k', 0x1e];
 
 const FILE_MAGIC: &[u8; 8] = b"SKALDWAL";
 
-/// The header of a log file.
+/// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileHeader {
-    /// The version of the format.
+    /// The format version.
     pub(crate) version: u32,
-    /// The number of the file, which is also its name.
+    /// The file's sequence number, which is also its name.
     pub(crate) sequence: u64,
-    /// The lowest LSN that a record in the file can have.
+    /// Lower bound on the LSNs in the file.
     pub(crate) first_lsn: Lsn,
 }
 
@@ -52,18 +54,18 @@ impl FileHeader {
         out
     }
 
-    /// Reads a header. The error is the reason in words.
+    /// Decodes a header, or describes why it is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let bytes = bytes.get(..FILE_HEADER_LEN).ok_or("the header is cut short")?;
+        let bytes = bytes.get(..FILE_HEADER_LEN).ok_or("truncated file header")?;
         if &bytes[..8] != FILE_MAGIC {
-            return Err("not a write-ahead log of Skald".into());
+            return Err("invalid magic bytes: not a Skald write-ahead log".into());
         }
         if crc32fast::hash(&bytes[..28]) != u32_at(bytes, 28) {
-            return Err("the header's checksum does not match".into());
+            return Err("file header checksum mismatch".into());
         }
         let version = u32_at(bytes, 8);
         if !(1..=VERSION).contains(&version) {
-            return Err(format!("version {version} of the log; this build reads versions 1 to {VERSION}"));
+            return Err(format!("unsupported format version: expected 1 to {VERSION}, got {version}"));
         }
         Ok(Self { version, sequence: u64_at(bytes, 12), first_lsn: u64_at(bytes, 20) })
     }
@@ -74,7 +76,7 @@ impl FileHeader {
 pub(crate) struct RecordHeader {
     pub(crate) payload_len: u32,
     pub(crate) lsn: Lsn,
-    /// The bytes of the file that were known to be on disk when the record was written.
+    /// Durable length of the file when the record was written, in bytes.
     pub(crate) synced: u64,
     pub(crate) payload_crc: u32,
 }
@@ -92,37 +94,37 @@ impl RecordHeader {
         out
     }
 
-    /// Returns `None` unless `bytes` begin with a header whose checksum matches.
+    /// Decodes the header at the start of `bytes`. Returns `None` if it is truncated or invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER_LEN)?;
-        let sound = bytes[..4] == RECORD_MAGIC && crc32fast::hash(&bytes[..28]) == u32_at(bytes, 28);
+        let is_valid = bytes[..4] == RECORD_MAGIC && crc32fast::hash(&bytes[..28]) == u32_at(bytes, 28);
         let header = Self {
             payload_len: u32_at(bytes, 4),
             lsn: u64_at(bytes, 8),
             synced: u64_at(bytes, 16),
             payload_crc: u32_at(bytes, 24),
         };
-        (sound && header.payload_len as usize <= PAYLOAD_LEN_MAX).then_some(header)
+        (is_valid && header.payload_len as usize <= MAX_PAYLOAD_LEN).then_some(header)
     }
 }
 
-/// Encodes tenant and stamp, which stand before the batch in a payload.
+/// Encodes the tenant and stamp, which precede the batch in a payload.
 pub(crate) fn encode_prefix(tenant: &TenantId, stamp: &PushStamp) -> Vec<u8> {
     let name = tenant.as_str().as_bytes();
     let mut out = Vec::with_capacity(name.len() + 1 + PushStamp::ENCODED_LEN);
-    out.push(u8::try_from(name.len()).expect("a tenant id has at most 150 bytes"));
+    out.push(u8::try_from(name.len()).expect("tenant IDs are at most 150 bytes"));
     out.extend_from_slice(name);
     out.extend_from_slice(&stamp.encode());
     out
 }
 
-/// Splits a payload into tenant, stamp and encoded batch. `version` is that of its file.
+/// Splits a payload into tenant, stamp and encoded batch. `version` is the file's format version.
 pub(crate) fn decode_payload(payload: &Bytes, version: u32) -> Option<(TenantId, PushStamp, Bytes)> {
     let name_end = 1 + usize::from(*payload.first()?);
     let name = std::str::from_utf8(payload.get(1..name_end)?).ok()?;
     let rest = payload.get(name_end..)?;
-    // Version 1 has the epoch of the push instead of a stamp. The log does not know the length of an epoch, so the push
-    // is taken for a very old one.
+    // Version 1 stores an epoch number instead of a stamp. The epoch length is not recorded, so the push gets
+    // the default stamp and counts as very old.
     let (stamp, len) = match version {
         1 => (rest.first_chunk::<8>().map(|_| PushStamp::default())?, 8),
         _ => (PushStamp::decode(rest.first_chunk()?), PushStamp::ENCODED_LEN),
@@ -130,12 +132,12 @@ pub(crate) fn decode_payload(payload: &Bytes, version: u32) -> Option<(TenantId,
     Some((TenantId::new(name).ok()?, stamp, payload.slice(name_end + len..)))
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }
 
 #[cfg(test)]
@@ -145,8 +147,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn headers_round_trip_and_any_changed_bit_shows(
-            sequence in any::<u64>(), lsn in any::<u64>(), len in 0..PAYLOAD_LEN_MAX as u32, synced in any::<u64>(),
+        fn headers_round_trip_and_detect_bit_flips(
+            sequence in any::<u64>(), lsn in any::<u64>(), len in 0..MAX_PAYLOAD_LEN as u32, synced in any::<u64>(),
             bit in 0usize..256,
         ) {
             let file = FileHeader { version: 1 + (len % 2), sequence, first_lsn: lsn };
@@ -161,15 +163,15 @@ mod tests {
         }
 
         #[test]
-        fn payloads_round_trip_and_cut_ones_do_not_panic(n in any::<[u64; 2]>(), second in any::<i64>(), cut in 0usize..40) {
+        fn payloads_round_trip_and_tolerate_truncation(n in any::<[u64; 2]>(), second in any::<i64>(), truncated_len in 0usize..40) {
             let tenant = TenantId::new("team-a").unwrap();
             let stamp = PushStamp { origin: n[0], sequence: n[1] >> 1, second, partial: n[1] & 1 == 1, imported: false };
             let mut bytes = encode_prefix(&tenant, &stamp);
             bytes.extend_from_slice(b"batch");
             let bytes = Bytes::from(bytes);
             prop_assert_eq!(decode_payload(&bytes, VERSION), Some((tenant, stamp, Bytes::from_static(b"batch"))));
-            let cut = bytes.slice(..cut.min(bytes.len()));
-            let _ = (decode_payload(&cut, VERSION), decode_payload(&cut, 1));
+            let truncated = bytes.slice(..truncated_len.min(bytes.len()));
+            let _ = (decode_payload(&truncated, VERSION), decode_payload(&truncated, 1));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the log back when the ingester starts.
+//! WAL reader for crash recovery: truncates torn tails and detects corruption.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -10,38 +10,38 @@ use memchr::memmem;
 use skald_model::{PushStamp, TenantId};
 
 use super::error::{Error, Result};
-use super::files::{Files, list};
+use super::files::{SegmentFiles, list};
 use super::format::{
     FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RECORD_MAGIC, RecordHeader, VERSION, decode_payload,
 };
 use super::{CorruptAction, Lsn};
 use crate::metrics::WalMetrics;
 
-/// A record of the log.
+/// A WAL record.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The number of the record.
+    /// The record's log sequence number.
     pub lsn: Lsn,
-    /// The tenant of the push.
+    /// The tenant that sent the push.
     pub tenant: TenantId,
-    /// The stamp of the push.
+    /// The stamp that the distributor assigned to the push.
     pub stamp: PushStamp,
     /// The encoded [`skald_model::Batch`].
     pub batch: Bytes,
 }
 
-/// The records that an earlier process left, in the order of their LSNs.
+/// Reads the records left by earlier processes, in LSN order.
 ///
-/// Each record that is returned keeps its file until it is covered. An
-/// end of the log that a crash has torn is cut off. Any other damage is an error, or is skipped if the configuration
-/// says so.
+/// Each returned record pins its segment file until it is flushed. A torn tail is truncated. Any other
+/// corruption is an error or is skipped, depending on the [`CorruptAction`].
 #[derive(Debug)]
 pub struct Replay {
-    files: Arc<Files>,
+    files: Arc<SegmentFiles>,
     metrics: WalMetrics,
     action: CorruptAction,
     headers: Vec<Option<FileHeader>>,
-    todo: VecDeque<(u64, u64)>,
+    /// Sequence number and length of each file not yet opened.
+    pending_files: VecDeque<(u64, u64)>,
     current: Option<OpenFile>,
     last_lsn: Lsn,
 }
@@ -53,56 +53,61 @@ struct OpenFile {
     reader: BufReader<File>,
     offset: u64,
     len: u64,
-    /// No later file has records.
-    last: bool,
-    /// It was told that the file has lost its end.
-    is_known_short: bool,
+    /// Whether no later file contains records.
+    is_last: bool,
+    /// Whether the file was already reported as shorter than its synced length.
+    truncation_reported: bool,
 }
 
-/// A description of damage at some place of a file.
-type Damage = String;
+/// Describes why the bytes at an offset are not a valid record.
+type Corruption = String;
 
 impl Replay {
-    pub(super) fn new(files: &Arc<Files>, action: CorruptAction, metrics: &WalMetrics) -> Result<Self> {
-        let mut todo = VecDeque::new();
+    pub(super) fn new(
+        files: &Arc<SegmentFiles>,
+        action: CorruptAction,
+        metrics: &WalMetrics,
+    ) -> Result<Self> {
+        let mut pending_files = VecDeque::new();
         let mut headers = Vec::new();
         for sequence in list(files.dir())? {
             let path = files.path(sequence);
-            let failed = |e| Error::io("opening", &path, e);
-            let mut file = File::open(&path).map_err(failed)?;
-            let len = file.metadata().map_err(failed)?.len();
+            let io_error = |e| Error::io("opening", &path, e);
+            let mut file = File::open(&path).map_err(io_error)?;
+            let len = file.metadata().map_err(io_error)?.len();
             let mut header = Vec::with_capacity(FILE_HEADER_LEN);
-            file.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(failed)?;
+            file.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
             let header = FileHeader::decode(&header).ok();
             files.add(sequence, len, header.as_ref().map_or(0, |h| h.first_lsn));
             headers.push(header);
-            todo.push_back((sequence, len));
+            pending_files.push_back((sequence, len));
         }
         Ok(Self {
             files: files.clone(),
             metrics: metrics.clone(),
             action,
             headers,
-            todo,
+            pending_files,
             current: None,
             last_lsn: 0,
         })
     }
 
-    /// Reads the files before number `end` once more. What was damaged in them is skipped, as it was the first time.
-    pub(super) fn again(files: &Arc<Files>, end: u64, metrics: &WalMetrics) -> Result<Self> {
-        let mut todo = VecDeque::new();
+    /// Rereads the files with sequence numbers below `end`. Skips corruption, which the first pass already
+    /// handled.
+    pub(super) fn restart(files: &Arc<SegmentFiles>, end: u64, metrics: &WalMetrics) -> Result<Self> {
+        let mut pending_files = VecDeque::new();
         for sequence in list(files.dir())?.into_iter().filter(|s| *s < end) {
             let path = files.path(sequence);
             let len = std::fs::metadata(&path).map_err(|e| Error::io("opening", &path, e))?.len();
-            todo.push_back((sequence, len));
+            pending_files.push_back((sequence, len));
         }
         Ok(Self {
             files: files.clone(),
             metrics: metrics.clone(),
             action: CorruptAction::Skip,
             headers: Vec::new(),
-            todo,
+            pending_files,
             current: None,
             last_lsn: 0,
         })
@@ -112,41 +117,45 @@ impl Replay {
         &self.headers
     }
 
-    /// Returns a lower bound of the LSNs in the log.
+    /// Returns a lower bound on the LSNs in the WAL.
     pub fn oldest_lsn(&self) -> Lsn {
         self.headers.first().copied().flatten().map_or(0, |header| header.first_lsn)
     }
 
     pub(super) fn last_sequence(&self) -> Option<u64> {
-        self.todo.back().map(|(sequence, _)| *sequence)
+        self.pending_files.back().map(|(sequence, _)| *sequence)
     }
 
-    /// Returns the next record; `None` at the end. Blocks on the file system.
+    /// Returns the next record, or `None` at the end. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Returns [`Error::Io`] if a file operation fails, and [`Error::Corrupt`] on corruption that is not
+    /// skipped.
     pub fn read_next(&mut self) -> Result<Option<Record>> {
         loop {
             let Some(mut file) = self.current.take() else {
-                match self.open_next()? {
-                    true => continue,
-                    false => return Ok(None),
+                if !self.open_next()? {
+                    return Ok(None);
                 }
+                continue;
             };
             if file.offset == file.len {
-                let synced = self.files.synced_earlier(file.sequence);
-                if synced > file.len && !std::mem::replace(&mut file.is_known_short, true) {
-                    let damage = format!("the file ends here, but {synced} bytes of it had been on disk");
-                    self.corrupt(&mut file, &damage)?;
+                let synced = self.files.recovered_synced_len(file.sequence);
+                if synced > file.len && !std::mem::replace(&mut file.truncation_reported, true) {
+                    let reason = format!("unexpected end of file: {synced} bytes had been synced");
+                    self.handle_corruption(&mut file, &reason)?;
                 }
-                self.files.done(file.sequence);
+                self.files.release(file.sequence);
                 continue;
             }
             match file.read_record(self.last_lsn) {
                 Ok(Ok(record)) => {
                     self.current = Some(file);
                     self.last_lsn = record.lsn;
-                    return Ok(Some(self.deliver(record)));
+                    return Ok(Some(self.pin_record(record)));
                 }
-                Ok(Err(damage)) => {
-                    self.settle(&mut file, &damage)?;
+                Ok(Err(reason)) => {
+                    self.handle_invalid_record(&mut file, &reason)?;
                     self.current = Some(file);
                 }
                 Err(e) => return Err(Error::io("reading", &self.files.path(file.sequence), e)),
@@ -154,21 +163,21 @@ impl Replay {
         }
     }
 
-    fn deliver(&self, record: FileRecord) -> Record {
+    fn pin_record(&self, record: FileRecord) -> Record {
         let FileRecord { file, lsn, tenant, stamp, batch } = record;
         self.files.pin(file, &tenant, lsn);
         Record { lsn, tenant, stamp, batch }
     }
 
-    /// Opens the next file and reads its header. Returns false at the end of the log.
+    /// Opens the next file and reads its header. Returns `false` at the end of the WAL.
     fn open_next(&mut self) -> Result<bool> {
-        let Some((sequence, len)) = self.todo.pop_front() else { return Ok(false) };
+        let Some((sequence, len)) = self.pending_files.pop_front() else { return Ok(false) };
         let path = self.files.path(sequence);
-        let failed = |e| Error::io("opening", &path, e);
-        let mut reader = BufReader::with_capacity(64 << 10, File::open(&path).map_err(failed)?);
-        let last = self.todo.iter().all(|(_, len)| *len <= FILE_HEADER_LEN as u64);
+        let io_error = |e| Error::io("opening", &path, e);
+        let mut reader = BufReader::with_capacity(64 << 10, File::open(&path).map_err(io_error)?);
+        let is_last = self.pending_files.iter().all(|(_, len)| *len <= FILE_HEADER_LEN as u64);
         let mut header = Vec::with_capacity(FILE_HEADER_LEN);
-        reader.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(failed)?;
+        reader.by_ref().take(FILE_HEADER_LEN as u64).read_to_end(&mut header).map_err(io_error)?;
         let decoded = FileHeader::decode(&header);
         let version = decoded.as_ref().map_or(VERSION, |h| h.version);
         let mut file = OpenFile {
@@ -177,77 +186,79 @@ impl Replay {
             reader,
             offset: header.len() as u64,
             len,
-            last,
-            is_known_short: false,
+            is_last,
+            truncation_reported: false,
         };
         if let Err(reason) = decoded {
-            if last && len <= FILE_HEADER_LEN as u64 && self.files.synced_earlier(sequence) == 0 {
-                // Earlier builds could crash while the file was made; nothing was ever written to it. It must not stay: once
-                // other files follow, a bad header is corruption.
-                tracing::warn!(path = %path.display(), "removed a file of the write-ahead log that has no records");
-                self.files.done(sequence);
+            if is_last && len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0 {
+                // Older builds could crash while creating a file, before writing any record. Remove it now:
+                // once later files exist, its invalid header would count as corruption.
+                tracing::warn!(path = %path.display(), "removed WAL segment file without records");
+                self.files.release(sequence);
                 self.files.remove_unpinned(&self.metrics)?;
                 return Ok(true);
             }
             file.offset = 0;
-            self.corrupt(&mut file, &reason)?;
+            self.handle_corruption(&mut file, &reason)?;
         }
         self.current = Some(file);
         Ok(true)
     }
 
-    /// Cuts damage off if it is a torn tail. Anything else is corruption.
-    fn settle(&mut self, file: &mut OpenFile, damage: &Damage) -> Result<()> {
-        let synced = self.files.synced_earlier(file.sequence);
-        let acknowledged = !file.last || synced > file.offset || {
-            let rest = self.rest(file)?;
-            let whole = WholeRecords { bytes: &rest, at: 0 };
-            { whole }.any(|(_, header)| header.synced > file.offset)
+    /// Truncates the file if the invalid record is a torn tail. Otherwise treats it as corruption.
+    fn handle_invalid_record(&mut self, file: &mut OpenFile, reason: &Corruption) -> Result<()> {
+        let synced = self.files.recovered_synced_len(file.sequence);
+        let acknowledged = !file.is_last || synced > file.offset || {
+            let remaining = self.read_remaining(file)?;
+            let mut records = RecordScanner { bytes: &remaining, offset: 0 };
+            records.any(|(_, header)| header.synced > file.offset)
         };
         if acknowledged {
-            return self.corrupt(file, damage);
+            return self.handle_corruption(file, reason);
         }
         let path = self.files.path(file.sequence);
-        tracing::warn!(path = %path.display(), offset = file.offset, bytes = file.len - file.offset, reason = damage,
-            "cut the torn end off the write-ahead log; nothing in it had been acknowledged");
+        tracing::warn!(path = %path.display(), offset = file.offset, bytes = file.len - file.offset, reason,
+            "truncated torn WAL tail, no acknowledged records were lost");
         self.metrics.torn_tails.inc();
-        let cut = || {
+        let truncate = || {
             let out = OpenOptions::new().write(true).open(&path)?;
             out.set_len(file.offset)?;
             out.sync_all()
         };
-        cut().map_err(|e| Error::io("truncating", &path, e))?;
+        truncate().map_err(|e| Error::io("truncating", &path, e))?;
         self.files.set_len(file.sequence, file.offset);
         file.len = file.offset;
         Ok(())
     }
 
-    /// Returns an error, or goes on at the next whole record if the configuration says so.
-    fn corrupt(&mut self, file: &mut OpenFile, reason: &str) -> Result<()> {
+    /// Fails or skips to the next valid record, depending on the [`CorruptAction`].
+    fn handle_corruption(&mut self, file: &mut OpenFile, reason: &str) -> Result<()> {
         let path = self.files.path(file.sequence);
         self.metrics.corruptions.inc();
         if self.action == CorruptAction::Refuse {
             return Err(Error::Corrupt { path, offset: file.offset, reason: reason.to_owned() });
         }
-        let rest = self.rest(file)?;
-        // From the second byte on: a record may be whole and still wrong.
-        let next = WholeRecords { bytes: &rest, at: 1 }.next().map_or(rest.len(), |(at, _)| at) as u64;
-        tracing::error!(path = %path.display(), offset = file.offset, bytes = next, reason,
-            "skipped damage in the write-ahead log; the records in it are lost");
-        file.offset += next;
+        let remaining = self.read_remaining(file)?;
+        // Start at offset 1: the current record may be invalid despite correct checksums.
+        let skipped = RecordScanner { bytes: &remaining, offset: 1 }
+            .next()
+            .map_or(remaining.len(), |(offset, _)| offset) as u64;
+        tracing::error!(path = %path.display(), offset = file.offset, bytes = skipped, reason,
+            "skipped corrupt WAL data, its records are lost");
+        file.offset += skipped;
         file.reader.seek(SeekFrom::Start(file.offset)).map_err(|e| Error::io("reading", &path, e)).map(drop)
     }
 
-    /// Reads the file from the damage on.
-    fn rest(&self, file: &mut OpenFile) -> Result<Vec<u8>> {
-        let mut rest = Vec::new();
+    /// Reads the file from the current offset to its end.
+    fn read_remaining(&self, file: &mut OpenFile) -> Result<Vec<u8>> {
+        let mut remaining = Vec::new();
         file.reader
             .seek(SeekFrom::Start(file.offset))
-            .and_then(|_| file.reader.read_to_end(&mut rest))
+            .and_then(|_| file.reader.read_to_end(&mut remaining))
             .map_err(|e| Error::io("reading", &self.files.path(file.sequence), e))?;
-        // Bytes that were added after the length was measured do not count.
-        rest.truncate((file.len - file.offset) as usize);
-        Ok(rest)
+        // Ignore bytes appended after the length was measured.
+        remaining.truncate((file.len - file.offset) as usize);
+        Ok(remaining)
     }
 }
 
@@ -260,79 +271,82 @@ struct FileRecord {
 }
 
 impl OpenFile {
-    /// Reads the record at the offset and moves the offset behind it. On damage the offset stays.
-    fn read_record(&mut self, last_lsn: Lsn) -> std::io::Result<std::result::Result<FileRecord, Damage>> {
-        let left = self.len - self.offset;
-        if left < RECORD_HEADER_LEN as u64 {
-            return Ok(Err(format!("{left} bytes are too few for a record")));
+    /// Reads the record at the current offset and advances past it. Leaves the offset unchanged if the record
+    /// is invalid.
+    fn read_record(&mut self, last_lsn: Lsn) -> std::io::Result<std::result::Result<FileRecord, Corruption>> {
+        let remaining = self.len - self.offset;
+        if remaining < RECORD_HEADER_LEN as u64 {
+            return Ok(Err(format!("truncated record header: only {remaining} bytes remain")));
         }
         let mut header = [0; RECORD_HEADER_LEN];
         self.reader.read_exact(&mut header)?;
         let Some(header) = RecordHeader::decode(&header) else {
-            return Ok(Err("no sound record header".into()));
+            return Ok(Err("invalid record header".into()));
         };
         let payload_len = u64::from(header.payload_len);
-        if payload_len > left - RECORD_HEADER_LEN as u64 {
-            return Ok(Err(format!("a record of {payload_len} bytes is cut short")));
+        if payload_len > remaining - RECORD_HEADER_LEN as u64 {
+            return Ok(Err(format!("truncated record: expected {payload_len} bytes of payload")));
         }
         let mut payload = vec![0; payload_len as usize];
         self.reader.read_exact(&mut payload)?;
         if crc32fast::hash(&payload) != header.payload_crc {
-            return Ok(Err(format!("the checksum of record {} does not match", header.lsn)));
+            return Ok(Err(format!("checksum mismatch in record {}", header.lsn)));
         }
         if header.lsn <= last_lsn {
-            return Ok(Err(format!("record {} comes after record {last_lsn}", header.lsn)));
+            return Ok(Err(format!("out-of-order record: LSN {} follows {last_lsn}", header.lsn)));
         }
         let Some((tenant, stamp, batch)) = decode_payload(&Bytes::from(payload), self.version) else {
-            return Ok(Err(format!("record {} has no tenant", header.lsn)));
+            return Ok(Err(format!("invalid tenant or stamp in record {}", header.lsn)));
         };
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
         Ok(Ok(FileRecord { file: self.sequence, lsn: header.lsn, tenant, stamp, batch }))
     }
 }
 
-/// Counts the records in `dir` that are not known to be flushed. Changes nothing, so the ingester may be running.
+/// Counts the records in `dir` above their tenant's flush watermark. Read-only, so the ingester may be
+/// running.
 ///
 /// # Errors
 /// Fails if the directory cannot be listed.
 pub fn count_unflushed(dir: &std::path::Path) -> Result<usize> {
-    let (files, mut count) = (Files::new(dir), 0);
+    let files = SegmentFiles::new(dir);
+    let mut count = 0;
     for sequence in list(dir)? {
-        // A file that has vanished was flushed.
+        // A file that was deleted concurrently had been flushed.
         let bytes = Bytes::from(std::fs::read(files.path(sequence)).unwrap_or_default());
-        let is_unflushed = |(at, header): &(usize, RecordHeader)| {
-            let payload = decode_payload(&bytes.slice(at + RECORD_HEADER_LEN..), VERSION);
+        let is_unflushed = |(offset, header): &(usize, RecordHeader)| {
+            let payload = decode_payload(&bytes.slice(offset + RECORD_HEADER_LEN..), VERSION);
             payload
-                .and_then(|(tenant, ..)| files.earlier_mark(&tenant))
-                .is_none_or(|mark| mark.lsn < header.lsn)
+                .and_then(|(tenant, ..)| files.recovered_watermark(&tenant))
+                .is_none_or(|watermark| watermark.lsn < header.lsn)
         };
-        count += WholeRecords { bytes: &bytes, at: 0 }.filter(is_unflushed).count();
+        count += RecordScanner { bytes: &bytes, offset: 0 }.filter(is_unflushed).count();
     }
     Ok(count)
 }
 
-/// Finds whole records anywhere in some bytes.
-struct WholeRecords<'a> {
+/// Scans a buffer for records with valid checksums, resynchronizing on the record magic.
+struct RecordScanner<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
-impl Iterator for WholeRecords<'_> {
+impl Iterator for RecordScanner<'_> {
     type Item = (usize, RecordHeader);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let found = self.at + memmem::find(self.bytes.get(self.at..)?, &RECORD_MAGIC)?;
-            self.at = found + 1;
+            let found = self.offset + memmem::find(self.bytes.get(self.offset..)?, &RECORD_MAGIC)?;
+            self.offset = found + 1;
             let Some(header) = RecordHeader::decode(&self.bytes[found..]) else { continue };
             let payload_start = found + RECORD_HEADER_LEN;
             let payload_end = payload_start + header.payload_len as usize;
-            let whole = self
+            let is_valid = self
                 .bytes
                 .get(payload_start..payload_end)
                 .is_some_and(|payload| crc32fast::hash(payload) == header.payload_crc);
-            if whole {
-                self.at = payload_end;
+            if is_valid {
+                self.offset = payload_end;
                 return Some((found, header));
             }
         }

@@ -7,131 +7,135 @@ use proptest::prelude::*;
 use skald_model::{Batch, PushStamp};
 
 use super::format::{FILE_HEADER_LEN, RecordHeader};
-use super::writer::LogFile;
+use super::writer::WalFile;
 use super::*;
 use crate::metrics::Metrics;
-use crate::samples::{self, tenant};
+use crate::test_util::{self, tenant};
 
 fn config(dir: &Path) -> WalConfig {
     WalConfig { dir: dir.to_owned(), ..WalConfig::default() }
 }
 
 fn metrics() -> WalMetrics {
-    Metrics::of_test().wal
+    Metrics::for_test().wal
 }
 
-fn sample(tenant_name: &str, text: &str) -> Batch {
-    samples::batch(&tenant(tenant_name), &[("a", &[(1, text, ""), (2, "second", "m")])])
+fn sample(tenant_name: &str, line: &str) -> Batch {
+    test_util::batch(&tenant(tenant_name), &[("a", &[(1, line, ""), (2, "second", "m")])])
 }
 
 fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
-async fn append(wal: &Wal, who: &str, second: i64, batch: &Batch) -> skald_model::Result<Lsn> {
-    let record = EncodedRecord::new(&tenant(who), &PushStamp::unnumbered(second), batch)?;
-    let room = wal.room_for(&record).await;
-    let (lsn, ack) = wal.append(&tenant(who), record, room)?;
+async fn append(wal: &Wal, tenant_name: &str, second: i64, batch: &Batch) -> skald_model::Result<Lsn> {
+    let record = EncodedRecord::new(&tenant(tenant_name), &PushStamp::unnumbered(second), batch)?;
+    let reservation = wal.reserve(&record).await;
+    let (lsn, ack) = wal.append(&tenant(tenant_name), record, reservation)?;
     ack.wait().await?;
     Ok(lsn)
 }
 
-/// Appends one record after the other, each synced by itself, and closes.
-fn write(config: &WalConfig, texts: &[&str]) -> Vec<Lsn> {
+/// Appends one record per line, syncing each separately, then closes the WAL.
+fn write(config: &WalConfig, lines: &[&str]) -> Vec<Lsn> {
     let (wal, mut replay) = Wal::open(config, &metrics()).unwrap();
     while replay.read_next().unwrap().is_some() {}
-    let lsns = texts.iter().map(|t| run(append(&wal, "t", 5, &sample("t", t))).unwrap()).collect();
+    let lsns = lines.iter().map(|t| run(append(&wal, "t", 5, &sample("t", t))).unwrap()).collect();
     wal.close();
     lsns
 }
 
-fn text_of(record: &Record) -> String {
+fn first_line(record: &Record) -> String {
     let batch = Batch::decode(&record.batch, &|_, _| None).unwrap();
-    samples::entries(&batch)[0].2.clone()
+    test_util::entries(&batch)[0].2.clone()
 }
 
-/// Returns the texts that a replay gives, or its error.
+/// Replays the WAL and returns the first line of each record.
 fn read(config: &WalConfig) -> Result<Vec<String>> {
     let (wal, mut replay) = Wal::open(config, &metrics())?;
-    let mut texts = Vec::new();
+    let mut lines = Vec::new();
     while let Some(record) = replay.read_next()? {
-        texts.push(text_of(&record));
+        lines.push(first_line(&record));
     }
     wal.close();
-    Ok(texts)
+    Ok(lines)
 }
 
-fn mark(lsn: Lsn) -> Mark {
-    Mark { lsn, version: 7 }
+fn watermark(lsn: Lsn) -> WalWatermark {
+    WalWatermark { lsn, version: 7 }
 }
 
 fn first_file(dir: &Path) -> PathBuf {
     dir.join(format!("{:020}.wal", 1))
 }
 
-/// Returns the offsets at which the records of a file begin, and the length of the file.
+/// Returns the start offset of each record, followed by the file length.
 fn record_offsets(bytes: &[u8]) -> Vec<usize> {
-    let mut at = FILE_HEADER_LEN;
-    let mut offsets = vec![at];
-    while let Some(header) = RecordHeader::decode(&bytes[at..]) {
-        at += format::RECORD_HEADER_LEN + header.payload_len as usize;
-        offsets.push(at);
+    let mut offset = FILE_HEADER_LEN;
+    let mut offsets = vec![offset];
+    while let Some(header) = RecordHeader::decode(&bytes[offset..]) {
+        offset += format::RECORD_HEADER_LEN + header.payload_len as usize;
+        offsets.push(offset);
     }
     offsets
 }
 
 #[test]
-fn what_was_appended_is_replayed_in_order_and_lsns_grow_over_restarts() {
+fn replays_in_order_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let mut lsns = write(&config, &["one", "two"]);
     lsns.extend(write(&config, &["three"]));
     assert!(lsns.is_sorted_by(|a, b| a < b), "{lsns:?}");
-    assert!(lsns[2] - lsns[1] > 1 << 39, "a new opening begins a new term");
+    assert!(lsns[2] - lsns[1] > 1 << 39, "reopening starts a new term");
     assert_eq!(read(&config).unwrap(), ["one", "two", "three"]);
-    assert_eq!(read(&config).unwrap(), ["one", "two", "three"], "reading changes nothing");
+    assert_eq!(read(&config).unwrap(), ["one", "two", "three"], "replay is idempotent");
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_is_cut_and_the_rest_stays() {
+fn truncates_torn_tail_at_any_offset() {
     let dir = tempfile::tempdir().unwrap();
     write(&config(dir.path()), &["one", "two", "three"]);
     let bytes = std::fs::read(first_file(dir.path())).unwrap();
     let offsets = record_offsets(&bytes);
     assert_eq!(*offsets.last().unwrap(), bytes.len());
-    for cut in 0..bytes.len() {
+    for len in 0..bytes.len() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(first_file(dir.path()), &bytes[..cut]).unwrap();
-        let whole = offsets[1..].iter().filter(|end| **end <= cut).count();
+        std::fs::write(first_file(dir.path()), &bytes[..len]).unwrap();
+        let complete = offsets[1..].iter().filter(|end| **end <= len).count();
         let config = config(dir.path());
-        assert_eq!(read(&config).unwrap(), ["one", "two", "three"][..whole], "cut at {cut}");
+        assert_eq!(read(&config).unwrap(), ["one", "two", "three"][..complete], "truncated to {len}");
         write(&config, &["four"]);
-        let texts = read(&config).unwrap();
-        assert_eq!((texts.len(), texts.last().unwrap().as_str()), (whole + 1, "four"), "cut at {cut}");
+        let lines = read(&config).unwrap();
+        assert_eq!(
+            (lines.len(), lines.last().unwrap().as_str()),
+            (complete + 1, "four"),
+            "truncated to {len}"
+        );
     }
 }
 
 #[test]
-fn damage_to_acknowledged_records_is_refused_with_its_place_or_skipped_on_demand() {
+fn reports_or_skips_corrupt_acknowledged_record() {
     let dir = tempfile::tempdir().unwrap();
     write(&config(dir.path()), &["one", "two", "three"]);
     let path = first_file(dir.path());
     let bytes = std::fs::read(&path).unwrap();
     let offsets = record_offsets(&bytes);
-    for at in offsets[1]..offsets[2] {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 0x40;
-        std::fs::write(&path, &damaged).unwrap();
+    for position in offsets[1]..offsets[2] {
+        let mut corrupt = bytes.clone();
+        corrupt[position] ^= 0x40;
+        std::fs::write(&path, &corrupt).unwrap();
         let error = read(&config(dir.path())).unwrap_err();
         assert!(matches!(&error, Error::Corrupt { offset, .. } if *offset == offsets[1] as u64), "{error}");
         assert!(error.to_string().contains("corrupt_action"), "{error}");
         let skip = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
-        assert_eq!(read(&skip).unwrap(), ["one", "three"], "damaged at {at}");
+        assert_eq!(read(&skip).unwrap(), ["one", "three"], "corrupt at {position}");
     }
 }
 
 #[test]
-fn damage_in_a_file_that_others_follow_is_no_torn_tail() {
+fn detects_corruption_in_older_file() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     write(&config, &["one"]);
@@ -146,42 +150,45 @@ fn damage_in_a_file_that_others_follow_is_no_torn_tail() {
     assert_eq!(read(&skip).unwrap(), ["two"]);
 }
 
-/// A crash tears off only what was never on disk.
+/// A crash can lose only unsynced bytes, so this is not a torn tail.
 #[test]
-fn a_file_that_lost_what_was_on_disk_is_no_torn_tail() {
+fn detects_truncation_below_synced_length() {
     let dir = tempfile::tempdir().unwrap();
     write(&config(dir.path()), &["one", "two"]);
     let path = first_file(dir.path());
     let bytes = std::fs::read(&path).unwrap();
     let offsets = record_offsets(&bytes);
-    for (cut, left) in [(0, 0), (10, 0), (offsets[1], 1), (offsets[1] + 5, 1), (offsets[2] - 1, 1)] {
-        std::fs::write(&path, &bytes[..cut]).unwrap();
-        assert!(matches!(read(&config(dir.path())).unwrap_err(), Error::Corrupt { .. }), "cut at {cut}");
+    for (len, surviving) in [(0, 0), (10, 0), (offsets[1], 1), (offsets[1] + 5, 1), (offsets[2] - 1, 1)] {
+        std::fs::write(&path, &bytes[..len]).unwrap();
+        assert!(
+            matches!(read(&config(dir.path())).unwrap_err(), Error::Corrupt { .. }),
+            "truncated to {len}"
+        );
         let skip = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
         let (_wal, mut replay) = Wal::open(&skip, &metrics()).unwrap();
-        let texts = std::iter::from_fn(|| replay.read_next().unwrap());
-        assert_eq!(texts.count(), left, "cut at {cut}");
+        let lines = std::iter::from_fn(|| replay.read_next().unwrap());
+        assert_eq!(lines.count(), surviving, "truncated to {len}");
     }
 }
 
 #[test]
-fn a_hole_in_a_group_that_was_never_synced_is_a_torn_tail() {
+fn treats_unsynced_corruption_as_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
-    // Without fsync no record claims that anything before it is on disk.
+    // Without fsync, every record's `synced` offset is 0.
     let config = WalConfig { fsync: false, ..config(dir.path()) };
     write(&config, &["one", "two", "three"]);
-    // A process that dies does not write down where the log ends.
+    // Simulate a crash, which does not persist the WAL's end position.
     std::fs::remove_file(dir.path().join("covered")).unwrap();
     let path = first_file(dir.path());
     let mut bytes = std::fs::read(&path).unwrap();
-    let at = record_offsets(&bytes)[1] + 40;
-    bytes[at] ^= 1;
+    let offset = record_offsets(&bytes)[1] + 40;
+    bytes[offset] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
     assert_eq!(read(&config).unwrap(), ["one"]);
 }
 
 #[test]
-fn files_rotate_and_go_when_covered() {
+fn rotates_and_removes_flushed_files() {
     let dir = tempfile::tempdir().unwrap();
     let config = WalConfig { segment_bytes: 200, ..config(dir.path()) };
     let (wal, _) = Wal::open(&config, &metrics()).unwrap();
@@ -189,40 +196,40 @@ fn files_rotate_and_go_when_covered() {
     let lsns: Vec<_> =
         (0..4).map(|i| run(append(&wal, ["a", "b"][i % 2], 0, &sample("a", &long))).unwrap()).collect();
     assert_eq!(files::list(dir.path()).unwrap().len(), 4, "one record per file");
-    wal.cover(&tenant("a"), mark(lsns[2]));
-    assert_eq!(wal.remove_covered().unwrap(), 2);
-    wal.cover(&tenant("b"), mark(lsns[3]));
-    assert_eq!(wal.remove_covered().unwrap(), 1, "the file that is written to stays");
+    wal.mark_flushed(&tenant("a"), watermark(lsns[2]));
+    assert_eq!(wal.remove_flushed().unwrap(), 2);
+    wal.mark_flushed(&tenant("b"), watermark(lsns[3]));
+    assert_eq!(wal.remove_flushed().unwrap(), 1, "the active file is retained");
     wal.close();
 }
 
 #[test]
-fn covered_records_do_not_keep_replayed_files() {
+fn flushed_records_do_not_pin_replayed_files() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let lsns = write(&config, &["one", "two"]);
     let (wal, mut replay) = Wal::open(&config, &metrics()).unwrap();
-    wal.cover(&tenant("t"), mark(lsns[1]));
+    wal.mark_flushed(&tenant("t"), watermark(lsns[1]));
     while replay.read_next().unwrap().is_some() {}
-    assert_eq!(wal.remove_covered().unwrap(), 1);
+    assert_eq!(wal.remove_flushed().unwrap(), 1);
     wal.close();
 }
 
 #[test]
-fn the_next_process_learns_what_the_table_had() {
+fn recovers_watermarks_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let (wal, _) = Wal::open(&config, &metrics()).unwrap();
     let lsns: Vec<_> =
         ["one", "two", "three"].map(|l| run(append(&wal, "t", 0, &sample("a", l))).unwrap()).into();
-    wal.cover(&tenant("t"), mark(lsns[1]));
-    assert_eq!(wal.remove_covered().unwrap(), 0);
+    wal.mark_flushed(&tenant("t"), watermark(lsns[1]));
+    assert_eq!(wal.remove_flushed().unwrap(), 0);
     wal.close();
-    assert_eq!(read(&config).unwrap(), ["one", "two", "three"], "the table decides what is replayed");
+    assert_eq!(read(&config).unwrap(), ["one", "two", "three"], "watermarks alone do not skip records");
     let (wal, _) = Wal::open(&config, &metrics()).unwrap();
-    assert_eq!(wal.earlier_mark(&tenant("t")), Some(mark(lsns[1])));
+    assert_eq!(wal.recovered_watermark(&tenant("t")), Some(watermark(lsns[1])));
     wal.close();
-    // Should the files be gone and the marks be left, nothing new may look as if it were covered.
+    // If the segment files are lost but the watermarks survive, new records must not appear flushed.
     for sequence in files::list(dir.path()).unwrap() {
         std::fs::remove_file(dir.path().join(format!("{sequence:020}.wal"))).unwrap();
     }
@@ -231,7 +238,7 @@ fn the_next_process_learns_what_the_table_had() {
 }
 
 #[test]
-fn many_appends_share_syncs_and_keep_their_order() {
+fn group_commit_preserves_order() {
     let dir = tempfile::tempdir().unwrap();
     let (config, metrics) = (config(dir.path()), metrics());
     let (wal, _) = Wal::open(&config, &metrics).unwrap();
@@ -243,8 +250,8 @@ fn many_appends_share_syncs_and_keep_their_order() {
                 let record =
                     EncodedRecord::new(&tenant("t"), &PushStamp::default(), &sample("t", &format!("{i:03}")))
                         .unwrap();
-                let room = wal.room_for(&record).await;
-                acks.push(wal.append(&tenant("t"), record, room).unwrap().1);
+                let reservation = wal.reserve(&record).await;
+                acks.push(wal.append(&tenant("t"), record, reservation).unwrap().1);
             }
             acks
         };
@@ -253,15 +260,15 @@ fn many_appends_share_syncs_and_keep_their_order() {
         }
     });
     assert_eq!(metrics.records_logged.get(), 500);
-    assert!(metrics.sync_seconds.get_sample_count() < 500, "one sync serves many records");
+    assert!(metrics.sync_seconds.get_sample_count() < 500, "records share syncs");
     wal.close();
-    let texts = read(&config).unwrap();
-    assert_eq!(texts.len(), 500);
-    assert!(texts.is_sorted());
+    let lines = read(&config).unwrap();
+    assert_eq!(lines.len(), 500);
+    assert!(lines.is_sorted());
 }
 
 #[test]
-fn a_record_beyond_the_queue_still_passes() {
+fn accepts_record_larger_than_queue() {
     let dir = tempfile::tempdir().unwrap();
     let config = WalConfig { queue_bytes: 1024, segment_bytes: 1024, ..config(dir.path()) };
     let long = "y".repeat(10_000);
@@ -270,7 +277,7 @@ fn a_record_beyond_the_queue_still_passes() {
 }
 
 #[test]
-fn a_closed_log_refuses() {
+fn rejects_append_after_close() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(&config(dir.path()), &metrics()).unwrap();
     wal.close();
@@ -278,65 +285,69 @@ fn a_closed_log_refuses() {
     assert_eq!(error.kind, skald_model::Kind::Unavailable);
 }
 
-/// A disk whose writes or syncs fail while the switch is on.
-struct Faulty {
+/// A file whose writes or syncs fail while the corresponding flag is set.
+struct FaultyFile {
     file: std::fs::File,
-    write: Arc<AtomicBool>,
-    sync: Arc<AtomicBool>,
+    fail_writes: Arc<AtomicBool>,
+    fail_syncs: Arc<AtomicBool>,
 }
 
-impl LogFile for Faulty {
+impl WalFile for FaultyFile {
     fn write(&mut self, slices: &mut [IoSlice<'_>]) -> std::io::Result<()> {
-        if self.write.load(Ordering::SeqCst) {
-            // Half of it lands.
+        if self.fail_writes.load(Ordering::SeqCst) {
+            // Simulate a partial write.
             let half = slices.len() / 2;
-            LogFile::write(&mut self.file, &mut slices[..half])?;
+            WalFile::write(&mut self.file, &mut slices[..half])?;
             return Err(ErrorKind::StorageFull.into());
         }
-        LogFile::write(&mut self.file, slices)
+        WalFile::write(&mut self.file, slices)
     }
     fn sync(&mut self) -> std::io::Result<()> {
-        if self.sync.load(Ordering::SeqCst) { Err(ErrorKind::Other.into()) } else { self.file.sync() }
+        if self.fail_syncs.load(Ordering::SeqCst) { Err(ErrorKind::Other.into()) } else { self.file.sync() }
     }
     fn truncate(&mut self, len: u64) -> std::io::Result<()> {
         self.file.truncate(len)
     }
 }
 
-fn faulty(config: &WalConfig) -> (Wal, Arc<AtomicBool>, Arc<AtomicBool>) {
-    let (write, sync) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (w, s) = (write.clone(), sync.clone());
-    let create: Create = Box::new(move |path| {
-        Ok(Box::new(Faulty { file: std::fs::File::create_new(path)?, write: w.clone(), sync: s.clone() }))
+fn open_faulty(config: &WalConfig) -> (Wal, Arc<AtomicBool>, Arc<AtomicBool>) {
+    let (fail_writes, fail_syncs) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (w, s) = (fail_writes.clone(), fail_syncs.clone());
+    let file_factory: FileFactory = Box::new(move |path| {
+        Ok(Box::new(FaultyFile {
+            file: std::fs::File::create_new(path)?,
+            fail_writes: w.clone(),
+            fail_syncs: s.clone(),
+        }))
     });
-    let (wal, _) = Wal::open_on(config, &metrics(), create).unwrap();
-    (wal, write, sync)
+    let (wal, _) = Wal::open_with(config, &metrics(), file_factory).unwrap();
+    (wal, fail_writes, fail_syncs)
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged() {
+fn rejects_appends_after_failed_sync() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _, sync) = faulty(&config(dir.path()));
+    let (wal, _, fail_syncs) = open_faulty(&config(dir.path()));
     run(append(&wal, "t", 0, &sample("t", "one"))).unwrap();
-    sync.store(true, Ordering::SeqCst);
+    fail_syncs.store(true, Ordering::SeqCst);
     run(append(&wal, "t", 0, &sample("t", "two"))).unwrap_err();
-    sync.store(false, Ordering::SeqCst);
+    fail_syncs.store(false, Ordering::SeqCst);
     let error = run(append(&wal, "t", 0, &sample("t", "three"))).unwrap_err();
-    assert!(error.message.contains("refuses writes"), "{error}");
+    assert!(error.message.contains("rejects writes"), "{error}");
     assert!(wal.failure().is_some());
     wal.close();
 }
 
 #[test]
-fn a_full_disk_refuses_and_heals() {
+fn recovers_from_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
-    let (wal, write, _) = faulty(&config);
+    let (wal, fail_writes, _) = open_faulty(&config);
     run(append(&wal, "t", 0, &sample("t", "one"))).unwrap();
-    write.store(true, Ordering::SeqCst);
+    fail_writes.store(true, Ordering::SeqCst);
     let error = run(append(&wal, "t", 0, &sample("t", "two"))).unwrap_err();
     assert!(error.message.contains("no space left"), "{error}");
-    write.store(false, Ordering::SeqCst);
+    fail_writes.store(false, Ordering::SeqCst);
     run(append(&wal, "t", 0, &sample("t", "three"))).unwrap();
     wal.close();
     assert_eq!(read(&config).unwrap(), ["one", "three"]);
@@ -346,7 +357,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn any_batches_round_trip(
+    fn arbitrary_batches_round_trip(
         pushes in proptest::collection::vec(
             ("[ab]", any::<i64>(), proptest::collection::vec((any::<i64>(), ".{0,20}", "[a-z]{0,3}"), 0..6)), 1..20),
         segment_bytes in 64u64..2000,
@@ -356,7 +367,7 @@ proptest! {
         let config = WalConfig { segment_bytes, ..config(dir.path()) };
         let (mut wal, _) = Wal::open(&config, &metrics()).unwrap();
         let mut sent = Vec::new();
-        for (i, (who, stamp, entries)) in pushes.iter().enumerate() {
+        for (i, (tenant_name, stamp, entries)) in pushes.iter().enumerate() {
             if i == restart_at {
                 wal.close();
                 let (next, mut replay) = Wal::open(&config, &metrics()).unwrap();
@@ -364,31 +375,31 @@ proptest! {
                 wal = next;
             }
             let entries: Vec<_> = entries.iter().map(|(t, l, m)| (*t, l.as_str(), m.as_str())).collect();
-            let batch = samples::batch(&tenant(who), &[("a", &entries), ("b", &entries)]);
-            let lsn = run(append(&wal, who, *stamp, &batch)).unwrap();
-            sent.push((lsn, who.clone(), *stamp, samples::entries(&batch)));
+            let batch = test_util::batch(&tenant(tenant_name), &[("a", &entries), ("b", &entries)]);
+            let lsn = run(append(&wal, tenant_name, *stamp, &batch)).unwrap();
+            sent.push((lsn, tenant_name.clone(), *stamp, test_util::entries(&batch)));
         }
         wal.close();
         let (wal, mut replay) = Wal::open(&config, &metrics()).unwrap();
         let mut got = Vec::new();
         while let Some(r) = replay.read_next().unwrap() {
             let batch = Batch::decode(&r.batch, &|_, _| None).unwrap();
-            got.push((r.lsn, r.tenant.to_string(), r.stamp.second, samples::entries(&batch)));
+            got.push((r.lsn, r.tenant.to_string(), r.stamp.second, test_util::entries(&batch)));
         }
         wal.close();
         prop_assert_eq!(got, sent);
     }
 
     #[test]
-    fn changed_bytes_anywhere_never_give_a_record_that_was_not_written(
-        at in any::<prop::sample::Index>(), flip in 1u8..,
+    fn corruption_never_yields_unwritten_record(
+        position in any::<prop::sample::Index>(), flip in 1u8..,
     ) {
         let dir = tempfile::tempdir().unwrap();
         let config = WalConfig { corrupt_action: CorruptAction::Skip, ..config(dir.path()) };
         write(&config, &["one", "two", "three"]);
         let path = first_file(dir.path());
         let mut bytes = std::fs::read(&path).unwrap();
-        let i = at.index(bytes.len());
+        let i = position.index(bytes.len());
         bytes[i] ^= flip;
         std::fs::write(&path, &bytes).unwrap();
         let got = read(&config).unwrap();

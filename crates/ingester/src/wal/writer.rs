@@ -1,4 +1,4 @@
-//! The writer of the log, which syncs once for all records that wait.
+//! WAL writer with group commit: one sync for all queued records.
 
 use std::fs::File;
 use std::io::{IoSlice, Seek, SeekFrom, Write};
@@ -7,55 +7,60 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 use skald_model::TenantId;
-use skald_runtime::Repeats;
+use skald_runtime::LogThrottle;
 use skald_runtime::memory::Reservation;
 use tokio::sync::oneshot;
 
 use super::error::{Error, Result};
-use super::files::{Files, sync_dir};
+use super::files::{SegmentFiles, sync_dir};
 use super::format::{FILE_HEADER_LEN, FileHeader, RECORD_HEADER_LEN, RecordHeader, VERSION};
-use super::{EncodedRecord, LogOutcome, Lsn, WalConfig};
+use super::{EncodedRecord, Lsn, WalConfig, WriteOutcome};
 use crate::metrics::WalMetrics;
 
-/// The most slices that one system call takes.
-const SLICES_MAX: usize = 1024;
+/// Maximum number of buffers per `writev` call (`IOV_MAX`).
+const MAX_IO_SLICES: usize = 1024;
 
-/// A record on its way to the disk.
+/// A record queued for writing.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct WriteRequest {
     pub(super) lsn: Lsn,
     pub(super) tenant: TenantId,
     pub(super) record: EncodedRecord,
     pub(super) ack: oneshot::Sender<skald_model::Result<()>>,
-    pub(super) outcome: LogOutcome,
+    pub(super) outcome: WriteOutcome,
     #[expect(dead_code, reason = "held until the record is written")]
-    pub(super) room: Reservation,
+    pub(super) reservation: Reservation,
 }
 
 /// The queue between appenders and the writer.
 #[derive(Debug)]
-pub(super) struct LogQueue {
+pub(super) struct WriteQueue {
     state: Mutex<QueueState>,
     wake: Condvar,
 }
 
 #[derive(Debug)]
 struct QueueState {
-    jobs: Vec<Job>,
+    requests: Vec<WriteRequest>,
     next_lsn: Lsn,
     closing: bool,
-    wants_rotation: bool,
+    rotation_requested: bool,
     failure: Option<String>,
 }
 
-impl LogQueue {
+impl WriteQueue {
     pub(super) fn new(next_lsn: Lsn) -> Self {
-        let queue =
-            QueueState { jobs: Vec::new(), next_lsn, closing: false, wants_rotation: false, failure: None };
+        let queue = QueueState {
+            requests: Vec::new(),
+            next_lsn,
+            closing: false,
+            rotation_requested: false,
+            failure: None,
+        };
         Self { state: Mutex::new(queue), wake: Condvar::new() }
     }
 
-    pub(super) fn push(&self, job: impl FnOnce(Lsn) -> Job) -> Result<Lsn> {
+    pub(super) fn push(&self, request: impl FnOnce(Lsn) -> WriteRequest) -> Result<Lsn> {
         let mut queue = self.state.lock();
         if let Some(failure) = &queue.failure {
             return Err(Error::Failed(failure.clone()));
@@ -65,22 +70,22 @@ impl LogQueue {
         }
         let lsn = queue.next_lsn;
         queue.next_lsn += 1;
-        queue.jobs.push(job(lsn));
+        queue.requests.push(request(lsn));
         drop(queue);
         self.wake.notify_one();
         Ok(lsn)
     }
 
     pub(super) fn request_rotation(&self) {
-        self.state.lock().wants_rotation = true;
+        self.state.lock().rotation_requested = true;
         self.wake.notify_one();
     }
 
-    /// Takes a pending request for a rotation, and returns the first LSN of the new file.
+    /// Takes a pending rotation request and returns the first LSN for the new file.
     fn take_rotation(&self) -> Option<Lsn> {
         let mut queue = self.state.lock();
-        let is_wanted = std::mem::take(&mut queue.wants_rotation) && queue.failure.is_none();
-        is_wanted.then(|| queue.jobs.first().map_or(queue.next_lsn, |job| job.lsn))
+        let should_rotate = std::mem::take(&mut queue.rotation_requested) && queue.failure.is_none();
+        should_rotate.then(|| queue.requests.first().map_or(queue.next_lsn, |request| request.lsn))
     }
 
     pub(super) fn close(&self) {
@@ -96,41 +101,42 @@ impl LogQueue {
         self.state.lock().failure = Some(reason);
     }
 
-    fn take_waiting(&self) -> Vec<Job> {
-        std::mem::take(&mut self.state.lock().jobs)
+    fn take_all(&self) -> Vec<WriteRequest> {
+        std::mem::take(&mut self.state.lock().requests)
     }
 
-    /// Waits for records or a rotation. Returns false when the log is closed and no record is queued.
+    /// Blocks until there are records or a rotation request. Returns `false` once the queue is closed and
+    /// empty.
     fn wait(&self) -> bool {
         let mut queue = self.state.lock();
-        while queue.jobs.is_empty() && !queue.closing && !queue.wants_rotation {
+        while queue.requests.is_empty() && !queue.closing && !queue.rotation_requested {
             self.wake.wait(&mut queue);
         }
-        !queue.jobs.is_empty() || !queue.closing
+        !queue.requests.is_empty() || !queue.closing
     }
 }
 
-/// A file of the log as the writer needs it. Tests put one in its place that fails.
-pub(super) trait LogFile: Send {
+/// The file operations that the writer needs. Tests implement it to inject faults.
+pub(super) trait WalFile: Send {
     fn write(&mut self, slices: &mut [IoSlice<'_>]) -> std::io::Result<()>;
     fn sync(&mut self) -> std::io::Result<()>;
-    /// Cuts the file at `len` and goes on writing there.
+    /// Truncates the file to `len` and moves the write position there.
     fn truncate(&mut self, len: u64) -> std::io::Result<()>;
 }
 
-/// A function that makes a new, empty file.
-pub(super) type Create = Box<dyn Fn(&Path) -> std::io::Result<Box<dyn LogFile>> + Send>;
+/// Creates a new, empty file at the given path.
+pub(super) type FileFactory = Box<dyn Fn(&Path) -> std::io::Result<Box<dyn WalFile>> + Send>;
 
-/// Returns a function that makes files on disk.
-pub(super) fn on_disk() -> Create {
+/// Returns a factory that creates real files.
+pub(super) fn disk_file_factory() -> FileFactory {
     Box::new(|path| Ok(Box::new(File::create_new(path)?)))
 }
 
-impl LogFile for File {
+impl WalFile for File {
     fn write(&mut self, mut slices: &mut [IoSlice<'_>]) -> std::io::Result<()> {
         IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
-            let count = slices.len().min(SLICES_MAX);
+            let count = slices.len().min(MAX_IO_SLICES);
             match self.write_vectored(&slices[..count]) {
                 Ok(0) => return Err(std::io::ErrorKind::WriteZero.into()),
                 Ok(n) => IoSlice::advance_slices(&mut slices, n),
@@ -152,161 +158,161 @@ impl LogFile for File {
 }
 
 pub(super) struct Writer {
-    files: Arc<Files>,
+    files: Arc<SegmentFiles>,
     metrics: WalMetrics,
-    queue: Arc<LogQueue>,
-    create: Create,
+    queue: Arc<WriteQueue>,
+    file_factory: FileFactory,
     segment_bytes: u64,
     fsync: bool,
-    file: Box<dyn LogFile>,
+    file: Box<dyn WalFile>,
     sequence: u64,
     len: u64,
-    /// The bytes of the file that are known to be on disk; 0 without fsync.
+    /// Durable length of the current file in bytes; 0 without fsync.
     synced: u64,
-    disk_full: Repeats,
+    disk_full_throttle: LogThrottle,
 }
 
 impl Writer {
     pub(super) fn new(
         config: &WalConfig,
         sequence: u64,
-        create: Create,
-        files: &Arc<Files>,
+        file_factory: FileFactory,
+        files: &Arc<SegmentFiles>,
         metrics: &WalMetrics,
-        queue: &Arc<LogQueue>,
+        queue: &Arc<WriteQueue>,
     ) -> Result<Self> {
         let first_lsn = queue.state.lock().next_lsn;
-        let file = create_file(&create, files, FileHeader { version: VERSION, sequence, first_lsn })?;
+        let file = create_file(&file_factory, files, FileHeader { version: VERSION, sequence, first_lsn })?;
         Ok(Self {
             files: files.clone(),
             metrics: metrics.clone(),
             queue: queue.clone(),
-            create,
+            file_factory,
             segment_bytes: config.segment_bytes,
             fsync: config.fsync,
             file,
             sequence,
             len: FILE_HEADER_LEN as u64,
             synced: 0,
-            disk_full: Repeats::default(),
+            disk_full_throttle: LogThrottle::default(),
         })
     }
 
-    /// Writes group after group until the log is closed and the queue is empty.
+    /// Runs the group commit loop until the queue is closed and empty.
     pub(super) fn run(mut self) {
         while self.queue.wait() {
-            self.write_waiting();
+            self.write_queued();
         }
         self.finish();
     }
 
-    /// Writes all records that wait as one group.
-    pub(super) fn write_waiting(&mut self) {
+    /// Rotates if requested, then writes all queued records as one group.
+    pub(super) fn write_queued(&mut self) {
         if let Some(first_lsn) = self.queue.take_rotation()
             && self.len > FILE_HEADER_LEN as u64
             && let Err(error) = self.rotate(first_lsn)
         {
-            tracing::warn!(%error, "failed to rotate the write-ahead log");
-            // The current file stays usable if only the new one could not be created.
+            tracing::warn!(%error, "failed to rotate WAL");
+            // If only the creation of the new file failed, the current file is still usable.
             if !matches!(error, Error::Io { action: "creating", .. }) {
                 self.queue.fail(error.to_string());
             }
         }
-        let jobs = self.queue.take_waiting();
-        if !jobs.is_empty() {
-            self.write_and_acknowledge(jobs);
+        let requests = self.queue.take_all();
+        if !requests.is_empty() {
+            self.write_and_acknowledge(requests);
         }
     }
 
-    fn write_and_acknowledge(&mut self, jobs: Vec<Job>) {
-        let outcome = self.write_group(&jobs).map_err(skald_model::Error::from);
-        jobs.iter().for_each(|job| job.outcome.set(outcome.is_ok()));
-        for job in jobs {
-            // The sender of the push may have gone away. The record stays in the log.
-            let _ = job.ack.send(outcome.clone());
+    fn write_and_acknowledge(&mut self, requests: Vec<WriteRequest>) {
+        let outcome = self.write_group(&requests).map_err(skald_model::Error::from);
+        requests.iter().for_each(|request| request.outcome.set(outcome.is_ok()));
+        for request in requests {
+            // The push may have been cancelled. Its record stays in the WAL regardless.
+            let _ = request.ack.send(outcome.clone());
         }
     }
 
-    /// Ends the last file. The log is closed, and no record waits.
+    /// Syncs and releases the last file. The queue must be closed and empty.
     pub(super) fn finish(&mut self) {
         match self.file.sync() {
             Ok(()) => self.files.set_synced(self.sequence, self.len),
-            Err(e) => tracing::warn!(error = %e, "failed to sync the write-ahead log on closing"),
+            Err(e) => tracing::warn!(error = %e, "failed to sync WAL on close"),
         }
-        self.files.done(self.sequence);
+        self.files.release(self.sequence);
     }
 
-    /// Writes the records of a group to disk. After an error other than a full disk nothing is written any more,
-    /// because after a failed sync nobody knows what the disk has.
-    fn write_group(&mut self, jobs: &[Job]) -> Result<()> {
+    /// Writes and syncs a group of records. A full disk rolls the write back. Any other error fails the WAL
+    /// permanently, because the on-disk state is unknown after a failed sync.
+    fn write_group(&mut self, requests: &[WriteRequest]) -> Result<()> {
         if let Some(failure) = self.queue.failure() {
             return Err(Error::Failed(failure));
         }
-        let start = (self.sequence, self.len);
-        let Err(e) = self.write_and_sync(jobs) else { return Ok(()) };
-        if is_disk_full(&e) && self.undo(start).is_ok() {
+        let (start_sequence, start_len) = (self.sequence, self.len);
+        let Err(e) = self.write_and_sync(requests) else { return Ok(()) };
+        if is_disk_full(&e) && self.roll_back(start_sequence, start_len).is_ok() {
             self.metrics.disk_full_failures.inc();
-            if let Some(failures) = self.disk_full.count() {
-                let (path, pushes) = (self.files.dir().display(), jobs.len());
-                tracing::warn!(%path, failures, pushes, "the disk of the write-ahead log is full; pushes are refused");
+            if let Some(failures) = self.disk_full_throttle.record() {
+                let path = self.files.dir().display();
+                tracing::warn!(%path, failures, pushes = requests.len(), "WAL disk is full, rejecting pushes");
             }
             return Err(Error::DiskFull { path: self.files.dir().to_owned() });
         }
-        tracing::error!(error = %e, "the write-ahead log failed; pushes are refused from now on");
+        tracing::error!(error = %e, "WAL write failed, rejecting all pushes until restart");
         self.queue.fail(e.to_string());
         Err(Error::Failed(e.to_string()))
     }
 
-    fn write_and_sync(&mut self, mut jobs: &[Job]) -> Result<()> {
-        while let Some(first) = jobs.first() {
-            let fitting = self.fitting(jobs);
-            if fitting == 0 {
+    fn write_and_sync(&mut self, mut requests: &[WriteRequest]) -> Result<()> {
+        while let Some(first) = requests.first() {
+            let count = self.count_fitting(requests);
+            if count == 0 {
                 self.rotate(first.lsn)?;
                 continue;
             }
-            self.write(&jobs[..fitting])?;
-            jobs = &jobs[fitting..];
+            self.write(&requests[..count])?;
+            requests = &requests[count..];
         }
         self.sync()
     }
 
-    /// Returns how many of the records go into this file: as many as it has room for, but at least one if it is empty.
-    fn fitting(&self, jobs: &[Job]) -> usize {
-        let empty = self.len == FILE_HEADER_LEN as u64;
+    /// Returns how many of the records fit into the current file. An empty file takes at least one.
+    fn count_fitting(&self, requests: &[WriteRequest]) -> usize {
+        let is_empty = self.len == FILE_HEADER_LEN as u64;
         let mut len = self.len;
-        let fits = |(i, job): &(usize, &Job)| {
-            len += (RECORD_HEADER_LEN + job.record.payload_len()) as u64;
-            len <= self.segment_bytes || (empty && *i == 0)
+        let fits = |(i, request): &(usize, &WriteRequest)| {
+            len += (RECORD_HEADER_LEN + request.record.payload_len()) as u64;
+            len <= self.segment_bytes || (is_empty && *i == 0)
         };
-        jobs.iter().enumerate().take_while(fits).count()
+        requests.iter().enumerate().take_while(fits).count()
     }
 
-    fn write(&mut self, jobs: &[Job]) -> Result<()> {
-        let headers: Vec<_> = jobs
+    fn write(&mut self, requests: &[WriteRequest]) -> Result<()> {
+        let headers: Vec<_> = requests
             .iter()
-            .map(|job| {
+            .map(|request| {
                 RecordHeader {
-                    payload_len: job.record.payload_len() as u32,
-                    lsn: job.lsn,
+                    payload_len: request.record.payload_len() as u32,
+                    lsn: request.lsn,
                     synced: self.synced,
-                    payload_crc: job.record.crc,
+                    payload_crc: request.record.crc,
                 }
                 .encode()
             })
             .collect();
-        let mut slices = Vec::with_capacity(jobs.len() * 4);
-        for (job, header) in jobs.iter().zip(&headers) {
-            let r = &job.record;
+        let mut slices = Vec::with_capacity(requests.len() * 4);
+        for (request, header) in requests.iter().zip(&headers) {
+            let r = &request.record;
             slices.extend([&header[..], &r.prefix, &r.head, &r.body].map(IoSlice::new));
         }
         let bytes: usize = slices.iter().map(|s| s.len()).sum();
         self.file.write(&mut slices).map_err(|e| Error::io("writing", &self.files.path(self.sequence), e))?;
         self.len += bytes as u64;
         self.files.set_len(self.sequence, self.len);
-        for job in jobs {
-            self.files.pin(self.sequence, &job.tenant, job.lsn);
+        for request in requests {
+            self.files.pin(self.sequence, &request.tenant, request.lsn);
         }
-        self.metrics.records_logged.inc_by(jobs.len() as u64);
+        self.metrics.records_logged.inc_by(requests.len() as u64);
         self.metrics.bytes_logged.inc_by(bytes as u64);
         Ok(())
     }
@@ -326,12 +332,13 @@ impl Writer {
         self.file.sync().map_err(|e| Error::io("syncing", &self.files.path(self.sequence), e))
     }
 
-    /// Begins a new file. The old one is synced in any case, so that only the last file can have a torn tail.
+    /// Starts a new segment file. Syncs the old one even without `fsync`, so that only the last file can have
+    /// a torn tail.
     fn rotate(&mut self, first_lsn: Lsn) -> Result<()> {
         self.sync_file()?;
         let header = FileHeader { version: VERSION, sequence: self.sequence + 1, first_lsn };
-        self.file = create_file(&self.create, &self.files, header)?;
-        self.files.done(self.sequence);
+        self.file = create_file(&self.file_factory, &self.files, header)?;
+        self.files.release(self.sequence);
         self.sequence = header.sequence;
         self.len = FILE_HEADER_LEN as u64;
         self.synced = 0;
@@ -339,8 +346,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the records of a group from the present file.
-    fn undo(&mut self, (sequence, len): (u64, u64)) -> std::io::Result<()> {
+    /// Truncates the current file to remove a failed group, which started at offset `len` of file `sequence`.
+    fn roll_back(&mut self, sequence: u64, len: u64) -> std::io::Result<()> {
         let len = if sequence == self.sequence { len } else { FILE_HEADER_LEN as u64 };
         self.file.truncate(len)?;
         self.len = len;
@@ -349,27 +356,32 @@ impl Writer {
     }
 }
 
-/// Creates a file with its header, and syncs both. The file gets its name last, so no crash leaves one without a header.
-fn create_file(create: &Create, files: &Files, header: FileHeader) -> Result<Box<dyn LogFile>> {
+/// Creates a segment file atomically: writes and syncs the header under a temporary name, then renames the
+/// file. A crash thus never leaves a segment file without a header.
+fn create_file(
+    file_factory: &FileFactory,
+    files: &SegmentFiles,
+    header: FileHeader,
+) -> Result<Box<dyn WalFile>> {
     let path = files.path(header.sequence);
-    let new = path.with_extension("new");
-    // A crash may have left it.
-    let _ = std::fs::remove_file(&new);
-    let made = create(&new).and_then(|mut file| {
+    let temp_path = path.with_extension("new");
+    // Remove any leftover from a crash.
+    let _ = std::fs::remove_file(&temp_path);
+    let created = file_factory(&temp_path).and_then(|mut file| {
         file.write(&mut [IoSlice::new(&header.encode())])?;
         file.sync()?;
-        std::fs::rename(&new, &path)?;
+        std::fs::rename(&temp_path, &path)?;
         Ok(file)
     });
-    match made {
+    match created {
         Ok(file) => {
             sync_dir(files.dir())?;
             files.add(header.sequence, FILE_HEADER_LEN as u64, header.first_lsn);
             Ok(file)
         }
         Err(e) => {
-            // A later attempt takes the same name.
-            let _ = std::fs::remove_file(&new);
+            // The next attempt uses the same name.
+            let _ = std::fs::remove_file(&temp_path);
             Err(Error::io("creating", &path, e))
         }
     }
@@ -377,7 +389,7 @@ fn create_file(create: &Create, files: &Files, header: FileHeader) -> Result<Box
 
 fn is_disk_full(e: &Error) -> bool {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    // A failed sync is never undone, whatever the reason: the kernel may have dropped the pages.
+    // A failed sync is never recoverable, whatever its cause: the kernel may have dropped the dirty pages.
     matches!(e, Error::Io { action, source, .. }
         if *action != "syncing" && matches!(source.kind(), StorageFull | QuotaExceeded))
 }

@@ -28,8 +28,8 @@ const API: &str = "/api/v1";
 fn watch(server: &TestServer) -> Watch<Thing> {
     let settings = HttpSettings {
         headers: http::HeaderMap::new(),
-        tls: client_config(Trust::Anybody, None).unwrap(),
-        compress_answers: false,
+        tls: client_config(Trust::SkipVerification, None).unwrap(),
+        accept_gzip: false,
         timeout: crate::READ_TIMEOUT,
     };
     let client = Client::new(server.url().parse().unwrap(), HttpClient::new(settings).unwrap(), None);

@@ -1,32 +1,50 @@
-//! PartialState states as bytes, for tasks that run elsewhere.
+//! Wire format of [`PartialAggregate`], for tasks that run on other nodes.
+//!
+//! Fixed-width numbers are little-endian. `bytes` is a varint length followed by the data.
 //!
 //! ```text
-//! u8 version (1) · u8 fold · failed: 0, or 1 · string · string
-//! varint series · per series: bytes labels (packed) · varint buckets · per bucket: zigzag varint bucket · folded
-//! folded: sum, min, max: f64 · moments: 3 × f64 · edges: i64, f64 · values: varint 2n, f64 … or varint 2n+1, (i64 bin, i64 count) … · samples: varint n, (i64, f64) …
+//! partial:      u8 version (1), u8 accumulator kind, error, varint n, n × series
+//! error:        u8 0 | u8 1, bytes error type, bytes series labels
+//! series:       bytes packed labels, varint n, n × (zigzag varint bucket index, accumulator)
+//!
+//! accumulator, by kind:
+//!   sum, min, max:  f64
+//!   moments:        f64 count, f64 mean, f64 M2
+//!   first, last:    i64 timestamp, f64
+//!   values:         varint 2n, n × f64 | varint 2n + 1, n × (i64 bin, u64 count)
+//!   samples:        varint n, n × (i64 timestamp, f64)
 //! ```
 
 use skald_model::Labels;
 use skald_model::labels::{get_varint, put_varint};
 
+use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate};
 use super::sketch::{Distribution, Sketch};
-use super::state::{BucketState, Buckets, Fold, PartialState};
 
 const VERSION: u8 = 1;
 
-/// The error of bytes that are no encoded state.
+/// The error returned by [`PartialAggregate::decode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed partial state of a range aggregation")]
+#[error("malformed partial aggregate")]
 pub struct PartialDecodeError;
 
-const FOLDS: [Fold; 8] =
-    [Fold::Sum, Fold::Min, Fold::Max, Fold::Moments, Fold::First, Fold::Last, Fold::Values, Fold::Samples];
+const ACCUMULATOR_KINDS: [AccumulatorKind; 8] = [
+    AccumulatorKind::Sum,
+    AccumulatorKind::Min,
+    AccumulatorKind::Max,
+    AccumulatorKind::Moments,
+    AccumulatorKind::First,
+    AccumulatorKind::Last,
+    AccumulatorKind::Values,
+    AccumulatorKind::Samples,
+];
 
-impl PartialState {
-    /// Returns the state as bytes.
+impl PartialAggregate {
+    /// Serializes the partial aggregate.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VERSION, FOLDS.iter().position(|f| *f == self.fold).unwrap_or(0) as u8];
-        match &self.failed {
+        let mut out =
+            vec![VERSION, ACCUMULATOR_KINDS.iter().position(|f| *f == self.kind).unwrap_or(0) as u8];
+        match &self.error {
             None => out.push(0),
             Some((kind, series)) => {
                 out.push(1);
@@ -38,15 +56,18 @@ impl PartialState {
         for (labels, buckets) in self.labels.iter().zip(&self.buckets) {
             put_bytes(&mut out, labels.packed());
             put_varint(&mut out, buckets.0.len() as u64);
-            for (bucket, folded) in &buckets.0 {
+            for (bucket, accumulator) in &buckets.0 {
                 put_varint(&mut out, ((bucket << 1) ^ (bucket >> 63)) as u64);
-                put_folded(&mut out, folded);
+                put_accumulator(&mut out, accumulator);
             }
         }
         out
     }
 
-    /// Decodes a state from [`PartialState::encode`].
+    /// Deserializes the output of [`PartialAggregate::encode`].
+    ///
+    /// # Errors
+    /// Fails if the input is truncated or malformed, or has an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, PartialDecodeError> {
         decode(bytes).ok_or(PartialDecodeError)
     }
@@ -57,31 +78,31 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn put_folded(out: &mut Vec<u8>, folded: &BucketState) {
-    let mut float = |v: f64| out.extend_from_slice(&v.to_bits().to_le_bytes());
-    match folded {
-        BucketState::Sum(v) | BucketState::Min(v) | BucketState::Max(v) => float(*v),
-        BucketState::Moments(n, mean, squares) => {
-            float(*n);
-            float(*mean);
-            float(*squares);
+fn put_accumulator(out: &mut Vec<u8>, accumulator: &Accumulator) {
+    let mut put_f64 = |v: f64| out.extend_from_slice(&v.to_bits().to_le_bytes());
+    match accumulator {
+        Accumulator::Sum(v) | Accumulator::Min(v) | Accumulator::Max(v) => put_f64(*v),
+        Accumulator::Moments(n, mean, m2) => {
+            put_f64(*n);
+            put_f64(*mean);
+            put_f64(*m2);
         }
-        BucketState::First(t, v) | BucketState::Last(t, v) => {
+        Accumulator::First(t, v) | Accumulator::Last(t, v) => {
             out.extend_from_slice(&t.to_le_bytes());
             out.extend_from_slice(&v.to_bits().to_le_bytes());
         }
-        BucketState::Values(Distribution::Exact(values)) => {
+        Accumulator::Values(Distribution::Exact(values)) => {
             put_varint(out, 2 * values.len() as u64);
             values.iter().for_each(|v| out.extend_from_slice(&v.to_bits().to_le_bytes()));
         }
-        BucketState::Values(Distribution::Sketched(sketch)) => {
+        Accumulator::Values(Distribution::Sketched(sketch)) => {
             put_varint(out, 2 * sketch.bins.len() as u64 + 1);
             for (bin, count) in &sketch.bins {
                 out.extend_from_slice(&i64::from(*bin).to_le_bytes());
                 out.extend_from_slice(&count.to_le_bytes());
             }
         }
-        BucketState::Samples(samples) => {
+        Accumulator::Samples(samples) => {
             put_varint(out, samples.len() as u64);
             for (t, v) in samples {
                 out.extend_from_slice(&t.to_le_bytes());
@@ -111,75 +132,77 @@ impl<'b> Reader<'b> {
         let len = self.varint()?;
         self.take(usize::try_from(len).ok()?)
     }
-    fn text(&mut self) -> Option<String> {
+    fn string(&mut self) -> Option<String> {
         String::from_utf8(self.bytes()?.to_vec()).ok()
     }
-    fn word(&mut self) -> Option<u64> {
+    fn u64(&mut self) -> Option<u64> {
         self.take(8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes)
     }
-    fn float(&mut self) -> Option<f64> {
-        self.word().map(f64::from_bits)
+    fn f64(&mut self) -> Option<f64> {
+        self.u64().map(f64::from_bits)
     }
-    /// Reads the number of items, each of `size` bytes, that are still to come.
-    fn count(&mut self, size: usize) -> Option<usize> {
+    /// Reads an item count. Rejects a count that the remaining input cannot hold, which bounds allocations.
+    fn count(&mut self, min_item_bytes: usize) -> Option<usize> {
         let n = usize::try_from(self.varint()?).ok()?;
-        (n <= self.0.len() / size.max(1)).then_some(n)
+        (n <= self.0.len() / min_item_bytes.max(1)).then_some(n)
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<PartialState> {
-    let mut r = Reader(bytes);
-    if r.u8()? != VERSION {
+fn decode(bytes: &[u8]) -> Option<PartialAggregate> {
+    let mut reader = Reader(bytes);
+    if reader.u8()? != VERSION {
         return None;
     }
-    let mut partial = PartialState::new(*FOLDS.get(r.u8()? as usize)?);
-    if r.u8()? == 1 {
-        partial.failed = Some((r.text()?, r.text()?));
+    let mut partial = PartialAggregate::new(*ACCUMULATOR_KINDS.get(reader.u8()? as usize)?);
+    if reader.u8()? == 1 {
+        partial.error = Some((reader.string()?, reader.string()?));
     }
-    for _ in 0..r.count(2)? {
-        let labels = Labels::from_packed(r.bytes()?)?;
-        let series = partial.series_of(labels) as usize;
+    for _ in 0..reader.count(2)? {
+        let labels = Labels::from_packed(reader.bytes()?)?;
+        let series = partial.get_or_insert_series(labels) as usize;
         let mut buckets = vec![];
-        for _ in 0..r.count(2)? {
-            let bucket = r.varint()?;
+        for _ in 0..reader.count(2)? {
+            let bucket = reader.varint()?;
             let bucket = (bucket >> 1) as i64 ^ -((bucket & 1) as i64);
-            let folded = folded(&mut r, partial.fold)?;
-            buckets.push((bucket, folded));
+            let accumulator = read_accumulator(&mut reader, partial.kind)?;
+            buckets.push((bucket, accumulator));
         }
-        // Order matters to whoever adds to the state.
+        // Inserts and merges rely on strictly ascending bucket indexes.
         if !buckets.is_sorted_by(|a, b| a.0 < b.0) {
             return None;
         }
         partial.buckets[series] = Buckets(buckets);
     }
-    r.0.is_empty().then_some(partial)
+    reader.0.is_empty().then_some(partial)
 }
 
-fn folded(r: &mut Reader<'_>, fold: Fold) -> Option<BucketState> {
-    Some(match fold {
-        Fold::Sum => BucketState::Sum(r.float()?),
-        Fold::Min => BucketState::Min(r.float()?),
-        Fold::Max => BucketState::Max(r.float()?),
-        Fold::Moments => BucketState::Moments(r.float()?, r.float()?, r.float()?),
-        Fold::First => BucketState::First(r.word()? as i64, r.float()?),
-        Fold::Last => BucketState::Last(r.word()? as i64, r.float()?),
-        Fold::Values => BucketState::Values(distribution(r)?),
-        Fold::Samples => {
-            let n = r.count(16)?;
-            BucketState::Samples((0..n).map(|_| Some((r.word()? as i64, r.float()?))).collect::<Option<_>>()?)
+fn read_accumulator(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Accumulator> {
+    Some(match kind {
+        AccumulatorKind::Sum => Accumulator::Sum(reader.f64()?),
+        AccumulatorKind::Min => Accumulator::Min(reader.f64()?),
+        AccumulatorKind::Max => Accumulator::Max(reader.f64()?),
+        AccumulatorKind::Moments => Accumulator::Moments(reader.f64()?, reader.f64()?, reader.f64()?),
+        AccumulatorKind::First => Accumulator::First(reader.u64()? as i64, reader.f64()?),
+        AccumulatorKind::Last => Accumulator::Last(reader.u64()? as i64, reader.f64()?),
+        AccumulatorKind::Values => Accumulator::Values(read_distribution(reader)?),
+        AccumulatorKind::Samples => {
+            let n = reader.count(16)?;
+            Accumulator::Samples(
+                (0..n).map(|_| Some((reader.u64()? as i64, reader.f64()?))).collect::<Option<_>>()?,
+            )
         }
     })
 }
 
-fn distribution(r: &mut Reader<'_>) -> Option<Distribution> {
-    let n = r.varint()?;
+fn read_distribution(reader: &mut Reader<'_>) -> Option<Distribution> {
+    let n = reader.varint()?;
     let (n, sketched) = (usize::try_from(n / 2).ok()?, n % 2 == 1);
-    if n > r.0.len() / if sketched { 16 } else { 8 } {
+    if n > reader.0.len() / if sketched { 16 } else { 8 } {
         return None;
     }
     if sketched {
-        let bins = (0..n).map(|_| Some((i32::try_from(r.word()? as i64).ok()?, r.word()?)));
+        let bins = (0..n).map(|_| Some((i32::try_from(reader.u64()? as i64).ok()?, reader.u64()?)));
         return Some(Distribution::Sketched(Box::new(Sketch { bins: bins.collect::<Option<_>>()? })));
     }
-    Some(Distribution::Exact((0..n).map(|_| r.float()).collect::<Option<_>>()?))
+    Some(Distribution::Exact((0..n).map(|_| reader.f64()).collect::<Option<_>>()?))
 }

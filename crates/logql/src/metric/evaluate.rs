@@ -1,7 +1,8 @@
-//! The outer part of a metric query: from the states of its range aggregations to series.
+//! Final phase of a metric query: evaluates the plan over the merged partial aggregates.
 //!
-//! Every part of the query gives a matrix: series with a value or nothing for each step. Labels are compared once per
-//! series and not once per step; an instant query is a matrix of one step.
+//! Evaluation is vectorized over steps. Every node produces dense series with one optional value per step, so
+//! labels are compared once per series instead of once per step. An instant query is the special case of one
+//! step.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -10,114 +11,121 @@ use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair;
 use skald_model::{Cancellation, Error, Labels, Timestamp};
 
-use super::fold_literals;
+use super::aggregate::{Accumulator, PartialAggregate};
+use super::apply_binary_op;
+use super::finalize::{GroupStats, Window};
 use super::plan::{LabelReplaceNode, MetricQuery, Node, RangeLeaf};
-use super::state::{BucketState, PartialState};
-use super::value::{Group, Window};
 use super::window::{Steps, Windows};
-use crate::ast::{BinaryOp, Cardinality, Grouping, Matching, SetOp};
-use crate::functions::{VectorFunction, VectorResult};
+use crate::ast::{BinaryOp, Cardinality, Grouping, SetOp, VectorMatching};
+use crate::functions::{VectorFunction, VectorKind};
 use crate::pipeline::pack;
 
-/// Limits of an answer.
+/// Limits on the result of a metric query.
 #[derive(Clone, Copy, Debug)]
 pub struct QueryLimits {
-    /// Most series of the answer.
+    /// The maximum number of series in the result. 0 means unlimited.
     pub max_series: usize,
 }
 
-/// The answer of a metric query.
+/// The result of a metric query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QueryValue {
-    /// One number, of an instant query without series.
+    /// The result of an instant query over a scalar expression.
     Scalar(Timestamp, f64),
-    /// One sample per series, of an instant query.
+    /// The result of an instant query: one sample per series.
     Vector(Vec<Sample>),
-    /// Samples over time per series, of a range query.
+    /// The result of a range query, sorted by labels.
     Matrix(Vec<Series>),
 }
 
-/// A sample of a series.
+/// An element of an instant vector.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
     /// Labels of the series.
     pub labels: Labels,
     /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
-    /// The value.
+    /// The sample value.
     pub value: f64,
 }
 
-/// A series over time.
+/// A time series in a range query result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
-    /// Its labels.
+    /// Labels of the series.
     pub labels: Labels,
-    /// Time in nanoseconds and value, oldest first.
+    /// Timestamps in nanoseconds with their values, oldest first.
     pub points: Vec<(Timestamp, f64)>,
 }
 
-/// A series with a place for each step.
+/// A series with one slot per step.
 #[derive(Clone, Debug)]
-struct Row {
+struct DenseSeries {
     labels: Labels,
     values: Vec<Option<f64>>,
 }
 
-enum Matrix {
+enum NodeValue {
     Scalar(f64),
-    Rows(Vec<Row>),
+    Series(Vec<DenseSeries>),
 }
 
-/// Most bytes of labels that `label_replace` makes in one query. Each one may double those of the one inside of it.
-const REPLACED_BYTES_MAX: usize = 16 << 20;
-/// Series that a binary operation may have besides four times those of its sides.
-const COMBINED_SERIES: usize = 1000;
+/// Maximum label bytes that `label_replace` may produce per query. Nested calls can grow a label
+/// exponentially.
+const MAX_REPLACED_BYTES: usize = 16 << 20;
+/// A binary operation may produce four times the number of its input series, plus this many.
+const JOIN_SERIES_SLACK: usize = 1000;
 
 impl MetricQuery {
-    /// Returns the bytes of memory that computing the answer takes, roughly: a place for each step of each series, and
-    /// its point in the answer. Numbers in the query are series, too.
-    pub fn evaluation_bytes(&self, partials: &[PartialState], steps: Steps) -> usize {
+    /// Estimates the memory needed for evaluation: one slot and one result point per series and step. Each
+    /// literal in the query counts as a series.
+    pub fn estimate_evaluation_bytes(&self, partials: &[PartialAggregate], steps: Steps) -> usize {
         const STEP_BYTES: usize = size_of::<Option<f64>>() + size_of::<(Timestamp, f64)>();
-        let series = partials.iter().map(PartialState::series).sum::<usize>() + self.root.numbers();
+        let series =
+            partials.iter().map(PartialAggregate::series_count).sum::<usize>() + self.root.literal_count();
         series.saturating_mul(steps.count()).saturating_mul(STEP_BYTES)
     }
 
-    /// Computes the answer. `partials` are the merged states of the leaves, in their order; a leaf for which no stream
-    /// matched has an empty state.
+    /// Evaluates the query. `partials` holds one merged partial aggregate per leaf, in the order of
+    /// [`Self::leaves`]. Pass an empty one for a leaf that matched no stream.
+    ///
+    /// # Errors
+    /// Fails if an entry had an unfiltered pipeline error, if vector matching is ambiguous, or if a series or
+    /// size limit is exceeded.
     pub fn evaluate(
         &self,
-        partials: &[PartialState],
+        partials: &[PartialAggregate],
         steps: Steps,
         limits: QueryLimits,
     ) -> Result<QueryValue, Error> {
-        self.evaluate_until(partials, steps, limits, &Cancellation::default())
+        self.evaluate_cancellable(partials, steps, limits, &Cancellation::default())
     }
 
-    /// Computes the answer, unless it is cancelled; see [`MetricQuery::evaluate`].
-    pub fn evaluate_until(
+    /// Like [`Self::evaluate`], but fails with `Cancelled` once `cancellation` is triggered.
+    pub fn evaluate_cancellable(
         &self,
-        partials: &[PartialState],
+        partials: &[PartialAggregate],
         steps: Steps,
         limits: QueryLimits,
         cancellation: &Cancellation,
     ) -> Result<QueryValue, Error> {
         for partial in partials {
-            if let Some((kind, series)) = &partial.failed {
+            if let Some((kind, series)) = &partial.error {
                 return Err(pipeline_error(kind, series));
             }
         }
-        let replaced = Cell::new(0);
-        let evaluation = Evaluation { query: self, partials, steps, cancellation, replaced };
-        let matrix = evaluation.node(&self.root)?;
-        let rows = match matrix {
-            Matrix::Scalar(v) if steps.is_instant() => return Ok(QueryValue::Scalar(steps.at(0), v)),
-            Matrix::Scalar(v) => {
-                vec![Row { labels: Labels::empty(), values: vec![Some(v); steps.count()] }]
+        let replaced_bytes = Cell::new(0);
+        let evaluator = Evaluator { query: self, partials, steps, cancellation, replaced_bytes };
+        let result = evaluator.eval(&self.root)?;
+        let rows = match result {
+            NodeValue::Scalar(v) if steps.is_instant() => return Ok(QueryValue::Scalar(steps.at(0), v)),
+            NodeValue::Scalar(v) => {
+                vec![DenseSeries { labels: Labels::empty(), values: vec![Some(v); steps.count()] }]
             }
-            Matrix::Rows(rows) => rows,
+            NodeValue::Series(rows) => rows,
         };
-        let rows: Vec<Row> = rows.into_iter().filter(|r| r.values.iter().any(Option::is_some)).collect();
+        let rows: Vec<DenseSeries> =
+            rows.into_iter().filter(|r| r.values.iter().any(Option::is_some)).collect();
         if limits.max_series > 0 && rows.len() > limits.max_series {
             return Err(Error::invalid(format!(
                 "maximum number of series ({}) reached for a single query; consider reducing query cardinality by \
@@ -127,13 +135,13 @@ impl MetricQuery {
             )));
         }
         if steps.is_instant() {
-            let sample = |r: Row| {
+            let sample = |r: DenseSeries| {
                 let value = r.values.first().copied().flatten()?;
                 Some(Sample { labels: r.labels, timestamp: steps.at(0), value })
             };
             return Ok(QueryValue::Vector(rows.into_iter().filter_map(sample).collect()));
         }
-        let series = |r: Row| {
+        let series = |r: DenseSeries| {
             let points =
                 r.values.iter().enumerate().filter_map(|(i, v)| v.map(|v| (steps.at(i), v))).collect();
             Series { labels: r.labels, points }
@@ -144,7 +152,7 @@ impl MetricQuery {
     }
 }
 
-/// Returns the error of a query over an entry that has an error label.
+/// Returns Loki's error for a sample that carries the `__error__` label.
 fn pipeline_error(kind: &str, series: &str) -> Error {
     Error::invalid(format!(
         "pipeline error: '{kind}' for series: '{series}'.\nUse a label filter to intentionally skip this error. (e.g | \
@@ -153,147 +161,163 @@ fn pipeline_error(kind: &str, series: &str) -> Error {
     ))
 }
 
-struct Evaluation<'a> {
+struct Evaluator<'a> {
     query: &'a MetricQuery,
-    partials: &'a [PartialState],
+    partials: &'a [PartialAggregate],
     steps: Steps,
     cancellation: &'a Cancellation,
-    /// The bytes that `label_replace` has made.
-    replaced: Cell<usize>,
+    /// Total label bytes produced by `label_replace` so far.
+    replaced_bytes: Cell<usize>,
 }
 
-impl Evaluation<'_> {
-    fn node(&self, node: &Node) -> Result<Matrix, Error> {
+impl Evaluator<'_> {
+    fn eval(&self, node: &Node) -> Result<NodeValue, Error> {
         self.cancellation.check()?;
         Ok(match node {
-            Node::Leaf(i) => Matrix::Rows(match self.partials.get(*i) {
-                Some(partial) => self.leaf(&self.query.leaves[*i], partial)?,
+            Node::Leaf(i) => NodeValue::Series(match self.partials.get(*i) {
+                Some(partial) => self.eval_leaf(&self.query.leaves[*i], partial)?,
                 None => vec![],
             }),
-            Node::Literal(v) => Matrix::Scalar(*v),
-            Node::VectorOf(v) => Matrix::Rows(vec![Row {
+            Node::Literal(v) => NodeValue::Scalar(*v),
+            Node::VectorLiteral(v) => NodeValue::Series(vec![DenseSeries {
                 labels: Labels::empty(),
                 values: vec![Some(*v); self.steps.count()],
             }]),
-            Node::Vector { function, parameter, grouping, of } => {
-                Matrix::Rows(aggregate(function, *parameter, grouping, self.rows(of)?))
+            Node::Vector { function, parameter, grouping, inner } => {
+                NodeValue::Series(aggregate(function, *parameter, grouping, self.eval_series(inner)?))
             }
             Node::Binary { op, returns_bool, matching, left, right } => {
-                match (self.node(left)?, self.node(right)?) {
-                    (Matrix::Scalar(a), Matrix::Scalar(b)) => Matrix::Scalar(fold_literals(*op, a, b)),
-                    (Matrix::Scalar(a), Matrix::Rows(rows)) => {
-                        Matrix::Rows(with_scalar(*op, *returns_bool, rows, a, true))
+                match (self.eval(left)?, self.eval(right)?) {
+                    (NodeValue::Scalar(a), NodeValue::Scalar(b)) => {
+                        NodeValue::Scalar(apply_binary_op(*op, a, b))
                     }
-                    (Matrix::Rows(rows), Matrix::Scalar(b)) => {
-                        Matrix::Rows(with_scalar(*op, *returns_bool, rows, b, false))
+                    (NodeValue::Scalar(a), NodeValue::Series(rows)) => {
+                        NodeValue::Series(vector_scalar_op(*op, *returns_bool, rows, a, true))
                     }
-                    (Matrix::Rows(a), Matrix::Rows(b)) => Matrix::Rows(match op.as_set() {
+                    (NodeValue::Series(rows), NodeValue::Scalar(b)) => {
+                        NodeValue::Series(vector_scalar_op(*op, *returns_bool, rows, b, false))
+                    }
+                    (NodeValue::Series(a), NodeValue::Series(b)) => NodeValue::Series(match op.as_set_op() {
                         Some(op) => set_operation(op, matching, a, b),
-                        None => combine(*op, *returns_bool, matching, a, b, self.steps.count())?,
+                        None => vector_vector_op(*op, *returns_bool, matching, a, b, self.steps.count())?,
                     }),
                 }
             }
-            Node::Replace(replace) => Matrix::Rows(self.label_replace(replace, self.rows(&replace.of)?)?),
-        })
-    }
-
-    fn rows(&self, node: &Node) -> Result<Vec<Row>, Error> {
-        Ok(match self.node(node)? {
-            Matrix::Rows(rows) => rows,
-            Matrix::Scalar(v) => {
-                vec![Row { labels: Labels::empty(), values: vec![Some(v); self.steps.count()] }]
+            Node::LabelReplace(replace) => {
+                NodeValue::Series(self.label_replace(replace, self.eval_series(&replace.inner)?)?)
             }
         })
     }
 
-    /// Returns the values of a range aggregation.
-    fn leaf(&self, leaf: &RangeLeaf, partial: &PartialState) -> Result<Vec<Row>, Error> {
+    fn eval_series(&self, node: &Node) -> Result<Vec<DenseSeries>, Error> {
+        Ok(match self.eval(node)? {
+            NodeValue::Series(rows) => rows,
+            NodeValue::Scalar(v) => {
+                vec![DenseSeries { labels: Labels::empty(), values: vec![Some(v); self.steps.count()] }]
+            }
+        })
+    }
+
+    /// Evaluates a range aggregation by sliding its window over the buckets of each series.
+    fn eval_leaf(&self, leaf: &RangeLeaf, partial: &PartialAggregate) -> Result<Vec<DenseSeries>, Error> {
         let windows = Windows::new(self.steps, leaf.interval, leaf.offset);
         let count = windows.count();
-        let mut rows: Vec<Row> = Vec::with_capacity(partial.labels.len());
+        let mut rows: Vec<DenseSeries> = Vec::with_capacity(partial.labels.len());
         for (labels, buckets) in partial.labels.iter().zip(&partial.buckets) {
-            let all = &buckets.0[..];
+            let buckets = &buckets.0[..];
             let (mut from, mut to) = (0, 0);
-            let values = (0..count).map(|m| {
-                let (first, last) = windows.window(m);
-                while from < all.len() && all[from].0 < first {
+            let values = (0..count).map(|step| {
+                let (first, last) = windows.bucket_range(step);
+                while from < buckets.len() && buckets[from].0 < first {
                     from += 1;
                 }
                 to = to.max(from);
-                while to < all.len() && all[to].0 <= last {
+                while to < buckets.len() && buckets[to].0 <= last {
                     to += 1;
                 }
-                // A window may have all of the buckets, and there may be as many windows.
-                let folded = merged(&all[from..to]).filter(|_| !self.cancellation.is_cancelled())?;
-                let (start, end) = windows.bounds(m);
+                // The work per series can be quadratic (windows × buckets), so check for cancellation per
+                // window.
+                let accumulator =
+                    merge_buckets(&buckets[from..to]).filter(|_| !self.cancellation.is_cancelled())?;
+                let (start, end) = windows.bounds(step);
                 let seconds = leaf.interval as f64 / 1e9;
                 let window = Window { start, end, seconds, parameter: leaf.parameter };
-                Some((leaf.function.value)(&folded, &window))
+                Some((leaf.function.finalize)(&accumulator, &window))
             });
-            rows.push(Row { labels: labels.clone(), values: values.collect() });
+            rows.push(DenseSeries { labels: labels.clone(), values: values.collect() });
             self.cancellation.check()?;
         }
-        if !leaf.function.is_of_absence {
+        if !leaf.function.is_absent {
             return Ok(rows);
         }
-        let absent = |m: usize| rows.iter().all(|r| r.values[m].is_none()).then_some(1.0);
-        Ok(vec![Row { labels: leaf.absent_labels(), values: (0..count).map(absent).collect() }])
+        let absent = |step: usize| rows.iter().all(|r| r.values[step].is_none()).then_some(1.0);
+        Ok(vec![DenseSeries { labels: leaf.absent_labels(), values: (0..count).map(absent).collect() }])
     }
 
-    fn label_replace(&self, replace: &LabelReplaceNode, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
+    fn label_replace(
+        &self,
+        replace: &LabelReplaceNode,
+        rows: Vec<DenseSeries>,
+    ) -> Result<Vec<DenseSeries>, Error> {
         let engine = replace.regex.engine();
         let mut captures = engine.create_captures();
-        let groups = replace.replacement.matches('$').count();
-        let change = |row: Row| {
+        let max_references = replace.replacement.matches('$').count();
+        let relabel = |row: DenseSeries| {
             self.cancellation.check()?;
             let value = row.labels.get(&replace.source).unwrap_or_default();
             engine.captures(value, &mut captures);
             if !captures.is_match() {
                 return Ok(row);
             }
-            // Each `$` stands for a part of the value at most.
-            let most = replace.replacement.len().saturating_add(groups.saturating_mul(value.len()));
-            if self.replaced.get().saturating_add(most) > REPLACED_BYTES_MAX {
+            // Each `$` expands to at most the whole source value.
+            let max_len =
+                replace.replacement.len().saturating_add(max_references.saturating_mul(value.len()));
+            if self.replaced_bytes.get().saturating_add(max_len) > MAX_REPLACED_BYTES {
                 return Err(Error::invalid(format!(
-                    "label_replace makes more than {REPLACED_BYTES_MAX} bytes of labels in one query"
+                    "label_replace output exceeds the limit of {MAX_REPLACED_BYTES} bytes per query"
                 )));
             }
-            let mut text = vec![];
-            replace.regex.expand(&replace.replacement, value.as_bytes(), &captures, &mut text);
-            self.replaced.set(self.replaced.get() + text.len());
-            let text = String::from_utf8_lossy(&text).into_owned();
+            let mut expanded = vec![];
+            replace.regex.expand(&replace.replacement, value.as_bytes(), &captures, &mut expanded);
+            self.replaced_bytes.set(self.replaced_bytes.get() + expanded.len());
+            let expanded = String::from_utf8_lossy(&expanded).into_owned();
             let others = row.labels.iter().filter(|(name, _)| *name != replace.destination);
-            let set = Some((replace.destination.as_str(), text.as_str())).filter(|(_, v)| !v.is_empty());
-            Ok(Row { labels: pack(others.chain(set).collect()), values: row.values.clone() })
+            let destination =
+                Some((replace.destination.as_str(), expanded.as_str())).filter(|(_, v)| !v.is_empty());
+            Ok(DenseSeries { labels: pack(others.chain(destination).collect()), values: row.values.clone() })
         };
-        Ok(unique(rows.into_iter().map(change).collect::<Result<_, Error>>()?))
+        Ok(merge_duplicate_series(rows.into_iter().map(relabel).collect::<Result<_, Error>>()?))
     }
 }
 
-/// Returns the state of all samples of neighbouring buckets; `None` if there are none.
-fn merged(buckets: &[(i64, BucketState)]) -> Option<Cow<'_, BucketState>> {
+/// Merges the accumulators of consecutive buckets. Returns `None` if there are none.
+fn merge_buckets(buckets: &[(i64, Accumulator)]) -> Option<Cow<'_, Accumulator>> {
     let ((_, first), others) = buckets.split_first()?;
-    if let BucketState::Sum(first) = first {
-        // Most queries count, and their windows may have many buckets.
-        let sums =
-            others.iter().map(|(_, folded)| if let BucketState::Sum(sum) = folded { *sum } else { 0.0 });
-        return Some(Cow::Owned(BucketState::Sum(sums.fold(*first, |all, sum| all + sum))));
+    if let Accumulator::Sum(first) = first {
+        // Fast path: most queries are sums, and a window may span many buckets.
+        let sums = others
+            .iter()
+            .map(|(_, accumulator)| if let Accumulator::Sum(sum) = accumulator { *sum } else { 0.0 });
+        return Some(Cow::Owned(Accumulator::Sum(sums.fold(*first, |total, sum| total + sum))));
     }
-    let mut all = Cow::Borrowed(first);
-    others.iter().for_each(|(_, folded)| all.to_mut().merge(folded));
-    Some(all)
+    let mut merged = Cow::Borrowed(first);
+    others.iter().for_each(|(_, accumulator)| merged.to_mut().merge(accumulator));
+    Some(merged)
 }
 
-/// Returns the labels by which a series is grouped.
+/// Returns the grouping key of a series.
 fn group_labels(labels: &Labels, grouping: &Grouping) -> Labels {
-    let listed = |name: &str| grouping.labels.iter().any(|l| l == name);
+    let is_listed = |name: &str| grouping.labels.iter().any(|l| l == name);
     pack(
-        labels.iter().filter(|(name, value)| listed(name) != grouping.without && !value.is_empty()).collect(),
+        labels
+            .iter()
+            .filter(|(name, value)| is_listed(name) != grouping.without && !value.is_empty())
+            .collect(),
     )
 }
 
-/// Groups series by the labels that they share.
-fn groups(rows: &[Row], key: impl Fn(&Labels) -> Labels) -> Vec<(Labels, Vec<usize>)> {
+/// Groups series by `key`. Returns each key with its row indexes, in order of first occurrence.
+fn group_by(rows: &[DenseSeries], key: impl Fn(&Labels) -> Labels) -> Vec<(Labels, Vec<usize>)> {
     let mut index: FxHashMap<Labels, usize> = FxHashMap::default();
     let mut out: Vec<(Labels, Vec<usize>)> = vec![];
     for (i, row) in rows.iter().enumerate() {
@@ -311,42 +335,44 @@ fn aggregate(
     function: &VectorFunction,
     parameter: usize,
     grouping: &Grouping,
-    mut rows: Vec<Row>,
-) -> Vec<Row> {
-    match function.result {
-        VectorResult::Sort { descending } => sorted(descending, rows),
-        VectorResult::Top { greatest, approximate: _ } => top(greatest, parameter, grouping, rows),
-        VectorResult::Fold(result) => {
+    mut rows: Vec<DenseSeries>,
+) -> Vec<DenseSeries> {
+    match function.kind {
+        VectorKind::Sort { descending } => sort_by_value(descending, rows),
+        VectorKind::TopK { descending, approximate: _ } => top_k(descending, parameter, grouping, rows),
+        VectorKind::Reduce(reduce) => {
             let steps = rows.first().map_or(0, |r| r.values.len());
-            let groups = groups(&rows, |l| group_labels(l, grouping));
-            let fold = |(labels, members): (Labels, Vec<usize>)| {
+            let groups = group_by(&rows, |l| group_labels(l, grouping));
+            let reduce_group = |(labels, members): (Labels, Vec<usize>)| {
                 let values = match members[..] {
-                    // Entries are mostly grouped already when they are counted.
+                    // Fast path: grouping pushdown usually leaves one series per group.
                     [only] => {
                         let mut values = std::mem::take(&mut rows[only].values);
                         for value in &mut values {
-                            *value = Group::of(value.iter().copied()).as_ref().map(result);
+                            *value = GroupStats::from_values(value.iter().copied()).as_ref().map(reduce);
                         }
                         values
                     }
                     _ => {
-                        let group = |step| Group::of(members.iter().filter_map(|i| rows[*i].values[step]));
-                        (0..steps).map(|step| group(step).as_ref().map(result)).collect()
+                        let group = |step| {
+                            GroupStats::from_values(members.iter().filter_map(|i| rows[*i].values[step]))
+                        };
+                        (0..steps).map(|step| group(step).as_ref().map(reduce)).collect()
                     }
                 };
-                Row { labels, values }
+                DenseSeries { labels, values }
             };
-            groups.into_iter().map(fold).collect()
+            groups.into_iter().map(reduce_group).collect()
         }
     }
 }
 
-/// Sorts the series of an instant query. Those of a range query have no order by value.
-fn sorted(descending: bool, mut rows: Vec<Row>) -> Vec<Row> {
+/// Sorts the series of an instant query by value. Range queries are left unsorted.
+fn sort_by_value(descending: bool, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     if rows.first().is_some_and(|r| r.values.len() == 1) {
         rows.sort_by(|a, b| {
             let (a, b) = (a.values[0].unwrap_or(f64::NAN), b.values[0].unwrap_or(f64::NAN));
-            // NaN comes last in either direction.
+            // NaN sorts last in both directions.
             match a.partial_cmp(&b) {
                 Some(order) if descending => order.reverse(),
                 Some(order) => order,
@@ -357,27 +383,27 @@ fn sorted(descending: bool, mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
-/// Keeps the `count` greatest or least values of each group at each step.
-fn top(greatest: bool, count: usize, grouping: &Grouping, mut rows: Vec<Row>) -> Vec<Row> {
+/// Keeps the `k` largest (`descending`) or smallest values of each group at each step.
+fn top_k(descending: bool, k: usize, grouping: &Grouping, mut rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     let steps = rows.first().map_or(0, |r| r.values.len());
     let mut order: Vec<usize> = vec![];
-    // NaN comes last in either direction; equal values keep the order of their series.
+    // NaN sorts last in both directions. Ties are broken by series order.
     let by_value = |(a, i): &(f64, usize), (b, j): &(f64, usize)| {
         let by_value = match a.partial_cmp(b) {
-            Some(order) if greatest => order.reverse(),
+            Some(order) if descending => order.reverse(),
             Some(order) => order,
             None => a.is_nan().cmp(&b.is_nan()),
         };
         by_value.then(i.cmp(j))
     };
     let mut present: Vec<(f64, usize)> = vec![];
-    for (_, members) in groups(&rows, |l| group_labels(l, grouping)) {
+    for (_, members) in group_by(&rows, |l| group_labels(l, grouping)) {
         for step in 0..steps {
             present.clear();
             present.extend(members.iter().filter_map(|i| rows[*i].values[step].map(|v| (v, *i))));
-            if count < present.len() {
-                present.select_nth_unstable_by(count, by_value);
-                for (_, i) in present.drain(count..) {
+            if k < present.len() {
+                present.select_nth_unstable_by(k, by_value);
+                for (_, i) in present.drain(k..) {
                     rows[i].values[step] = None;
                 }
             }
@@ -393,25 +419,26 @@ fn top(greatest: bool, count: usize, grouping: &Grouping, mut rows: Vec<Row>) ->
     rows
 }
 
-/// Applies an operation to a pair of samples. A comparison that filters gives the left value or nothing.
-fn pair(op: BinaryOp, returns_bool: bool, left: f64, right: f64) -> Option<f64> {
-    let value = fold_literals(op, left, right);
+/// Applies `op` to two samples. A comparison without `bool` returns the left value if it holds and `None`
+/// otherwise.
+fn apply_to_samples(op: BinaryOp, returns_bool: bool, left: f64, right: f64) -> Option<f64> {
+    let value = apply_binary_op(op, left, right);
     if op.is_comparison() && !returns_bool { (value == 1.0).then_some(left) } else { Some(value) }
 }
 
-fn with_scalar(
+fn vector_scalar_op(
     op: BinaryOp,
     returns_bool: bool,
-    mut rows: Vec<Row>,
+    mut rows: Vec<DenseSeries>,
     scalar: f64,
-    scalar_left: bool,
-) -> Vec<Row> {
+    scalar_is_left: bool,
+) -> Vec<DenseSeries> {
     for row in &mut rows {
         for slot in &mut row.values {
             *slot = slot.and_then(|v| {
-                let (a, b) = if scalar_left { (scalar, v) } else { (v, scalar) };
-                let result = pair(op, returns_bool, a, b)?;
-                // A comparison that filters keeps the sample, on whichever side it stands.
+                let (a, b) = if scalar_is_left { (scalar, v) } else { (v, scalar) };
+                let result = apply_to_samples(op, returns_bool, a, b)?;
+                // A filtering comparison keeps the vector's value, even if the vector is the right operand.
                 Some(if op.is_comparison() && !returns_bool { v } else { result })
             });
         }
@@ -419,20 +446,25 @@ fn with_scalar(
     rows
 }
 
-/// Returns the labels on which the series of both sides are matched.
-fn signature(labels: &Labels, matching: &Matching) -> Labels {
-    let listed = |name: &str| matching.labels.iter().any(|l| l == name);
+/// Returns the join key of a series for vector matching.
+fn signature(labels: &Labels, matching: &VectorMatching) -> Labels {
+    let is_listed = |name: &str| matching.labels.iter().any(|l| l == name);
     let mut out = vec![];
-    for (name, value) in labels.iter().filter(|(name, v)| listed(name) == matching.on && !v.is_empty()) {
+    for (name, value) in labels.iter().filter(|(name, v)| is_listed(name) == matching.on && !v.is_empty()) {
         pack_pair(&mut out, name, value);
     }
     Labels::from_packed(&out).unwrap_or_else(Labels::empty)
 }
 
-fn set_operation(op: SetOp, matching: &Matching, mut left: Vec<Row>, mut right: Vec<Row>) -> Vec<Row> {
+fn set_operation(
+    op: SetOp,
+    matching: &VectorMatching,
+    mut left: Vec<DenseSeries>,
+    mut right: Vec<DenseSeries>,
+) -> Vec<DenseSeries> {
     let steps = left.first().or(right.first()).map_or(0, |r| r.values.len());
-    // Per signature: at which steps a side has a sample.
-    let presence = |rows: &[Row]| {
+    // Maps each signature to the steps at which the operand has a sample.
+    let presence = |rows: &[DenseSeries]| {
         let mut out: FxHashMap<Labels, Vec<bool>> = FxHashMap::default();
         for row in rows {
             let seen = out.entry(signature(&row.labels, matching)).or_insert_with(|| vec![false; steps]);
@@ -442,32 +474,33 @@ fn set_operation(op: SetOp, matching: &Matching, mut left: Vec<Row>, mut right: 
         }
         out
     };
-    let keep = |rows: &mut Vec<Row>, other: &FxHashMap<Labels, Vec<bool>>, wanted: bool| {
-        for row in rows {
-            let seen = other.get(&signature(&row.labels, matching));
-            for (step, value) in row.values.iter_mut().enumerate() {
-                if seen.is_some_and(|s| s[step]) != wanted {
-                    *value = None;
+    let filter_steps =
+        |rows: &mut Vec<DenseSeries>, other: &FxHashMap<Labels, Vec<bool>>, keep_if_present: bool| {
+            for row in rows {
+                let seen = other.get(&signature(&row.labels, matching));
+                for (step, value) in row.values.iter_mut().enumerate() {
+                    if seen.is_some_and(|s| s[step]) != keep_if_present {
+                        *value = None;
+                    }
                 }
             }
-        }
-    };
+        };
     match op {
-        SetOp::And => keep(&mut left, &presence(&right), true),
-        SetOp::Unless => keep(&mut left, &presence(&right), false),
+        SetOp::And => filter_steps(&mut left, &presence(&right), true),
+        SetOp::Unless => filter_steps(&mut left, &presence(&right), false),
         SetOp::Or => {
-            keep(&mut right, &presence(&left), false);
+            filter_steps(&mut right, &presence(&left), false);
             left.extend(right);
-            return unique(left);
+            return merge_duplicate_series(left);
         }
     }
     left
 }
 
-/// Joins series with equal labels.
-fn unique(rows: Vec<Row>) -> Vec<Row> {
+/// Merges series with identical labels. If several have a sample at a step, the first one wins.
+fn merge_duplicate_series(rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
     let mut index: FxHashMap<Labels, usize> = FxHashMap::default();
-    let mut out: Vec<Row> = Vec::with_capacity(rows.len());
+    let mut out: Vec<DenseSeries> = Vec::with_capacity(rows.len());
     for row in rows {
         match index.get(&row.labels) {
             Some(i) => {
@@ -484,21 +517,21 @@ fn unique(rows: Vec<Row>) -> Vec<Row> {
     out
 }
 
-/// Applies arithmetic or a comparison to the series of both sides.
-fn combine(
+/// Applies an arithmetic or comparison operator to two vectors, using a hash join on the matching labels.
+fn vector_vector_op(
     op: BinaryOp,
     returns_bool: bool,
-    matching: &Matching,
-    left: Vec<Row>,
-    right: Vec<Row>,
+    matching: &VectorMatching,
+    left: Vec<DenseSeries>,
+    right: Vec<DenseSeries>,
     steps: usize,
-) -> Result<Vec<Row>, Error> {
-    // The "many" side is walked through, the "one" side looked up.
+) -> Result<Vec<DenseSeries>, Error> {
+    // The "one" side is the build side and the "many" side is the probe side.
     let swapped = matching.cardinality == Cardinality::OneToMany;
     let one_to_one = matching.cardinality == Cardinality::OneToOne;
     let (many, one) = if swapped { (right, left) } else { (left, right) };
     let one_groups: FxHashMap<Labels, Vec<usize>> =
-        groups(&one, |l| signature(l, matching)).into_iter().collect();
+        group_by(&one, |l| signature(l, matching)).into_iter().collect();
     for members in one_groups.values() {
         for step in 0..steps {
             if members.iter().filter(|i| one[**i].values[step].is_some()).count() > 1 {
@@ -510,14 +543,14 @@ fn combine(
             }
         }
     }
-    let mut out: Vec<Row> = vec![];
-    // Mostly each series of the "many" side gives one, but its labels may change with the partner from step to step.
-    let series_max = 4 * (many.len() + one.len()) + COMBINED_SERIES;
+    let mut out: Vec<DenseSeries> = vec![];
+    // A "many" series usually yields one output series, but the included labels can change from step to step.
+    let max_series = 4 * (many.len() + one.len()) + JOIN_SERIES_SLACK;
     let mut index: FxHashMap<Labels, usize> = FxHashMap::default();
-    for (key, members) in groups(&many, |l| signature(l, matching)) {
-        let Some(partners) = one_groups.get(&key) else { continue };
+    for (key, members) in group_by(&many, |l| signature(l, matching)) {
+        let Some(candidates) = one_groups.get(&key) else { continue };
         for step in 0..steps {
-            let Some((partner, b)) = partners.iter().find_map(|i| one[*i].values[step].map(|v| (*i, v)))
+            let Some((one_index, b)) = candidates.iter().find_map(|i| one[*i].values[step].map(|v| (*i, v)))
             else {
                 continue;
             };
@@ -530,15 +563,15 @@ fn combine(
                         "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)",
                     ));
                 }
-                let labels = result_labels(&many[*i].labels, &one[partner].labels, matching);
+                let labels = result_labels(&many[*i].labels, &one[one_index].labels, matching);
                 let (x, y) = if swapped { (b, a) } else { (a, b) };
                 let row = *index.entry(labels.clone()).or_insert_with(|| {
-                    out.push(Row { labels, values: vec![None; steps] });
+                    out.push(DenseSeries { labels, values: vec![None; steps] });
                     out.len() - 1
                 });
-                if out.len() > series_max {
+                if out.len() > max_series {
                     return Err(Error::invalid(format!(
-                        "a binary operation makes more than {series_max} series; take over fewer labels by \
+                        "binary operation exceeds the limit of {max_series} series; include fewer labels in \
                          group_left or group_right"
                     )));
                 }
@@ -547,24 +580,25 @@ fn combine(
                         "multiple matches for labels: grouping labels must ensure unique matches",
                     ));
                 }
-                out[row].values[step] = pair(op, returns_bool, x, y);
+                out[row].values[step] = apply_to_samples(op, returns_bool, x, y);
             }
         }
     }
     Ok(out)
 }
 
-/// Returns the labels of a result: those of the "many" side, or those matched on, with what `group_left (…)` takes
-/// over.
-fn result_labels(many: &Labels, one: &Labels, matching: &Matching) -> Labels {
+/// Returns the labels of an output series. One-to-one matching keeps the labels selected by `on` or
+/// `ignoring`. Otherwise the labels come from the "many" side, plus those that the group modifier copies from
+/// the "one" side.
+fn result_labels(many: &Labels, one: &Labels, matching: &VectorMatching) -> Labels {
     if matching.cardinality == Cardinality::OneToOne {
         return if matching.explicit { signature(many, matching) } else { many.clone() };
     }
     if matching.include.is_empty() {
         return many.clone();
     }
-    let included = |name: &str| matching.include.iter().any(|l| l == name);
-    let kept = many.iter().filter(|(name, _)| !included(name));
-    let taken = one.iter().filter(|(name, value)| included(name) && !value.is_empty());
-    pack(kept.chain(taken).collect())
+    let is_included = |name: &str| matching.include.iter().any(|l| l == name);
+    let kept = many.iter().filter(|(name, _)| !is_included(name));
+    let copied = one.iter().filter(|(name, value)| is_included(name) && !value.is_empty());
+    pack(kept.chain(copied).collect())
 }

@@ -1,76 +1,82 @@
-//! Adding entries to the state of a range aggregation.
+//! Partial phase of a range aggregation: accumulates entries into a [`PartialAggregate`].
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use skald_model::{
-    Cancellation, Error, FieldColumns, Labels, LabelsRef, MetadataNeeds, QueryBounds, RowColumns,
+    Cancellation, Error, FieldColumns, Labels, LabelsRef, MetadataProjection, QueryBounds, RowColumns,
     SampleColumn, Timestamp,
 };
 
+use super::aggregate::{AccumulatorKind, PartialAggregate, SERIES_OVERHEAD_BYTES};
 use super::plan::RangeLeaf;
-use super::state::{Fold, PartialState, SERIES_BYTES};
-use super::window::{BucketTimes, Steps, Windows};
+use super::window::{BucketSpan, Steps, Windows};
 use crate::ast::{Conversion, Unwrap};
-use crate::functions::Samples;
+use crate::functions::SampleSource;
 use crate::pipeline::{
-    ERROR, ERROR_DETAILS, EntryState, Filter, NameId, Pipeline, PipelineTask, pack, write_stand_in,
+    ERROR, ERROR_DETAILS, EntryState, Filter, NameId, Pipeline, PipelineTask, pack, write_synthetic_line,
 };
 use crate::units;
 
-/// The value of `__error__` if a label can't be unwrapped.
+/// The value of `__error__` if `unwrap` fails to convert a label.
 const SAMPLE_ERROR: &str = "SampleExtractionErr";
-/// Series of one aggregation in one task; more would not fit the answer of any query that Grafana makes.
+/// Maximum series per aggregation and task. More would not fit in the result of any query that Grafana sends.
 const MAX_SERIES: usize = 200_000;
-/// Label sets remembered before they are looked up anew.
-const MAX_KEYS: usize = 65_536;
-/// Their bytes, after which they are looked up anew, too.
-const MAX_KEY_BYTES: usize = 8 << 20;
-/// Memory that such a label set takes besides its bytes.
-const KEY_BYTES: usize = 64;
-/// Most bytes of labels that the error of an entry shows.
-const SHOWN_BYTES: usize = 4096;
+/// The series cache is cleared when it reaches this many keys.
+const MAX_CACHED_KEYS: usize = 65_536;
+/// The series cache is also cleared when it reaches this size.
+const MAX_CACHED_KEY_BYTES: usize = 8 << 20;
+/// Estimated memory overhead per series cache entry.
+const KEY_OVERHEAD_BYTES: usize = 64;
+/// The labels in a pipeline error message are truncated to this length.
+const MAX_ERROR_LABEL_BYTES: usize = 4096;
 
-/// Takes the entries of one task for one range aggregation.
+/// Accumulates the entries of one task for one range aggregation.
 #[derive(Debug)]
 pub struct RangeObserver {
     leaf: Arc<RangeLeaf>,
     windows: Windows,
-    /// The bucket of the last entry: the next one is probably in it too.
-    span: BucketTimes,
-    fold: Fold,
+    /// The bucket of the previous entry, cached because the next entry is likely to fall into it.
+    current_span: BucketSpan,
+    accumulator: AccumulatorKind,
     task: PipelineTask,
-    partial: PartialState,
-    /// Memory that `partial` takes, counted as it grows.
-    bytes: isize,
-    /// Memory that `series` takes.
-    key_bytes: usize,
-    unwrap: Option<UnwrapTask>,
-    /// The labels of `by`, by number; `None` if all labels count but `without`.
+    partial: PartialAggregate,
+    /// Memory used by `partial`, tracked incrementally.
+    partial_bytes: isize,
+    /// Memory used by `series_cache`.
+    series_cache_bytes: usize,
+    unwrap: Option<CompiledUnwrap>,
+    /// The `by` labels with their interned IDs. `None` groups by all labels except those in `without`.
     by: Option<Vec<(String, NameId)>>,
     without: Vec<NameId>,
-    /// The series of each set of labels that was met, in the form of [`EntryState::add_key`] or of its values of `by`.
-    series: FxHashMap<Box<[u8]>, u32>,
+    /// Maps a key to its series index. The key encodes the values of the `by` labels or, without `by`, all
+    /// labels.
+    series_cache: FxHashMap<Box<[u8]>, u32>,
     key: Vec<u8>,
-    /// The series of the current stream's entries, if their lines do not matter.
-    of_stream: StreamSeries,
-    /// For each set of metadata, the number of its rows in the bucket at hand, and the sum of their samples. Zeros between buckets.
+    /// Series of the current stream, for aggregations that do not read lines.
+    stream_cache: StreamSeriesCache,
+    /// Scratch space: row count and sample sum per metadata set in the current bucket. All zero between
+    /// buckets.
     set_sums: Vec<(u32, u64)>,
-    field_samples: FieldSamples,
+    sample_cache: SampleCache,
 }
 
 #[derive(Debug)]
-struct UnwrapTask {
+struct CompiledUnwrap {
     label: NameId,
     conversion: Conversion,
     filters: Vec<Filter>,
 }
 
 impl RangeLeaf {
-    /// Begins a task of this aggregation. Fails if a stage is not valid, so it is to be called once a stream matches.
+    /// Creates an observer for one task.
+    ///
+    /// # Errors
+    /// Fails if a stage is invalid. Loki reports that only if a stream matches, so call this after the first
+    /// match.
     pub fn observer(self: &Arc<Self>, steps: Steps) -> Result<RangeObserver, Error> {
-        if let Some(e) = &self.invalid {
+        if let Some(e) = &self.deferred_error {
             return Err(e.clone().into());
         }
         let pipeline = match &self.pipeline {
@@ -79,16 +85,17 @@ impl RangeLeaf {
         };
         let mut task = pipeline.task();
         let names = &mut task.state.names;
-        let unwrap = self.unwrap.as_ref().map(|u| UnwrapTask::new(u, &mut |n| names.id(n))).transpose()?;
+        let unwrap =
+            self.unwrap.as_ref().map(|u| CompiledUnwrap::new(u, &mut |n| names.intern(n))).transpose()?;
         let (mut by, mut without) = (None, vec![]);
         match &self.grouping {
             Some(g) if !g.without => {
-                let mut labels: Vec<_> = g.labels.iter().map(|l| (l.clone(), names.id(l))).collect();
+                let mut labels: Vec<_> = g.labels.iter().map(|l| (l.clone(), names.intern(l))).collect();
                 labels.sort();
                 labels.dedup();
                 by = Some(labels);
             }
-            Some(g) => without = g.labels.iter().map(|l| names.id(l)).collect(),
+            Some(g) => without = g.labels.iter().map(|l| names.intern(l)).collect(),
             None => {}
         }
         if by.is_none() {
@@ -96,56 +103,57 @@ impl RangeLeaf {
         }
         let windows = Windows::new(steps, self.interval, self.offset);
         Ok(RangeObserver {
-            span: windows.span(steps.start()),
+            current_span: windows.span(steps.start()),
             windows,
-            fold: self.function.fold,
-            partial: PartialState::new(self.function.fold),
-            bytes: 0,
-            key_bytes: 0,
+            accumulator: self.function.accumulator,
+            partial: PartialAggregate::new(self.function.accumulator),
+            partial_bytes: 0,
+            series_cache_bytes: 0,
             leaf: self.clone(),
             task,
             unwrap,
             by,
             without,
-            series: FxHashMap::default(),
+            series_cache: FxHashMap::default(),
             key: vec![],
-            of_stream: StreamSeries::default(),
+            stream_cache: StreamSeriesCache::default(),
             set_sums: Vec::new(),
-            field_samples: FieldSamples::default(),
+            sample_cache: SampleCache::default(),
         })
     }
 }
 
-impl UnwrapTask {
-    fn new(unwrap: &Unwrap, id: &mut dyn FnMut(&str) -> NameId) -> Result<Self, Error> {
+impl CompiledUnwrap {
+    fn new(unwrap: &Unwrap, intern: &mut dyn FnMut(&str) -> NameId) -> Result<Self, Error> {
         let filters = unwrap
             .filters
             .iter()
             .map(|f| {
-                Filter::compile(f, &mut |name| id(name))
+                Filter::compile(f, &mut |name| intern(name))
                     .map_err(|e| Error::invalid(format!("parse error : {e}")))
             })
             .collect::<Result<_, _>>()?;
-        Ok(Self { label: id(&unwrap.label), conversion: unwrap.conversion, filters })
+        Ok(Self { label: intern(&unwrap.label), conversion: unwrap.conversion, filters })
     }
 
     fn convert(&self, text: &str) -> Result<f64, String> {
         match self.conversion {
             Conversion::Number => units::parse_go_float(text),
             Conversion::Duration | Conversion::DurationSeconds => {
-                units::parse_go_duration(text).map(units::seconds)
+                units::parse_go_duration(text).map(units::duration_seconds)
             }
             Conversion::Bytes => units::parse_bytes(text).map(|b| b as f64),
         }
     }
 
-    /// Returns the sample of the entry in hand; `None` if it has none, or a filter drops it.
+    /// Returns the sample value of the current entry, or `None` if the label is missing or a filter drops the
+    /// entry.
     fn value(&self, state: &mut EntryState) -> Option<f64> {
         let text = state.get(self.label).filter(|t| !t.is_empty())?;
         let value = match self.convert(text) {
             Ok(v) => v,
             Err(reason) => {
-                state.fail(SAMPLE_ERROR, Some(&reason));
+                state.set_error(SAMPLE_ERROR, Some(&reason));
                 0.0
             }
         };
@@ -154,17 +162,20 @@ impl UnwrapTask {
 }
 
 impl RangeObserver {
-    /// Returns the aggregation that the observer works for.
+    /// Returns the range aggregation being computed.
     pub fn leaf(&self) -> &RangeLeaf {
         &self.leaf
     }
 
-    /// Sets the bounds of the pipeline's task; see [`PipelineTask::hold_to`].
-    pub fn hold_to(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
-        self.task.hold_to(bounds, cancellation);
+    /// Sets the per-entry resource limits and the cancellation flag of the pipeline; see [`PipelineTask`].
+    pub fn set_bounds(&mut self, bounds: QueryBounds, cancellation: &Cancellation) {
+        self.task.set_bounds(bounds, cancellation);
     }
 
-    /// Adds an entry that has passed the leaf's selector and predicate. Entries outside of all windows are ignored.
+    /// Adds an entry that matches the leaf's selector and predicate. Entries outside all windows are ignored.
+    ///
+    /// # Errors
+    /// Fails if the query is cancelled, or if a per-entry limit or the series limit is exceeded.
     pub fn observe(
         &mut self,
         timestamp: Timestamp,
@@ -173,327 +184,352 @@ impl RangeObserver {
         metadata: LabelsRef<'_>,
     ) -> Result<(), Error> {
         let Some(bucket) = self.bucket(timestamp) else { return Ok(()) };
-        if self.leaf.needs_no_line() {
-            if let SetSeries::Series(series) = self.series_of(stream, metadata)? {
+        if self.leaf.is_line_independent() {
+            if let SeriesLookup::Series(series) = self.series_for_metadata(stream, metadata)? {
                 self.add(series, bucket, timestamp, self.line_value(line.len()));
             }
             return Ok(());
         }
-        if let Some((series, value)) = self.sample(timestamp, line, stream, metadata)? {
+        if let Some((series, value)) = self.extract_sample(timestamp, line, stream, metadata)? {
             self.add(series, bucket, timestamp, value);
         }
         Ok(())
     }
 
-    /// Returns the series and the value of an entry; `None` if it does not count.
-    fn sample(
+    /// Runs the pipeline and returns the entry's series index and sample value, or `None` if the entry is
+    /// dropped.
+    fn extract_sample(
         &mut self,
         timestamp: Timestamp,
         line: &[u8],
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Result<Option<(u32, f64)>, Error> {
-        let Some(changed) = self.task.run(timestamp, line, stream, metadata) else {
-            return self.task.dropped().map(|()| None);
+        let Some(line_changed) = self.task.run(timestamp, line, stream, metadata) else {
+            return self.task.take_failure().map(|()| None);
         };
         let value = match &self.unwrap {
             Some(unwrap) => match unwrap.value(&mut self.task.state) {
                 Some(v) => v,
                 None => return Ok(None),
             },
-            None => self.line_value(if changed { self.task.line().len() } else { line.len() }),
+            None => self.line_value(if line_changed { self.task.line().len() } else { line.len() }),
         };
         if self.task.state.has_error() && !self.leaf.keeps_errors {
-            self.fail();
+            self.record_error();
             return Ok(None);
         }
-        self.series().map(|series| Some((series, value)))
+        self.resolve_series().map(|series| Some((series, value)))
     }
 
     fn add(&mut self, series: u32, bucket: i64, timestamp: Timestamp, value: f64) {
-        self.bytes += self.partial.buckets[series as usize].add(self.fold, bucket, timestamp, value);
+        self.partial_bytes +=
+            self.partial.buckets[series as usize].add(self.accumulator, bucket, timestamp, value);
     }
 
-    /// Adds entries of one stream without their lines. The leaf must [need none](RangeLeaf::needs_no_line), or the rows must have
-    /// [the fields that it needs](RangeLeaf::field_needs). They must have the metadata that the leaf needs, and lengths if it
-    /// [needs these](RangeLeaf::needs_line_length).
+    /// Adds rows of one stream from columnar data, without their lines.
+    ///
+    /// Either the leaf must be [independent of line content](RangeLeaf::is_line_independent), or `rows` must
+    /// contain the [required fields](RangeLeaf::required_fields). `rows` must also contain the required
+    /// metadata and, [if needed](RangeLeaf::needs_line_length), the line lengths.
+    ///
+    /// # Errors
+    /// See [`Self::observe`].
     pub fn observe_columns(&mut self, rows: &RowColumns<'_>, stream: &Labels) -> Result<(), Error> {
-        let wanted = self.windows.times().places(rows.times);
+        let row_range = self.windows.time_range().index_range(rows.times);
         if let Some(fields) = &rows.fields {
-            return self.observe_fields(rows, fields, wanted, stream);
+            return self.observe_fields(rows, fields, row_range, stream);
         }
-        debug_assert!(self.leaf.needs_no_line() && self.fold == Fold::Sum && rows.times.is_sorted());
-        let sets = rows.sets.get(wanted.clone()).unwrap_or_default();
+        debug_assert!(
+            self.leaf.is_line_independent()
+                && self.accumulator == AccumulatorKind::Sum
+                && rows.times.is_sorted()
+        );
+        let sets = rows.sets.get(row_range.clone()).unwrap_or_default();
         match sets.split_first() {
             Some((first, others)) if others.iter().any(|set| set != first) => {
-                self.observe_sets(rows, wanted, stream)
+                self.observe_mixed_sets(rows, row_range, stream)
             }
-            first => self.observe_set(rows, wanted, stream, first.map_or(0, |(set, _)| *set)),
+            first => self.observe_single_set(rows, row_range, stream, first.map_or(0, |(set, _)| *set)),
         }
     }
 
-    /// Adds entries of one stream with the same metadata by what their samples add up to at ascending times. The leaf must
-    /// [need no line](RangeLeaf::needs_no_line).
+    /// Adds pre-aggregated sums, in ascending timestamp order, for entries with the same stream and metadata.
+    /// The leaf must be [independent of line content](RangeLeaf::is_line_independent).
+    ///
+    /// # Errors
+    /// See [`Self::observe`].
     pub fn observe_sums(
         &mut self,
         stream: &Labels,
         metadata: LabelsRef<'_>,
         sums: impl Iterator<Item = (Timestamp, u64)>,
     ) -> Result<(), Error> {
-        debug_assert!(self.leaf.needs_no_line() && self.fold == Fold::Sum);
-        let times = self.windows.times();
-        let mut sums = sums.filter(|(time, _)| times.contains(*time)).peekable();
+        debug_assert!(self.leaf.is_line_independent() && self.accumulator == AccumulatorKind::Sum);
+        let time_range = self.windows.time_range();
+        let mut sums = sums.filter(|(timestamp, _)| time_range.contains(*timestamp)).peekable();
         if sums.peek().is_none() {
             return Ok(());
         }
-        let SetSeries::Series(series) = self.series_of(stream, metadata)? else { return Ok(()) };
-        while let Some((time, mut sum)) = sums.next() {
-            let bucket = self.bucket(time);
-            while let Some((_, more)) = sums.next_if(|(time, _)| self.span.contains(*time)) {
-                sum += more;
+        let SeriesLookup::Series(series) = self.series_for_metadata(stream, metadata)? else { return Ok(()) };
+        while let Some((timestamp, mut sum)) = sums.next() {
+            let bucket = self.bucket(timestamp);
+            while let Some((_, next_sum)) =
+                sums.next_if(|(timestamp, _)| self.current_span.contains(*timestamp))
+            {
+                sum += next_sum;
             }
             if let Some(bucket) = bucket {
-                self.add(series, bucket, time, sum as f64);
+                self.add(series, bucket, timestamp, sum as f64);
             }
         }
         Ok(())
     }
 
-    /// Adds rows that all have the same set of metadata.
-    fn observe_set(
+    /// Adds rows that all share one metadata set.
+    fn observe_single_set(
         &mut self,
         rows: &RowColumns<'_>,
-        wanted: Range<usize>,
+        row_range: Range<usize>,
         stream: &Labels,
         set: u8,
     ) -> Result<(), Error> {
-        if wanted.is_empty() {
+        if row_range.is_empty() {
             return Ok(());
         }
-        let SetSeries::Series(series) = self.series_of(stream, rows.metadata[usize::from(set)].as_ref())?
+        let SeriesLookup::Series(series) =
+            self.series_for_metadata(stream, rows.metadata[usize::from(set)].as_ref())?
         else {
             return Ok(());
         };
-        let lengths = self.leaf.needs_line_length();
-        self.for_each_bucket(rows, wanted, |observer, bucket, run| {
-            let sum = match lengths {
-                true => rows.lengths[run.clone()].iter().map(|l| u64::from(*l)).sum::<u64>() as f64,
-                false => run.len() as f64,
+        let needs_lengths = self.leaf.needs_line_length();
+        self.for_each_bucket(rows, row_range, |observer, bucket, run| {
+            let sum = if needs_lengths {
+                rows.lengths[run.clone()].iter().map(|l| u64::from(*l)).sum::<u64>() as f64
+            } else {
+                run.len() as f64
             };
             observer.add(series, bucket, rows.times[run.start], sum);
             Ok(())
         })
     }
 
-    /// Adds rows that have different sets of metadata.
-    fn observe_sets(
+    /// Adds rows with differing metadata sets.
+    fn observe_mixed_sets(
         &mut self,
         rows: &RowColumns<'_>,
-        wanted: Range<usize>,
+        row_range: Range<usize>,
         stream: &Labels,
     ) -> Result<(), Error> {
-        // The series of each set, once it was met.
-        let mut known = [SetSeries::Unknown; SETS];
-        let (mut sums, mut met) = (std::mem::take(&mut self.set_sums), Vec::new());
-        sums.resize(SETS, (0, 0));
-        let lengths = self.leaf.needs_line_length();
-        let outcome = self.for_each_bucket(rows, wanted, |observer, bucket, run| {
-            let time = rows.times[run.start];
+        // Each set's series is resolved on first use.
+        let mut series_by_set = [SeriesLookup::Unresolved; MAX_METADATA_SETS];
+        let (mut sums, mut seen_sets) = (std::mem::take(&mut self.set_sums), Vec::new());
+        sums.resize(MAX_METADATA_SETS, (0, 0));
+        let needs_lengths = self.leaf.needs_line_length();
+        let result = self.for_each_bucket(rows, row_range, |observer, bucket, run| {
+            let timestamp = rows.times[run.start];
             for row in run {
                 let (count, sum) = &mut sums[usize::from(rows.sets[row])];
                 if *count == 0 {
-                    met.push(rows.sets[row]);
+                    seen_sets.push(rows.sets[row]);
                 }
                 *count += 1;
-                *sum += if lengths { u64::from(rows.lengths[row]) } else { 1 };
+                *sum += if needs_lengths { u64::from(rows.lengths[row]) } else { 1 };
             }
-            for set in met.drain(..).map(usize::from) {
+            for set in seen_sets.drain(..).map(usize::from) {
                 let (_, sum) = std::mem::take(&mut sums[set]);
-                if known[set] == SetSeries::Unknown {
-                    known[set] = observer.series_of(stream, rows.metadata[set].as_ref())?;
+                if series_by_set[set] == SeriesLookup::Unresolved {
+                    series_by_set[set] = observer.series_for_metadata(stream, rows.metadata[set].as_ref())?;
                 }
-                if let SetSeries::Series(series) = known[set] {
-                    observer.add(series, bucket, time, sum as f64);
+                if let SeriesLookup::Series(series) = series_by_set[set] {
+                    observer.add(series, bucket, timestamp, sum as f64);
                 }
             }
             Ok(())
         });
         self.set_sums = sums;
-        outcome
+        result
     }
 
-    /// Adds rows whose fields are known. Rows with the same fields and the same metadata have the same series and the same value, or
-    /// the value that their own field for the sample has.
+    /// Adds rows from field columns. Rows with equal fields and metadata map to the same series, so the
+    /// pipeline runs once per distinct combination, on a synthetic line. They also share the sample value,
+    /// unless it comes from the sample column.
     fn observe_fields(
         &mut self,
         rows: &RowColumns<'_>,
         fields: &FieldColumns<'_>,
-        wanted: Range<usize>,
+        row_range: Range<usize>,
         stream: &Labels,
     ) -> Result<(), Error> {
         let leaf = self.leaf.clone();
-        let needs = leaf.field_needs();
-        let needs = needs.ok_or_else(|| Error::internal("a query got fields that it does not need"))?;
-        let lengths = leaf.needs_line_length();
-        let mut known = std::mem::take(&mut self.field_samples);
-        known.turn_to(stream, leaf.metadata_needs(), fields.epoch);
-        // A label of the stream or a piece of metadata with this name hides the field.
+        let needs = leaf.required_fields();
+        let needs = needs.ok_or_else(|| Error::internal("unexpected field columns for this query"))?;
+        let needs_lengths = leaf.needs_line_length();
+        let mut cache = std::mem::take(&mut self.sample_cache);
+        cache.invalidate_if_stale(stream, leaf.required_metadata(), fields.epoch);
+        // A stream label or metadata key with the same name shadows the field.
         let name = needs.sample.as_deref().unwrap_or_default();
-        let is_hidden = |metadata: &Labels| metadata.get(name).is_some();
-        let column = fields.sample.filter(|_| !is_hidden(stream) && !rows.metadata.iter().any(is_hidden));
+        let shadows_field = |metadata: &Labels| metadata.get(name).is_some();
+        let column =
+            fields.sample.filter(|_| !shadows_field(stream) && !rows.metadata.iter().any(shadows_field));
         if let (Some(column), Some(unwrap)) = (&column, &self.unwrap) {
-            known.read_values(column, unwrap);
+            cache.unwrap_dictionary(column, unwrap);
         }
         let dropped = fields.dropped.map_or(u32::MAX, u32::from);
-        // Whole numbers have the same sum in any order, so those of neighbours are added up first.
-        let is_whole = self.fold == Fold::Sum && self.unwrap.is_none();
-        let outcome = self.for_each_bucket(rows, wanted, |observer, bucket, run| {
-            let (time, mut sum) = (rows.times[run.start], None);
-            for (of_fields, row) in fields.numbers[run.clone()].iter().zip(run) {
-                if u32::from(*of_fields) == dropped {
+        // Integer sums are exact in any order, so consecutive rows of a series can be pre-aggregated.
+        let is_integer_sum = self.accumulator == AccumulatorKind::Sum && self.unwrap.is_none();
+        let result = self.for_each_bucket(rows, row_range, |observer, bucket, run| {
+            let (timestamp, mut pending_sum) = (rows.times[run.start], None);
+            for (field_set, row) in fields.ids[run.clone()].iter().zip(run) {
+                if u32::from(*field_set) == dropped {
                     continue;
                 }
-                let number = column.map_or(0, |column| column.numbers[row]);
-                let own = known.values.get(usize::from(number)).copied().flatten();
-                let key = FieldKey {
+                let value_id = column.map_or(0, |column| column.ids[row]);
+                let row_value = cache.values.get(usize::from(value_id)).copied().flatten();
+                let key = SampleKey {
                     metadata: rows.sets.get(row).copied().unwrap_or(0),
-                    fields: *of_fields,
-                    value: if own.is_some() { ANY_VALUE } else { number },
+                    fields: *field_set,
+                    value: if row_value.is_some() { ANY_VALUE } else { value_id },
                 };
-                let sample = match known.find(key) {
-                    KnownSample::Unknown => {
-                        let mut all = fields.sets.get(key.fields);
-                        if let Some(text) = column.and_then(|column| column.values.get(number)) {
-                            all.add(name, text);
+                let sample = match cache.get(key) {
+                    CachedSample::Miss => {
+                        let mut row_fields = fields.sets.get(key.fields);
+                        if let Some(text) = column.and_then(|column| column.values.get(value_id)) {
+                            row_fields.add(name, text);
                         }
-                        write_stand_in(&all, needs.form, &mut known.line);
+                        write_synthetic_line(&row_fields, needs.format, &mut cache.synthetic_line);
                         let metadata = rows.metadata[usize::from(key.metadata)].as_ref();
-                        let sample = observer.sample(0, &known.line, stream, metadata)?;
-                        let sample = sample.map_or(KnownSample::Dropped, |(series, value)| {
-                            KnownSample::Sample(series, value)
+                        let sample = observer.extract_sample(0, &cache.synthetic_line, stream, metadata)?;
+                        let sample = sample.map_or(CachedSample::Dropped, |(series, value)| {
+                            CachedSample::Sample(series, value)
                         });
-                        known.add(key, sample);
+                        cache.insert(key, sample);
                         sample
                     }
-                    known => known,
+                    cached => cached,
                 };
-                if let KnownSample::Sample(series, value) = sample {
-                    let value = if lengths { f64::from(rows.lengths[row]) } else { own.unwrap_or(value) };
-                    match &mut sum {
-                        Some((of, sum)) if *of == series => *sum += value,
-                        _ if is_whole => {
-                            if let Some((series, sum)) = sum.replace((series, value)) {
-                                observer.add(series, bucket, time, sum);
+                if let CachedSample::Sample(series, value) = sample {
+                    let value =
+                        if needs_lengths { f64::from(rows.lengths[row]) } else { row_value.unwrap_or(value) };
+                    match &mut pending_sum {
+                        Some((pending_series, sum)) if *pending_series == series => *sum += value,
+                        _ if is_integer_sum => {
+                            if let Some((series, sum)) = pending_sum.replace((series, value)) {
+                                observer.add(series, bucket, timestamp, sum);
                             }
                         }
                         _ => observer.add(series, bucket, rows.times[row], value),
                     }
                 }
             }
-            if let Some((series, sum)) = sum {
-                observer.add(series, bucket, time, sum);
+            if let Some((series, sum)) = pending_sum {
+                observer.add(series, bucket, timestamp, sum);
             }
             Ok(())
         });
-        self.field_samples = known;
-        outcome
+        self.sample_cache = cache;
+        result
     }
 
-    /// Calls `each` with the buckets of the wanted rows, and the rows of each.
+    /// Splits `row_range` into runs of rows in the same bucket, and calls `visit` with each bucket index and
+    /// run.
     fn for_each_bucket(
         &mut self,
         rows: &RowColumns<'_>,
-        mut wanted: Range<usize>,
-        mut each: impl FnMut(&mut Self, i64, Range<usize>) -> Result<(), Error>,
+        mut row_range: Range<usize>,
+        mut visit: impl FnMut(&mut Self, i64, Range<usize>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        while !wanted.is_empty() {
-            let bucket = self.bucket(rows.times[wanted.start]);
-            let end = wanted.start + run_len(&rows.times[wanted.clone()], self.span.to);
+        while !row_range.is_empty() {
+            let bucket = self.bucket(rows.times[row_range.start]);
+            let end = row_range.start + run_len(&rows.times[row_range.clone()], self.current_span.end);
             if let Some(bucket) = bucket {
-                each(self, bucket, wanted.start..end)?;
+                visit(self, bucket, row_range.start..end)?;
             }
-            wanted.start = end;
+            row_range.start = end;
         }
         Ok(())
     }
 
-    /// Returns the series of entries of a stream that have this metadata, whatever their lines are.
-    fn series_of(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Result<SetSeries, Error> {
-        let needs = self.leaf.metadata_needs();
-        let matters = !needs.is_nothing() && metadata.iter().any(|(name, _)| needs.includes(name));
-        let metadata = if matters { metadata } else { LabelsRef::EMPTY };
-        if let Some(series) = self.of_stream.find(stream, metadata) {
+    /// Returns the series for a stream and metadata set, for aggregations that do not read lines.
+    fn series_for_metadata(
+        &mut self,
+        stream: &Labels,
+        metadata: LabelsRef<'_>,
+    ) -> Result<SeriesLookup, Error> {
+        let needs = self.leaf.required_metadata();
+        let is_relevant = !needs.is_empty() && metadata.iter().any(|(name, _)| needs.includes(name));
+        let metadata = if is_relevant { metadata } else { LabelsRef::EMPTY };
+        if let Some(series) = self.stream_cache.get(stream, metadata) {
             return Ok(series);
         }
-        let series = self.find_series(stream, metadata)?;
-        self.of_stream.add(metadata, series);
+        let series = self.compute_series(stream, metadata)?;
+        self.stream_cache.insert(metadata, series);
         Ok(series)
     }
 
-    fn find_series(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Result<SetSeries, Error> {
+    fn compute_series(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Result<SeriesLookup, Error> {
         if !self.leaf.has_stages
             && metadata.is_empty()
-            && let Some(series) = self.known_series(stream)
+            && let Some(series) = self.cached_series_for_stream(stream)
         {
-            return Ok(SetSeries::Series(series));
+            return Ok(SeriesLookup::Series(series));
         }
         if self.task.run(0, b"", stream, metadata).is_none() {
-            return self.task.dropped().map(|()| SetSeries::Dropped);
+            return self.task.take_failure().map(|()| SeriesLookup::Dropped);
         }
         if self.task.state.has_error() && !self.leaf.keeps_errors {
-            self.fail();
-            return Ok(SetSeries::Dropped);
+            self.record_error();
+            return Ok(SeriesLookup::Dropped);
         }
-        self.series().map(SetSeries::Series)
+        self.resolve_series().map(SeriesLookup::Series)
     }
 
-    /// Returns the series of entries that have no labels but the stream's, if other streams are in it already.
-    fn known_series(&mut self, stream: &Labels) -> Option<u32> {
+    /// Looks up the series by stream labels alone. This hits if another stream had the same `by` values.
+    fn cached_series_for_stream(&mut self, stream: &Labels) -> Option<u32> {
         self.key.clear();
         for (name, _) in self.by.as_ref()? {
-            add_value(&mut self.key, stream.get(name).filter(|value| !value.is_empty()));
+            push_key_value(&mut self.key, stream.get(name).filter(|value| !value.is_empty()));
         }
-        self.series.get(&self.key[..]).copied()
+        self.series_cache.get(&self.key[..]).copied()
     }
 
     fn bucket(&mut self, t: Timestamp) -> Option<i64> {
-        if !self.span.contains(t) {
-            self.span = self.windows.span(t);
+        if !self.current_span.contains(t) {
+            self.current_span = self.windows.span(t);
         }
-        self.span.bucket
+        self.current_span.bucket
     }
 
-    /// Returns the bytes of memory that the state takes, roughly, to be held against a query's budget. Costs nothing to
-    /// ask.
+    /// Returns the estimated memory usage in O(1), for accounting against the query's budget.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.max(0) as usize + self.key_bytes
+        self.partial_bytes.max(0) as usize + self.series_cache_bytes
     }
 
-    /// Returns the state so far.
-    pub fn finish(self) -> PartialState {
+    /// Returns the accumulated partial aggregate.
+    pub fn finish(self) -> PartialAggregate {
         self.partial
     }
 
     fn line_value(&self, len: usize) -> f64 {
-        match self.leaf.function.samples {
-            Samples::Lengths => len as f64,
-            Samples::Entries | Samples::Values | Samples::EntriesOrValues => 1.0,
+        match self.leaf.function.sample_source {
+            SampleSource::LineLengths => len as f64,
+            SampleSource::Entries | SampleSource::Unwrapped | SampleSource::EntriesOrUnwrapped => 1.0,
         }
     }
 
-    /// Returns the series of the entry in hand.
-    fn series(&mut self) -> Result<u32, Error> {
+    /// Returns the series index of the current entry, creating the series if necessary.
+    fn resolve_series(&mut self) -> Result<u32, Error> {
         self.key.clear();
         let state = &self.task.state;
         match &self.by {
             Some(by) => {
                 for (name, id) in by {
-                    add_value(&mut self.key, value_of(state, name, *id));
+                    push_key_value(&mut self.key, grouping_value(state, name, *id));
                 }
             }
-            None => state.add_key(&mut self.key),
+            None => state.append_cache_key(&mut self.key),
         }
-        if let Some(series) = self.series.get(&self.key[..]) {
+        if let Some(series) = self.series_cache.get(&self.key[..]) {
             return Ok(*series);
         }
         if self.partial.labels.len() >= MAX_SERIES {
@@ -505,95 +541,95 @@ impl RangeObserver {
         let labels = match &self.by {
             Some(by) => pack(
                 by.iter()
-                    .filter_map(|(name, id)| Some((name.as_str(), value_of(state, name, *id)?)))
+                    .filter_map(|(name, id)| Some((name.as_str(), grouping_value(state, name, *id)?)))
                     .collect(),
             ),
             None => {
-                let excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
-                pack(state.pairs().filter(|(name, _)| !excluded(name)).collect())
+                let is_excluded = |name: &str| self.without.iter().any(|id| state.names.name(*id) == name);
+                pack(state.pairs().filter(|(name, _)| !is_excluded(name)).collect())
             }
         };
-        let (known, bytes) = (self.partial.series(), labels.packed().len());
-        let series = self.partial.series_of(labels);
-        if self.partial.series() > known {
-            self.bytes += (bytes + SERIES_BYTES) as isize;
+        let (series_count, bytes) = (self.partial.series_count(), labels.packed().len());
+        let series = self.partial.get_or_insert_series(labels);
+        if self.partial.series_count() > series_count {
+            self.partial_bytes += (bytes + SERIES_OVERHEAD_BYTES) as isize;
         }
-        if self.series.len() >= MAX_KEYS || self.key_bytes >= MAX_KEY_BYTES {
-            self.series = FxHashMap::default();
-            self.key_bytes = 0;
+        if self.series_cache.len() >= MAX_CACHED_KEYS || self.series_cache_bytes >= MAX_CACHED_KEY_BYTES {
+            self.series_cache = FxHashMap::default();
+            self.series_cache_bytes = 0;
         }
-        self.key_bytes += self.key.len() + KEY_BYTES;
-        self.series.insert(self.key.clone().into_boxed_slice(), series);
+        self.series_cache_bytes += self.key.len() + KEY_OVERHEAD_BYTES;
+        self.series_cache.insert(self.key.clone().into_boxed_slice(), series);
         Ok(series)
     }
 
-    /// Notes an entry with an error, for which the whole query fails.
-    fn fail(&mut self) {
-        if self.partial.failed.is_none() {
+    /// Records the first pipeline error. It fails the query during evaluation.
+    fn record_error(&mut self) {
+        if self.partial.error.is_none() {
             let state = &self.task.state;
             let mut labels = pack(state.pairs().collect()).to_string();
-            labels.truncate(labels.floor_char_boundary(SHOWN_BYTES));
-            self.partial.failed = Some((state.error().to_owned(), labels));
+            labels.truncate(labels.floor_char_boundary(MAX_ERROR_LABEL_BYTES));
+            self.partial.error = Some((state.error().to_owned(), labels));
         }
     }
 }
 
-/// Number of different sets of metadata that the rows of one call may have.
-const SETS: usize = 256;
+/// Maximum number of distinct metadata sets in one batch of rows. Set indexes are `u8`.
+const MAX_METADATA_SETS: usize = 256;
 
-/// The series of entries that have the same set of metadata.
+/// The series that entries with a given metadata set map to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SetSeries {
-    Unknown,
+enum SeriesLookup {
+    Unresolved,
     /// A filter drops the entries.
     Dropped,
     Series(u32),
 }
 
-/// The series of entries of one stream, by the metadata that matters.
+/// Caches the series of one stream, keyed by the metadata that the query references.
 #[derive(Debug, Default)]
-struct StreamSeries {
+struct StreamSeriesCache {
     stream: Option<Labels>,
-    by_metadata: Vec<(Box<[u8]>, SetSeries)>,
+    by_metadata: Vec<(Box<[u8]>, SeriesLookup)>,
 }
 
-impl StreamSeries {
-    /// Number of different metadata for which the series is kept.
-    const SETS: usize = 16;
+impl StreamSeriesCache {
+    /// Maximum number of cached metadata sets.
+    const CAPACITY: usize = 16;
 
-    /// Returns the series of entries with this metadata, if it is known. Forgets everything if the stream is another one.
-    fn find(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Option<SetSeries> {
+    /// Returns the cached series for `metadata`. Clears the cache if the stream has changed.
+    fn get(&mut self, stream: &Labels, metadata: LabelsRef<'_>) -> Option<SeriesLookup> {
         let is_same = |s: &Labels| std::ptr::eq(s.packed(), stream.packed()) || s == stream;
         if !self.stream.as_ref().is_some_and(is_same) {
             self.stream = Some(stream.clone());
             self.by_metadata.clear();
             return None;
         }
-        self.by_metadata.iter().find(|(known, _)| **known == *metadata.packed()).map(|(_, series)| *series)
+        self.by_metadata.iter().find(|(packed, _)| **packed == *metadata.packed()).map(|(_, series)| *series)
     }
 
-    fn add(&mut self, metadata: LabelsRef<'_>, series: SetSeries) {
-        if self.by_metadata.len() < Self::SETS {
+    fn insert(&mut self, metadata: LabelsRef<'_>, series: SeriesLookup) {
+        if self.by_metadata.len() < Self::CAPACITY {
             self.by_metadata.push((metadata.packed().into(), series));
         }
     }
 }
 
-/// The things that decide on the sample of an entry, by number.
+/// The dictionary IDs that determine the sample of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct FieldKey {
+struct SampleKey {
     metadata: u8,
     fields: u16,
-    /// The value of the field for the sample, or [`ANY_VALUE`].
+    /// The ID of the value in the sample column, or [`ANY_VALUE`].
     value: u16,
 }
 
-/// Stands for all values that can be unwrapped: they lead to the same series.
+/// Represents every value that unwraps successfully, since they all map to the same series.
 const ANY_VALUE: u16 = u16::MAX;
 
-impl FieldKey {
-    /// Returns the place of a key that most entries have; `None` for other keys.
-    fn place(self) -> Option<usize> {
+impl SampleKey {
+    /// Returns the index into [`SampleCache::dense`] for the common keys, and `None` for all others.
+    fn dense_index(self) -> Option<usize> {
         match self.value {
             0 | ANY_VALUE if self.metadata == 0 => {
                 Some(usize::from(self.fields) * 2 + usize::from(self.value != 0))
@@ -604,95 +640,98 @@ impl FieldKey {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum KnownSample {
+enum CachedSample {
     #[default]
-    Unknown,
-    /// The entries do not count.
+    Miss,
+    /// The pipeline drops these rows.
     Dropped,
-    /// Contains the series and the value.
+    /// The series index and sample value.
     Sample(u32, f64),
 }
 
-/// The samples of entries by their metadata and their fields, for streams that are alike: they have the same labels as far as the query
-/// looks at them.
+/// Memoizes pipeline results by metadata set and field set. It is shared by consecutive streams that agree on
+/// all labels that the query references.
 #[derive(Debug, Default)]
-struct FieldSamples {
+struct SampleCache {
     stream: Option<Labels>,
     epoch: u64,
-    /// The samples of entries without metadata, by their [place](FieldKey::place).
-    plain: Vec<KnownSample>,
-    /// The samples of others.
-    others: FxHashMap<FieldKey, KnownSample>,
-    /// The values of the field for the sample, by number; `None` for those that can't be unwrapped, and for none.
+    /// Results for rows with the first metadata set, indexed by [`SampleKey::dense_index`].
+    dense: Vec<CachedSample>,
+    /// Results for all other keys.
+    sparse: FxHashMap<SampleKey, CachedSample>,
+    /// The unwrapped values of the sample column, by value ID. `None` if the value is missing or fails to
+    /// convert.
     values: Vec<Option<f64>>,
-    /// The line that stands in for those with the fields at hand.
-    line: Vec<u8>,
+    /// Buffer for the line that is generated from a row's fields and fed to the pipeline.
+    synthetic_line: Vec<u8>,
 }
 
-impl FieldSamples {
-    /// Forgets everything if the sets are others, or if the stream is not like the last one.
-    fn turn_to(&mut self, stream: &Labels, labels: &MetadataNeeds, epoch: u64) {
+impl SampleCache {
+    /// Clears cached results if the dictionaries have changed (a new `epoch`), or if the stream differs in a
+    /// referenced label.
+    fn invalidate_if_stale(&mut self, stream: &Labels, needs: &MetadataProjection, epoch: u64) {
         if self.epoch != epoch {
             self.values.clear();
         }
-        let is_alike = |last: &Labels| match labels {
-            MetadataNeeds::All => last == stream,
-            MetadataNeeds::Names(names) => names.iter().all(|name| last.get(name) == stream.get(name)),
+        let is_equivalent = |last: &Labels| match needs {
+            MetadataProjection::All => last == stream,
+            MetadataProjection::Names(names) => names.iter().all(|name| last.get(name) == stream.get(name)),
         };
-        if self.epoch != epoch || !self.stream.as_ref().is_some_and(is_alike) {
-            self.plain.clear();
-            self.others.clear();
+        if self.epoch != epoch || !self.stream.as_ref().is_some_and(is_equivalent) {
+            self.dense.clear();
+            self.sparse.clear();
         }
-        (self.epoch, self.stream) = (epoch, Some(stream.clone()));
+        self.epoch = epoch;
+        self.stream = Some(stream.clone());
     }
 
-    /// Unwraps all values of a column at once.
-    fn read_values(&mut self, column: &SampleColumn<'_>, unwrap: &UnwrapTask) {
+    /// Converts all distinct values of the sample column, once per epoch.
+    fn unwrap_dictionary(&mut self, column: &SampleColumn<'_>, unwrap: &CompiledUnwrap) {
         if self.values.is_empty() {
-            let value = |number| {
-                let text = column.values.get(number).filter(|text| !text.is_empty())?;
+            let value = |value_id| {
+                let text = column.values.get(value_id).filter(|text| !text.is_empty())?;
                 unwrap.convert(text).ok()
             };
-            self.values = (0..=column.values.count()).map(|number| value(number as u16)).collect();
+            self.values = (0..=column.values.count()).map(|value_id| value(value_id as u16)).collect();
         }
     }
 
-    fn find(&self, key: FieldKey) -> KnownSample {
-        match key.place() {
-            Some(place) => self.plain.get(place).copied().unwrap_or_default(),
-            None => self.others.get(&key).copied().unwrap_or_default(),
+    fn get(&self, key: SampleKey) -> CachedSample {
+        match key.dense_index() {
+            Some(index) => self.dense.get(index).copied().unwrap_or_default(),
+            None => self.sparse.get(&key).copied().unwrap_or_default(),
         }
     }
 
-    fn add(&mut self, key: FieldKey, sample: KnownSample) {
-        match key.place() {
-            Some(place) => {
-                if self.plain.len() <= place {
-                    self.plain.resize(place + 1, KnownSample::Unknown);
+    fn insert(&mut self, key: SampleKey, sample: CachedSample) {
+        match key.dense_index() {
+            Some(index) => {
+                if self.dense.len() <= index {
+                    self.dense.resize(index + 1, CachedSample::Miss);
                 }
-                self.plain[place] = sample;
+                self.dense[index] = sample;
             }
-            None => drop(self.others.insert(key, sample)),
+            None => drop(self.sparse.insert(key, sample)),
         }
     }
 }
 
-/// Returns the number of the ascending `times`, at least one, that are not after `to`. It looks in growing steps, as
-/// most runs are short beside all of them.
+/// Returns the length, at least 1, of the prefix of the sorted `times` that is `<= to`. Uses galloping search
+/// because most runs are short relative to the slice.
 fn run_len(times: &[Timestamp], to: Timestamp) -> usize {
-    let (mut known, mut step) = (1, 8);
-    while known < times.len() {
-        let next = (known + step).min(times.len());
+    let (mut len, mut step) = (1, 8);
+    while len < times.len() {
+        let next = (len + step).min(times.len());
         if times[next - 1] > to {
-            return known + times[known..next].partition_point(|t| *t <= to);
+            return len + times[len..next].partition_point(|t| *t <= to);
         }
-        (known, step) = (next, step * 2);
+        (len, step) = (next, step * 2);
     }
-    known
+    len
 }
 
-/// Appends the value of a label to the key of a series.
-fn add_value(key: &mut Vec<u8>, value: Option<&str>) {
+/// Appends a length-prefixed label value to a series cache key.
+fn push_key_value(key: &mut Vec<u8>, value: Option<&str>) {
     match value {
         Some(value) => {
             key.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -702,11 +741,11 @@ fn add_value(key: &mut Vec<u8>, value: Option<&str>) {
     }
 }
 
-/// Returns a label by which series are grouped; one with an empty value counts as missing.
-fn value_of<'s>(state: &'s EntryState, name: &str, id: NameId) -> Option<&'s str> {
+/// Returns the value of a grouping label. An empty value counts as missing.
+fn grouping_value<'s>(state: &'s EntryState, name: &str, id: NameId) -> Option<&'s str> {
     match name {
         ERROR => Some(state.error()),
-        ERROR_DETAILS => Some(state.details()),
+        ERROR_DETAILS => Some(state.error_details()),
         _ => state.get(id),
     }
     .filter(|v| !v.is_empty())

@@ -1,18 +1,18 @@
-//! From the tree of a metric query to its leaves, the range aggregations, and the operations over them.
+//! Metric query planner: lowers the AST to an operator tree whose leaves are range aggregations.
 
 use std::sync::Arc;
 
 use skald_model::{
-    Error, FieldNeeds, LabelCondition, LinePredicate, MatchOp, MetadataNeeds, Selector, TimeNeeds, TimeRange,
-    Timestamp,
+    Error, FieldProjection, LabelCondition, LinePredicate, MatchOp, MetadataProjection, Selector,
+    TimePrecision, TimeRange, Timestamp,
 };
 
-use super::state::{Fold, PartialState};
+use super::aggregate::{AccumulatorKind, PartialAggregate};
 use super::window::{Steps, Windows};
 use crate::ast::*;
 use crate::error::ParseError;
-use crate::functions::{RangeFunction, Samples, VectorFunction, VectorResult};
-use crate::pipeline::{ERROR, FieldFilter, Needs, Pipeline, metadata_needs, unwrap_labels};
+use crate::functions::{RangeFunction, SampleSource, VectorFunction, VectorKind};
+use crate::pipeline::{ERROR, FieldFilter, Pipeline, RequiredLabels, metadata_projection, unwrap_labels};
 use crate::plan::LogQuery;
 
 /// A compiled metric query.
@@ -22,44 +22,44 @@ pub struct MetricQuery {
     pub(crate) leaves: Vec<Arc<RangeLeaf>>,
 }
 
-/// An operation over leaves.
+/// A node of the operator tree. `Leaf` holds an index into [`MetricQuery::leaves`].
 #[derive(Clone, Debug)]
 pub(crate) enum Node {
     Leaf(usize),
-    Vector { function: &'static VectorFunction, parameter: usize, grouping: Grouping, of: Box<Node> },
-    Binary { op: BinaryOp, returns_bool: bool, matching: Matching, left: Box<Node>, right: Box<Node> },
+    Vector { function: &'static VectorFunction, parameter: usize, grouping: Grouping, inner: Box<Node> },
+    Binary { op: BinaryOp, returns_bool: bool, matching: VectorMatching, left: Box<Node>, right: Box<Node> },
     Literal(f64),
-    VectorOf(f64),
-    Replace(Box<LabelReplaceNode>),
+    VectorLiteral(f64),
+    LabelReplace(Box<LabelReplaceNode>),
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct LabelReplaceNode {
-    pub of: Node,
+    pub inner: Node,
     pub destination: String,
     pub replacement: String,
     pub source: String,
     pub regex: skald_model::regex::Regex,
 }
 
-/// One range aggregation of a metric query, with the conditions on its entries.
+/// A leaf of the plan: one range aggregation with its pushed-down filters.
 #[derive(Debug)]
 pub struct RangeLeaf {
-    /// Selects the streams.
+    /// The stream selector.
     pub selector: Selector,
-    /// Conditions on the stored line, to be applied as early as possible.
+    /// The pushed-down line filters; see [`LogQuery::predicate`].
     pub predicate: LinePredicate,
-    /// Conditions on stored labels; see [`LogQuery::conditions`].
+    /// The pushed-down label filters; see [`LogQuery::conditions`].
     pub conditions: Arc<[LabelCondition]>,
-    /// The error of a stage that is not valid; see [`LogQuery::invalid`].
-    pub invalid: Option<ParseError>,
+    /// The error of an invalid stage; see [`LogQuery::deferred_error`].
+    pub deferred_error: Option<ParseError>,
     pub(crate) pipeline: Option<Arc<Pipeline>>,
-    /// The pipeline has at least one stage.
+    /// Whether the pipeline has at least one stage.
     pub(crate) has_stages: bool,
-    /// A stage looks at the line.
+    /// Whether any stage reads the line.
     reads_line: bool,
-    metadata: MetadataNeeds,
-    fields: Option<FieldNeeds>,
+    metadata: MetadataProjection,
+    fields: Option<FieldProjection>,
     field_filter: Option<FieldFilter>,
     pub(crate) function: &'static RangeFunction,
     pub(crate) parameter: f64,
@@ -67,46 +67,50 @@ pub struct RangeLeaf {
     pub(crate) offset: i64,
     pub(crate) unwrap: Option<Unwrap>,
     pub(crate) grouping: Option<Grouping>,
-    /// Entries with an error are results, because the error is one of the labels asked for.
+    /// Whether the query groups by `__error__`, in which case a pipeline error does not fail it.
     pub(crate) keeps_errors: bool,
 }
 
 impl Node {
-    /// Returns how many numbers there are that become series.
-    pub(crate) fn numbers(&self) -> usize {
+    /// Counts the literals in this subtree. Each may be expanded to a series.
+    pub(crate) fn literal_count(&self) -> usize {
         match self {
             Node::Leaf(_) => 0,
-            Node::Literal(_) | Node::VectorOf(_) => 1,
-            Node::Vector { of, .. } => of.numbers(),
-            Node::Binary { left, right, .. } => left.numbers() + right.numbers(),
-            Node::Replace(replace) => replace.of.numbers(),
+            Node::Literal(_) | Node::VectorLiteral(_) => 1,
+            Node::Vector { inner, .. } => inner.literal_count(),
+            Node::Binary { left, right, .. } => left.literal_count() + right.literal_count(),
+            Node::LabelReplace(replace) => replace.inner.literal_count(),
         }
     }
 }
 
 impl MetricQuery {
-    /// Compiles a metric query. Fails for what Loki refuses to evaluate.
+    /// Plans a metric query.
+    ///
+    /// # Errors
+    /// Rejects `approx_topk`, as Loki does by default.
     pub fn compile(expr: &MetricExpr) -> Result<Self, Error> {
         let mut leaves = vec![];
-        let root = node(expr, None, &mut leaves)?;
+        let root = plan_node(expr, None, &mut leaves)?;
         Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
     }
 
-    /// Returns the range aggregations, in the order in which [`MetricQuery::evaluate`] takes their states.
+    /// Returns the range aggregations, in the order in which [`MetricQuery::evaluate`] expects their partial
+    /// aggregates.
     pub fn leaves(&self) -> &[Arc<RangeLeaf>] {
         &self.leaves
     }
 
-    /// Returns true if the query is one number, without series: an instant query of it gives a scalar.
+    /// Returns `true` if the query is a scalar literal after constant folding.
     pub fn is_scalar(&self) -> bool {
         matches!(self.root, Node::Literal(_))
     }
 }
 
 impl RangeLeaf {
-    /// Returns the times of the entries that the aggregation wants.
-    pub fn times(&self, steps: Steps) -> TimeRange {
-        Windows::new(steps, self.interval, self.offset).times()
+    /// Returns the time range to scan for `steps`.
+    pub fn time_range(&self, steps: Steps) -> TimeRange {
+        Windows::new(steps, self.interval, self.offset).time_range()
     }
 
     /// Returns the length of the range in nanoseconds.
@@ -114,89 +118,91 @@ impl RangeLeaf {
         self.interval
     }
 
-    /// Returns true if the aggregation adds up the lengths of lines.
+    /// Returns `true` if the aggregation sums line lengths.
     pub fn needs_line_length(&self) -> bool {
-        self.function.samples == Samples::Lengths
+        self.function.sample_source == SampleSource::LineLengths
     }
 
-    /// Returns true if the aggregation looks at nothing of an entry but its labels, its time, and the length of its line. If
-    /// the predicate is trivial, too, [`super::RangeObserver::observe_columns`] may be used.
-    pub fn needs_no_line(&self) -> bool {
+    /// Returns `true` if the aggregation depends only on labels, timestamps and line lengths. If the
+    /// predicate is also trivial, callers may use [`super::RangeObserver::observe_columns`].
+    pub fn is_line_independent(&self) -> bool {
         !self.reads_line && self.unwrap.is_none()
     }
 
-    /// Returns the fields of lines that the aggregation looks at, if it looks at nothing else of a line but its length.
-    /// [`super::RangeObserver::observe_columns`] may then be used for rows whose fields are known.
-    pub fn field_needs(&self) -> Option<&FieldNeeds> {
+    /// Returns the fields that the aggregation reads, if it needs nothing else from a line except its length.
+    /// Callers may then use [`super::RangeObserver::observe_columns`] for rows that have field columns.
+    pub fn required_fields(&self) -> Option<&FieldProjection> {
         self.fields.as_ref()
     }
 
-    /// Returns filters to try on the known fields of rows before anything else.
+    /// Returns the filter that can prune rows by their field columns before lines are read.
     pub fn field_filter(&self) -> Option<&FieldFilter> {
         self.field_filter.as_ref()
     }
 
-    /// Returns how exactly the aggregation needs to know the times of entries from `min` to `max`, if it
-    /// [needs no line](Self::needs_no_line).
-    pub fn time_needs(&self, steps: Steps, min: Timestamp, max: Timestamp) -> TimeNeeds {
+    /// Returns the timestamp precision needed for entries in `min..=max`. Applies only to
+    /// [line-independent](Self::is_line_independent) aggregations.
+    pub fn required_time_precision(&self, steps: Steps, min: Timestamp, max: Timestamp) -> TimePrecision {
         let windows = Windows::new(steps, self.interval, self.offset);
-        match windows.span(min).contains(max) {
-            true => TimeNeeds::Nothing,
-            false => TimeNeeds::Multiples(windows.unit()),
+        if windows.span(min).contains(max) {
+            TimePrecision::Any
+        } else {
+            TimePrecision::Multiples(windows.edge_granularity())
         }
     }
 
-    /// Returns the structured metadata that the aggregation looks at. An observer may be given entries without the rest.
-    pub fn metadata_needs(&self) -> &MetadataNeeds {
+    /// Returns the projection of structured metadata. Callers may omit all other keys.
+    pub fn required_metadata(&self) -> &MetadataProjection {
         &self.metadata
     }
 
-    /// Returns the state without any entry.
-    pub fn empty(&self) -> PartialState {
-        PartialState::new(self.function.fold)
+    /// Returns an empty partial aggregate, the identity of [`PartialAggregate::merge`].
+    pub fn empty_aggregate(&self) -> PartialAggregate {
+        PartialAggregate::new(self.function.accumulator)
     }
 
-    /// Returns the labels of `absent_over_time`'s result: those that the selector fixes.
+    /// Returns the result labels of `absent_over_time`: those whose only matcher in the selector is an
+    /// equality.
     pub(crate) fn absent_labels(&self) -> skald_model::Labels {
         let matchers = &self.selector.matchers;
-        let fixed = matchers
+        let equalities = matchers
             .iter()
             .filter(|m| m.op == MatchOp::Equal && matchers.iter().filter(|o| o.name == m.name).count() == 1);
-        skald_model::Labels::from_pairs(fixed.map(|m| (&*m.name, &*m.value)))
+        skald_model::Labels::from_pairs(equalities.map(|m| (&*m.name, &*m.value)))
     }
 }
 
-fn node(
+fn plan_node(
     expr: &MetricExpr,
     outer: Option<(&VectorFunction, &Grouping)>,
     leaves: &mut Vec<RangeLeaf>,
 ) -> Result<Node, Error> {
     Ok(match expr {
         MetricExpr::Range(range) => {
-            leaves.push(leaf(range, outer));
+            leaves.push(plan_leaf(range, outer));
             Node::Leaf(leaves.len() - 1)
         }
         MetricExpr::Vector(v) => {
-            if let VectorResult::Top { approximate: true, .. } = v.function.result {
+            if let VectorKind::TopK { approximate: true, .. } = v.function.kind {
                 return Err(Error::internal("approx_topk is not enabled. See -limits.shard_aggregations"));
             }
-            // Without grouping there is one group of no labels.
+            // Without a grouping clause, all series form one group with no labels.
             let grouping = v.grouping.clone().unwrap_or(Grouping { without: false, labels: vec![] });
-            let of = node(&v.of, Some((v.function, &grouping)), leaves)?.into();
+            let inner = plan_node(&v.inner, Some((v.function, &grouping)), leaves)?.into();
             let parameter = v.parameter.unwrap_or(0).max(0) as usize;
-            Node::Vector { function: v.function, parameter, grouping, of }
+            Node::Vector { function: v.function, parameter, grouping, inner }
         }
         MetricExpr::Binary(b) => Node::Binary {
             op: b.op,
             returns_bool: b.returns_bool,
             matching: b.matching.clone(),
-            left: node(&b.left, None, leaves)?.into(),
-            right: node(&b.right, None, leaves)?.into(),
+            left: plan_node(&b.left, None, leaves)?.into(),
+            right: plan_node(&b.right, None, leaves)?.into(),
         },
         MetricExpr::Literal(v) => Node::Literal(*v),
-        MetricExpr::VectorOf(v) => Node::VectorOf(*v),
-        MetricExpr::LabelReplace(r) => Node::Replace(Box::new(LabelReplaceNode {
-            of: node(&r.of, None, leaves)?,
+        MetricExpr::VectorLiteral(v) => Node::VectorLiteral(*v),
+        MetricExpr::LabelReplace(r) => Node::LabelReplace(Box::new(LabelReplaceNode {
+            inner: plan_node(&r.inner, None, leaves)?,
             destination: r.destination.clone(),
             replacement: r.replacement.clone(),
             source: r.source.clone(),
@@ -205,27 +211,27 @@ fn node(
     })
 }
 
-/// Returns true if nothing but `unwrap` looks at the label that it names.
-fn only_value_matters(range: &RangeAggregation, unwrap: &Unwrap, grouping: &Option<Grouping>) -> bool {
-    let leaves_it_alone = |filter: &LabelFilter| !filter.names().contains(&unwrap.label.as_str());
-    let stages = range.log.stages.iter().all(|stage| match stage {
+/// Returns `true` if no stage, filter or grouping other than `unwrap` references the unwrapped label.
+fn is_label_only_unwrapped(range: &RangeAggregation, unwrap: &Unwrap, grouping: &Option<Grouping>) -> bool {
+    let ignores_label = |filter: &LabelFilter| !filter.label_names().contains(&unwrap.label.as_str());
+    let stages_ignore_label = range.log.stages.iter().all(|stage| match stage {
         Stage::Json(_) | Stage::Logfmt { .. } => true,
-        Stage::LabelFilter(filter) => leaves_it_alone(filter),
+        Stage::LabelFilter(filter) => ignores_label(filter),
         _ => false,
     });
-    let grouping = grouping.as_ref().is_some_and(|g| !g.without && !g.labels.contains(&unwrap.label));
-    stages && grouping && unwrap.filters.iter().all(leaves_it_alone)
+    let grouping_ignores_label =
+        grouping.as_ref().is_some_and(|g| !g.without && !g.labels.contains(&unwrap.label));
+    stages_ignore_label && grouping_ignores_label && unwrap.filters.iter().all(ignores_label)
 }
 
-/// Compiles a range aggregation; `outer` is the aggregation directly around it.
-fn leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -> RangeLeaf {
+/// Plans a range aggregation. `outer` is the vector aggregation directly above it, if any.
+fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -> RangeLeaf {
     let function = range.function;
-    // What is summed up over labels afterwards need not be kept apart by them before.
-    let outer = outer
-        .filter(|(outer, _)| function.combination.is_some() && outer.combination == function.combination);
-    let absent = Grouping { without: false, labels: vec![] };
+    // Grouping pushdown: if both aggregations have the same combiner, the leaf can group by the outer labels.
+    let outer = outer.filter(|(outer, _)| function.combiner.is_some() && outer.combiner == function.combiner);
+    let single_group = Grouping { without: false, labels: vec![] };
     let grouping = match (&range.grouping, outer) {
-        _ if function.is_of_absence => Some(absent),
+        _ if function.is_absent => Some(single_group),
         (Some(own), _) => Some(own.clone()),
         (None, outer) => outer.map(|(_, g)| g.clone()),
     };
@@ -235,7 +241,7 @@ fn leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -
     }
     let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
     names.extend(unwrapped.iter().map(String::as_str));
-    let needs: Needs = match &grouping {
+    let needs: RequiredLabels = match &grouping {
         Some(g) if !g.without => Some(names.iter().map(|n| (*n).to_owned()).collect()),
         _ => None,
     };
@@ -243,26 +249,35 @@ fn leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping)>) -
     let keeps_errors = grouping.as_ref().is_some_and(|g| !g.without && g.labels.iter().any(|l| l == ERROR));
     let has_stages = log.pipeline.as_ref().is_some_and(|p| p.has_stages());
     let reads_line = log.pipeline.as_ref().is_some_and(|p| p.reads_line());
-    let metadata = log.pipeline.as_ref().map_or_else(|| metadata_needs(&needs), |p| p.metadata_needs());
-    // First and last samples depend on the order in which entries of one time come.
-    let knows_no_order =
-        matches!(function.fold, Fold::Sum | Fold::Min | Fold::Max | Fold::Moments | Fold::Values);
+    let metadata =
+        log.pipeline.as_ref().map_or_else(|| metadata_projection(&needs), |p| p.required_metadata());
+    // Some accumulators, such as first and last, depend on the order of entries with equal timestamps.
+    let is_order_independent = matches!(
+        function.accumulator,
+        AccumulatorKind::Sum
+            | AccumulatorKind::Min
+            | AccumulatorKind::Max
+            | AccumulatorKind::Moments
+            | AccumulatorKind::Values
+    );
     let pipeline =
-        log.pipeline.as_ref().filter(|_| reads_line && knows_no_order && log.predicate.is_trivial());
-    let sample = || range.unwrap.as_ref().filter(|unwrap| only_value_matters(range, unwrap, &grouping));
-    let fields = pipeline.and_then(|pipeline| pipeline.field_needs());
-    let fields = fields.filter(|needs| needs.order_matters_unless.is_empty());
+        log.pipeline.as_ref().filter(|_| reads_line && is_order_independent && log.predicate.is_trivial());
+    let sample = || range.unwrap.as_ref().filter(|unwrap| is_label_only_unwrapped(range, unwrap, &grouping));
+    let fields = pipeline.and_then(|pipeline| pipeline.field_projection());
+    let fields = fields.filter(|needs| needs.order_guards.is_empty());
     let fields = fields.map(|needs| {
-        // A field that becomes another label beside a label of its name is looked at under that name, too.
-        let is_plain = |name: &String| needs.names.iter().any(|n| n.name == *name && !n.beside_label);
-        let sample = sample().map(|unwrap| unwrap.label.clone()).filter(is_plain);
-        FieldNeeds { sample, ..needs }
+        // A field that is renamed on collision with a label is also read under its `_extracted` name, so it
+        // cannot be the sample column.
+        let is_unambiguous =
+            |name: &String| needs.names.iter().any(|n| n.name == *name && !n.read_if_shadowed);
+        let sample = sample().map(|unwrap| unwrap.label.clone()).filter(is_unambiguous);
+        FieldProjection { sample, ..needs }
     });
     RangeLeaf {
         selector: log.selector,
         predicate: log.predicate,
         conditions: log.conditions,
-        invalid: log.invalid,
+        deferred_error: log.deferred_error,
         pipeline: log.pipeline,
         has_stages,
         reads_line,

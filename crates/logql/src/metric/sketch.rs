@@ -1,18 +1,18 @@
-//! Quantiles of more values than are kept one by one.
+//! Mergeable quantile sketch with logarithmic bins, in the style of DDSketch.
 //!
-//! A value is counted in the bin of its magnitude; bins grow by [`GROWTH`], so that a quantile is off by at most half a
-//! percent of itself. Sketches of parts add up to the sketch of the whole.
+//! Bin boundaries grow by a factor of [`GAMMA`], which bounds the relative error of a quantile to 0.5%.
+//! Merging sketches loses no further accuracy.
 
 use std::collections::BTreeMap;
 
-/// Values of one window that are kept one by one, for exact quantiles.
-const EXACT_VALUES: usize = 16_384;
-/// Each bin ends this much above its beginning.
-const GROWTH: f64 = 1.01;
+/// Quantiles are exact up to this many values per window.
+const MAX_EXACT_VALUES: usize = 16_384;
+/// Ratio of a bin's upper bound to its lower bound.
+const GAMMA: f64 = 1.01;
 /// Magnitudes below this count as zero.
-const SMALLEST: f64 = 1e-300;
+const MIN_MAGNITUDE: f64 = 1e-300;
 
-/// The values of a window: each of them, or a sketch if there are too many.
+/// The values of a window. They are stored exactly up to [`MAX_EXACT_VALUES`], and as a sketch beyond that.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Distribution {
     Exact(Vec<f64>),
@@ -20,17 +20,17 @@ pub(crate) enum Distribution {
 }
 
 impl Distribution {
-    pub(crate) fn add(&mut self, more: &[f64]) {
+    pub(crate) fn add(&mut self, new_values: &[f64]) {
         match self {
-            Distribution::Exact(values) if values.len() + more.len() <= EXACT_VALUES => {
-                values.extend_from_slice(more);
+            Distribution::Exact(values) if values.len() + new_values.len() <= MAX_EXACT_VALUES => {
+                values.extend_from_slice(new_values);
             }
             Distribution::Exact(values) => {
                 let mut sketch = Sketch::default();
-                values.iter().chain(more).for_each(|v| sketch.add(*v, 1));
+                values.iter().chain(new_values).for_each(|v| sketch.add(*v, 1));
                 *self = Distribution::Sketched(Box::new(sketch));
             }
-            Distribution::Sketched(sketch) => more.iter().for_each(|v| sketch.add(*v, 1)),
+            Distribution::Sketched(sketch) => new_values.iter().for_each(|v| sketch.add(*v, 1)),
         }
     }
 
@@ -46,7 +46,7 @@ impl Distribution {
         }
     }
 
-    /// Returns the bytes of memory that the values take.
+    /// Returns the heap size in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
             Distribution::Exact(values) => values.capacity() * 8,
@@ -55,36 +55,36 @@ impl Distribution {
     }
 }
 
-/// Counts of values by magnitude.
+/// A histogram with logarithmic bins.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Sketch {
-    /// By bin: negative values (the greatest magnitude has the least number), zero, positive values.
+    /// Count per bin index. Indexes sort in value order and have the sign of their values.
     pub(crate) bins: BTreeMap<i32, u64>,
 }
 
-/// Bins of positive values begin here, those of negative ones are below zero; 0 is zero.
-const OFFSET: i32 = 1 << 20;
+/// Bias added to the logarithm so that it is always positive. Bin 0 is reserved for zero and NaN.
+const BIN_OFFSET: i32 = 1 << 20;
 
-fn bin(value: f64) -> i32 {
-    if value.abs() < SMALLEST || value.is_nan() {
+fn bin_index(value: f64) -> i32 {
+    if value.abs() < MIN_MAGNITUDE || value.is_nan() {
         return 0;
     }
-    let size = (value.abs().min(f64::MAX).ln() / GROWTH.ln()).ceil() as i32 + OFFSET;
-    if value < 0.0 { -size } else { size }
+    let index = (value.abs().min(f64::MAX).ln() / GAMMA.ln()).ceil() as i32 + BIN_OFFSET;
+    if value < 0.0 { -index } else { index }
 }
 
-fn value(bin: i32) -> f64 {
+fn bin_value(bin: i32) -> f64 {
     if bin == 0 {
         return 0.0;
     }
-    // The middle of the bin.
-    let magnitude = GROWTH.powi(bin.abs() - OFFSET) * 2.0 / (1.0 + GROWTH);
+    // This representative minimizes the relative error within the bin.
+    let magnitude = GAMMA.powi(bin.abs() - BIN_OFFSET) * 2.0 / (1.0 + GAMMA);
     if bin < 0 { -magnitude } else { magnitude }
 }
 
 impl Sketch {
     fn add(&mut self, value: f64, count: u64) {
-        *self.bins.entry(bin(value)).or_default() += count;
+        *self.bins.entry(bin_index(value)).or_default() += count;
     }
 
     fn merge(&mut self, other: &Sketch) {
@@ -102,18 +102,18 @@ impl Sketch {
         }
         let total: u64 = self.bins.values().sum();
         let rank = q * total.saturating_sub(1) as f64;
-        let mut seen = 0;
+        let mut cumulative = 0;
         for (bin, count) in &self.bins {
-            seen += count;
-            if seen as f64 > rank {
-                return value(*bin);
+            cumulative += count;
+            if cumulative as f64 > rank {
+                return bin_value(*bin);
             }
         }
         f64::NAN
     }
 
     fn memory_bytes(&self) -> usize {
-        // Nodes of the tree are two thirds full, and have a head.
+        // Assumes B-tree nodes that are two-thirds full, plus node headers.
         self.bins.len() * 24
     }
 }
@@ -125,14 +125,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quantiles_are_within_half_a_percent(
+        fn relative_error_is_within_half_percent(
             values in prop::collection::vec(prop_oneof![-1e9f64..1e9, -1.0..1.0, Just(0.0)], 1..200),
             q in 0.0f64..=1.0,
-            cut in 0usize..200,
+            split in 0usize..200,
         ) {
             let (mut a, mut b) = (Sketch::default(), Sketch::default());
             for (i, v) in values.iter().enumerate() {
-                if i < cut { a.add(*v, 1) } else { b.add(*v, 1) }
+                if i < split { a.add(*v, 1) } else { b.add(*v, 1) }
             }
             a.merge(&b);
             let mut sorted = values.clone();

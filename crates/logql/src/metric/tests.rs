@@ -6,15 +6,15 @@ use skald_model::{Labels, LabelsRef, RowColumns};
 const SECOND: i64 = 1_000_000_000;
 
 fn compile(query: &str) -> MetricQuery {
-    let Expr::Metric(expr) = crate::parse(query).unwrap() else { panic!("a metric query") };
+    let Expr::Metric(expr) = crate::parse(query).unwrap() else { panic!("expected a metric query") };
     MetricQuery::compile(&expr).unwrap()
 }
 
-/// Entries: seconds, pod, value of `v` in the line.
+/// Timestamp in seconds, pod, and the value of `v` in the line.
 type Entry = (i64, u8, i64);
 
-fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<PartialState> {
-    let one = |leaf: &std::sync::Arc<RangeLeaf>| {
+fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<PartialAggregate> {
+    let aggregate_leaf = |leaf: &std::sync::Arc<RangeLeaf>| {
         let mut observer = leaf.observer(steps).unwrap();
         for (t, pod, v) in entries {
             let stream = Labels::from_pairs([("app", "a"), ("pod", pod.to_string().as_str())]);
@@ -25,12 +25,12 @@ fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<Partial
         }
         observer.finish()
     };
-    query.leaves().iter().map(one).collect()
+    query.leaves().iter().map(aggregate_leaf).collect()
 }
 
 const LIMITS: QueryLimits = QueryLimits { max_series: 500 };
 
-fn show(value: &QueryValue) -> String {
+fn format_value(value: &QueryValue) -> String {
     match value {
         QueryValue::Scalar(_, v) => v.to_string(),
         QueryValue::Vector(v) => v.iter().map(|s| format!("{} {}\n", s.labels, s.value)).collect(),
@@ -48,43 +48,43 @@ fn show(value: &QueryValue) -> String {
 fn run(query: &str, steps: Steps, entries: &[Entry]) -> Result<String, String> {
     let query = compile(query);
     let partials = partials(&query, steps, entries);
-    query.evaluate(&partials, steps, LIMITS).map(|v| show(&v)).map_err(|e| e.message)
+    query.evaluate(&partials, steps, LIMITS).map(|v| format_value(&v)).map_err(|e| e.message)
 }
 
 const ENTRIES: &[Entry] = &[(1, 0, 5), (2, 1, 7), (10, 0, 9), (11, 0, 1), (20, 1, 4)];
 
 #[test]
-fn nested_replacements_do_not_grow_without_end() {
+fn limits_nested_label_replace_output() {
     let nested = "label_replace(".repeat(60)
         + r#"sum by (pod) (count_over_time({app="a"}[10s]))"#
         + &r#", "pod", "$1$1", "pod", "(.*)")"#.repeat(60);
     let error = run(&nested, Steps::instant(10 * SECOND), ENTRIES).unwrap_err();
-    assert!(error.contains("label_replace makes more than 16777216 bytes"), "{error}");
+    assert!(error.contains("label_replace output exceeds the limit of 16777216 bytes"), "{error}");
 }
 
 #[test]
-fn an_evaluation_ends_when_nobody_waits() {
+fn cancellation_aborts_evaluation() {
     let (query, steps) = (compile(r#"sum(count_over_time({app="a"}[10s]))"#), Steps::instant(10 * SECOND));
     let (partials, cancellation) = (partials(&query, steps, ENTRIES), skald_model::Cancellation::default());
-    assert!(query.evaluate_until(&partials, steps, LIMITS, &cancellation).is_ok());
+    assert!(query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation).is_ok());
     cancellation.cancel();
-    let error = query.evaluate_until(&partials, steps, LIMITS, &cancellation).unwrap_err();
+    let error = query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation).unwrap_err();
     assert_eq!(error.kind, skald_model::Kind::Cancelled);
 }
 
 #[test]
-fn windows_are_open_on_the_left() {
+fn windows_are_left_open() {
     let steps = Steps::range(0, 30 * SECOND, 10 * SECOND);
-    let got = run(r#"sum(count_over_time({app="a"}[10s]))"#, steps, ENTRIES);
-    assert_eq!(got.unwrap(), "{} 10:3 20:2\n");
-    let got = run(r#"sum by (pod) (count_over_time({app="a"}[15s] offset 5s))"#, steps, ENTRIES);
-    assert_eq!(got.unwrap(), "{pod=\"0\"} 10:1 20:3 30:1\n{pod=\"1\"} 10:1 20:1 30:1\n");
+    let actual = run(r#"sum(count_over_time({app="a"}[10s]))"#, steps, ENTRIES);
+    assert_eq!(actual.unwrap(), "{} 10:3 20:2\n");
+    let actual = run(r#"sum by (pod) (count_over_time({app="a"}[15s] offset 5s))"#, steps, ENTRIES);
+    assert_eq!(actual.unwrap(), "{pod=\"0\"} 10:1 20:3 30:1\n{pod=\"1\"} 10:1 20:1 30:1\n");
 }
 
 #[test]
-fn aggregations_of_values() {
+fn evaluates_instant_queries() {
     let steps = Steps::instant(20 * SECOND);
-    for (query, want) in [
+    for (query, expected) in [
         (
             r#"sum_over_time({app="a"} | logfmt | keep pod, v | unwrap v [20s])"#,
             "{pod=\"0\"} 15\n{pod=\"1\"} 11\n",
@@ -106,16 +106,16 @@ fn aggregations_of_values() {
         ),
         ("2 ^ 10", "1024"),
     ] {
-        assert_eq!(run(query, steps, ENTRIES).as_deref(), Ok(want), "{query}");
+        assert_eq!(run(query, steps, ENTRIES).as_deref(), Ok(expected), "{query}");
     }
 }
 
 #[test]
-fn an_entry_with_an_error_fails_the_query() {
+fn pipeline_error_fails_query() {
     let steps = Steps::instant(20 * SECOND);
     let e = run(r#"sum by (g) (count_over_time({app="a"} | json [20s]))"#, steps, ENTRIES).unwrap_err();
     assert!(e.starts_with("pipeline error: 'JSONParserErr' for series: '{__error__="), "{e}");
-    // Without a label to look for nothing is parsed, as in Loki.
+    // As in Loki, the parser is skipped if the query references no label.
     assert_eq!(run(r#"sum(count_over_time({app="a"} | json [20s]))"#, steps, ENTRIES).unwrap(), "{} 5\n");
     let none = run(r#"sum(count_over_time({app="a"} | json | __error__="" [20s]))"#, steps, ENTRIES);
     assert_eq!(none.unwrap(), "");
@@ -124,7 +124,7 @@ fn an_entry_with_an_error_fails_the_query() {
 }
 
 #[test]
-fn matching_that_is_not_unique_fails() {
+fn rejects_ambiguous_vector_matching() {
     let steps = Steps::instant(20 * SECOND);
     let by_pod = r#"sum by (app, pod) (count_over_time({app="a"}[20s]))"#;
     let e = run(&format!("{by_pod} / on (app) {by_pod}"), steps, ENTRIES).unwrap_err();
@@ -136,7 +136,7 @@ fn matching_that_is_not_unique_fails() {
 }
 
 #[test]
-fn what_a_state_takes_is_counted_as_it_grows() {
+fn observer_tracks_memory_usage() {
     for query in [
         r#"sum by (pod) (count_over_time({app="a"}[10s]))"#,
         r#"quantile_over_time(0.9, {app="a"} | logfmt | unwrap v [10s]) by (pod)"#,
@@ -149,33 +149,35 @@ fn what_a_state_takes_is_counted_as_it_grows() {
             let line = format!("v={i}");
             observer.observe(i % 90 * SECOND, line.as_bytes(), &stream, LabelsRef::EMPTY).unwrap();
         }
-        let counted = observer.memory_bytes();
-        let state = observer.finish().memory_bytes();
-        // The observer remembers what the labels of entries look like, too, also of those that are in no series.
-        assert!((state..4 * state).contains(&counted), "{counted} counted, {state} taken");
+        let tracked = observer.memory_bytes();
+        let actual = observer.finish().memory_bytes();
+        // The observer also counts its series cache, whose keys include labels that are not part of any series.
+        assert!((actual..4 * actual).contains(&tracked), "tracked {tracked} bytes, actual {actual}");
     }
 }
 
 #[test]
-fn many_values_are_sketched() {
+fn large_quantile_input_uses_sketch() {
     let query = compile(r#"quantile_over_time(0.9, {a="b"} | logfmt | unwrap v [100h]) by (app)"#);
     let steps = Steps::instant(100_000 * SECOND);
     let entries: Vec<Entry> = (1..=40_000).map(|i| (i, 0, i)).collect();
     let mut merged = partials(&query, steps, &entries[..20_000]);
     for part in partials(&query, steps, &entries[20_000..]) {
-        merged[0].merge(PartialState::decode(&part.encode()).unwrap());
+        merged[0].merge(PartialAggregate::decode(&part.encode()).unwrap());
     }
-    let QueryValue::Vector(v) = query.evaluate(&merged, steps, LIMITS).unwrap() else { panic!("a vector") };
+    let QueryValue::Vector(v) = query.evaluate(&merged, steps, LIMITS).unwrap() else {
+        panic!("expected a vector")
+    };
     assert!((v[0].value / 36_000.0 - 1.0).abs() < 0.006, "{}", v[0].value);
     assert!(merged[0].memory_bytes() < 64 << 10);
 }
 
 #[test]
-fn counting_by_times_alone_is_counting() {
+fn counts_from_timestamp_column_only() {
     let query = compile(r#"sum by (pod) (rate({a="b"}[25s]))"#);
     let steps = Steps::range(0, 100 * SECOND, 10 * SECOND);
     let leaf = &query.leaves()[0];
-    assert!(leaf.needs_no_line());
+    assert!(leaf.is_line_independent());
     let mut observer = leaf.observer(steps).unwrap();
     for (t, pod, _) in ENTRIES {
         let stream = Labels::from_pairs([("app", "a"), ("pod", pod.to_string().as_str())]);
@@ -184,16 +186,17 @@ fn counting_by_times_alone_is_counting() {
             RowColumns { times: &times, lengths: &[], metadata: &[Labels::empty()], sets: &[], fields: None };
         observer.observe_columns(&rows, &stream).unwrap();
     }
-    let by_times = query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
-    assert_eq!(by_times, query.evaluate(&partials(&query, steps, ENTRIES), steps, LIMITS).unwrap());
+    let columnar = query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
+    assert_eq!(columnar, query.evaluate(&partials(&query, steps, ENTRIES), steps, LIMITS).unwrap());
 }
 
 proptest! {
-    /// Tasks may be cut in any way: merging their states, encoded and decoded, gives what one task gives.
+    /// For any partitioning of the entries, encoding, decoding and merging the partial aggregates gives the
+    /// single-task result.
     #[test]
-    fn splitting_and_merging_changes_nothing(
+    fn merged_partials_match_single_task(
         entries in prop::collection::vec((0i64..100, 0u8..3, -5i64..50), 0..40),
-        cuts in prop::collection::vec(0usize..4, 40),
+        assignments in prop::collection::vec(0usize..4, 40),
         op in prop::sample::select(vec![
             "count_over_time({a=\"b\"}[W])", "rate({a=\"b\"}[W])", "bytes_over_time({a=\"b\"} |= \"1\" [W])",
             "sum_over_time({a=\"b\"} | logfmt | unwrap v [W])", "avg_over_time({a=\"b\"} | logfmt | unwrap v [W]) by (g)",
@@ -205,24 +208,25 @@ proptest! {
         window in prop::sample::select(vec!["7s", "10s", "25s", "30s"]),
         step in prop::sample::select(vec![3i64, 10, 20]),
     ) {
-        // Counters and the like need an order among entries of one time; there is none between tasks.
+        // Entries with equal timestamps have no defined order across tasks, and `rate_counter` is
+        // order-dependent.
         let mut entries = entries;
         entries.sort_by_key(|e| e.0);
         entries.dedup_by_key(|e| e.0);
         let query = compile(&op.replace('W', window));
         let steps = Steps::range(0, 100 * SECOND, step * SECOND);
-        let at_once = query.evaluate(&partials(&query, steps, &entries), steps, LIMITS);
-        let mut merged: Vec<PartialState> = partials(&query, steps, &[]);
+        let single_task = query.evaluate(&partials(&query, steps, &entries), steps, LIMITS);
+        let mut merged: Vec<PartialAggregate> = partials(&query, steps, &[]);
         for task in 0..4 {
             let part: Vec<Entry> =
-                entries.iter().zip(&cuts).filter(|(_, c)| **c == task).map(|(e, _)| *e).collect();
-            for (all, part) in merged.iter_mut().zip(partials(&query, steps, &part)) {
-                all.merge(PartialState::decode(&part.encode()).unwrap());
+                entries.iter().zip(&assignments).filter(|(_, c)| **c == task).map(|(e, _)| *e).collect();
+            for (total, part) in merged.iter_mut().zip(partials(&query, steps, &part)) {
+                total.merge(PartialAggregate::decode(&part.encode()).unwrap());
             }
         }
-        let apart = query.evaluate(&merged, steps, LIMITS);
-        let (a, b) = (at_once.unwrap(), apart.unwrap());
-        let (QueryValue::Matrix(a), QueryValue::Matrix(b)) = (a, b) else { panic!("matrices") };
+        let multi_task = query.evaluate(&merged, steps, LIMITS);
+        let (a, b) = (single_task.unwrap(), multi_task.unwrap());
+        let (QueryValue::Matrix(a), QueryValue::Matrix(b)) = (a, b) else { panic!("expected matrices") };
         prop_assert_eq!(a.len(), b.len());
         for (a, b) in a.iter().zip(&b) {
             prop_assert_eq!(&a.labels, &b.labels);
@@ -235,17 +239,17 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_decoded_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-        let _ = PartialState::decode(&bytes);
+    fn decode_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        let _ = PartialAggregate::decode(&bytes);
     }
 }
 
-/// An entry with metadata: second, pod, length of the line, and the number of its metadata.
+/// Timestamp in seconds, pod, line length, and metadata set index.
 type MetadataEntry = (i64, u8, usize, u8);
 
 proptest! {
     #[test]
-    fn columns_give_what_entries_give(
+    fn columnar_path_matches_row_path(
         entries in prop::collection::vec((0i64..100, 0u8..3, 0usize..50, 0u8..4), 0..60),
         query in prop::sample::select(vec![
             "sum by (level, detected_level) (count_over_time({a=\"b\"} | drop __error__ [W]))",
@@ -269,18 +273,18 @@ proptest! {
         let query = compile(&query.replace('W', window));
         let steps = Steps::range(0, 100 * SECOND, step * SECOND);
         let leaf = &query.leaves()[0];
-        prop_assert!(leaf.needs_no_line() && leaf.predicate.is_trivial());
+        prop_assert!(leaf.is_line_independent() && leaf.predicate.is_trivial());
         let (mut by_entry, mut by_column) = (leaf.observer(steps).unwrap(), leaf.observer(steps).unwrap());
-        for of_stream in entries.chunk_by(|a, b| a.1 == b.1) {
-            let stream = Labels::from_pairs([("a", "b"), ("app", "x"), ("pod", of_stream[0].1.to_string().as_str())]);
-            for (second, _, length, set) in of_stream {
+        for stream_entries in entries.chunk_by(|a, b| a.1 == b.1) {
+            let stream = Labels::from_pairs([("a", "b"), ("app", "x"), ("pod", stream_entries[0].1.to_string().as_str())]);
+            for (second, _, length, set) in stream_entries {
                 let line = vec![b'x'; *length];
                 by_entry.observe(second * SECOND, &line, &stream, sets[usize::from(*set)].as_ref()).unwrap();
             }
-            let times: Vec<i64> = of_stream.iter().map(|e| e.0 * SECOND).collect();
-            let lengths: Vec<u32> = of_stream.iter().map(|e| e.2 as u32).collect();
-            let numbers: Vec<u8> = of_stream.iter().map(|e| e.3).collect();
-            let rows = RowColumns { times: &times, lengths: &lengths, metadata: &sets, sets: &numbers, fields: None };
+            let times: Vec<i64> = stream_entries.iter().map(|e| e.0 * SECOND).collect();
+            let lengths: Vec<u32> = stream_entries.iter().map(|e| e.2 as u32).collect();
+            let set_ids: Vec<u8> = stream_entries.iter().map(|e| e.3).collect();
+            let rows = RowColumns { times: &times, lengths: &lengths, metadata: &sets, sets: &set_ids, fields: None };
             by_column.observe_columns(&rows, &stream).unwrap();
         }
         let value = |observer: RangeObserver| query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();

@@ -1,13 +1,14 @@
-//! Steps of a query and the windows of a range aggregation.
+//! Evaluation steps and the sliding windows of a range aggregation.
 //!
-//! The window of the step at `t` is `(t - offset - range, t - offset]`. Windows of neighbouring steps overlap when the
-//! range is longer than the step, so entries are not added to windows but to *buckets*: the time between neighbouring
-//! edges of windows. Between two steps there is at most one edge where a window begins, hence two buckets per step,
-//! `2k` before that edge and `2k + 1` after it; a window is a run of buckets.
+//! The window of the step at `t` is `(t - offset - range, t - offset]`. Windows overlap when the range is
+//! longer than the step, so entries are aggregated into disjoint *buckets* (also known as window slices),
+//! each spanning the time between two adjacent window edges. At most one window starts between two steps, so
+//! step `k` has two buckets: `2k` before that edge and `2k + 1` after it. A window is a contiguous run of
+//! buckets.
 
 use skald_model::{TimeRange, Timestamp};
 
-/// The points of time at which a query is evaluated: `start`, `start + step` … up to `end`, in nanoseconds.
+/// The evaluation timestamps of a query: `start`, `start + step`, … up to `end`, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Steps {
     start: Timestamp,
@@ -16,82 +17,82 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Returns the one point of an instant query.
-    pub fn instant(at: Timestamp) -> Self {
-        Self { start: at, end: at, step: 0 }
+    /// Creates the single step of an instant query.
+    pub fn instant(timestamp: Timestamp) -> Self {
+        Self { start: timestamp, end: timestamp, step: 0 }
     }
 
-    /// Returns the points of a range query; a step that is not positive counts as an instant query at `start`.
+    /// Creates the steps of a range query. If `step` is not positive, this is an instant query at `start`.
     pub fn range(start: Timestamp, end: Timestamp, step: i64) -> Self {
         if step <= 0 { Self::instant(start) } else { Self { start, end: end.max(start), step } }
     }
 
-    /// Returns the points of a range query whose ends are moved outwards to multiples of the step, as Loki does where
+    /// Like [`Self::range`], but rounds `start` down and `end` up to multiples of `step`, as Loki does when
     /// it splits queries by time.
     pub fn aligned(start: Timestamp, end: Timestamp, step: i64) -> Self {
         if step <= 0 {
             return Self::instant(start);
         }
-        let down = start.div_euclid(step) * step;
-        let up = end.div_euclid(step) * step + if end.rem_euclid(step) == 0 { 0 } else { step };
-        Self::range(down, up, step)
+        let aligned_start = start.div_euclid(step) * step;
+        let aligned_end = end.div_euclid(step) * step + if end.rem_euclid(step) == 0 { 0 } else { step };
+        Self::range(aligned_start, aligned_end, step)
     }
 
-    /// Returns true if this is one point of an instant query.
+    /// Returns `true` for an instant query.
     pub fn is_instant(&self) -> bool {
         self.step == 0
     }
 
-    /// Returns the number of points.
+    /// Returns the number of steps.
     pub fn count(&self) -> usize {
         if self.step == 0 { 1 } else { ((self.end - self.start) / self.step) as usize + 1 }
     }
 
-    /// Returns the `i`th point.
+    /// Returns the timestamp of step `i`.
     pub fn at(&self, i: usize) -> Timestamp {
         self.start.saturating_add(self.step.saturating_mul(i as i64))
     }
 
-    /// Returns the first point.
+    /// Returns the timestamp of the first step.
     pub fn start(&self) -> Timestamp {
         self.start
     }
 
-    /// Returns the last instant that was asked for; the last point is not after it.
+    /// Returns the requested end time. The last step is at or before it.
     pub fn end(&self) -> Timestamp {
         self.end
     }
 
-    /// Returns the nanoseconds between points; 0 for an instant query.
+    /// Returns the step width in nanoseconds, or 0 for an instant query.
     pub fn step(&self) -> i64 {
         self.step
     }
 }
 
-/// The windows of a range aggregation over steps.
+/// The windows of a range aggregation, one per step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Windows {
     steps: Steps,
-    /// The first step less the offset: times of entries are compared with this.
+    /// The first step minus the offset. Bucket indexes are relative to this timestamp.
     origin: Timestamp,
     interval: i64,
     step: i64,
-    /// Whole steps in a range, and what is left.
-    whole: i64,
-    rest: i64,
+    /// Quotient and remainder of `interval / step`.
+    full_steps: i64,
+    remainder: i64,
 }
 
-/// The times of a bucket, or of a gap between windows: after `after`, up to `to`.
+/// The time span `(start, end]` of a bucket, or of a gap between windows if `bucket` is `None`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BucketTimes {
-    pub after: Timestamp,
-    pub to: Timestamp,
+pub(crate) struct BucketSpan {
+    pub start: Timestamp,
+    pub end: Timestamp,
     pub bucket: Option<i64>,
 }
 
-impl BucketTimes {
+impl BucketSpan {
     pub(crate) fn contains(&self, t: Timestamp) -> bool {
-        self.after < t && t <= self.to
+        self.start < t && t <= self.end
     }
 }
 
@@ -104,8 +105,8 @@ impl Windows {
             origin: steps.start().saturating_sub(offset),
             interval,
             step,
-            whole: interval / step,
-            rest: interval % step,
+            full_steps: interval / step,
+            remainder: interval % step,
         }
     }
 
@@ -113,63 +114,69 @@ impl Windows {
         self.steps.count()
     }
 
-    /// Returns the times that are inside any window.
-    pub(crate) fn times(&self) -> TimeRange {
+    /// Returns the smallest time range that covers all windows.
+    pub(crate) fn time_range(&self) -> TimeRange {
         let last = self.origin.saturating_add(self.step.saturating_mul(self.count() as i64 - 1));
         TimeRange::new(self.origin.saturating_sub(self.interval).saturating_add(1), last.saturating_add(1))
     }
 
-    /// Returns the bucket of an entry at `t`; `None` if it is in no window.
+    /// Returns the index of the bucket containing `t`, or `None` if `t` is in no window.
     #[cfg(test)]
     pub(crate) fn bucket(&self, t: Timestamp) -> Option<i64> {
         self.span(t).bucket
     }
 
-    /// Returns the bucket of an entry at `t` with all the times that share it.
-    pub(crate) fn span(&self, t: Timestamp) -> BucketTimes {
-        let after = t.saturating_sub(self.origin);
-        // The first step at or after the entry.
-        let k = after.div_euclid(self.step) + i64::from(after.rem_euclid(self.step) != 0);
-        let at_step = k.saturating_mul(self.step);
-        let late = self.rest == 0 || at_step.saturating_sub(after) < self.rest;
-        let bucket = 2 * k + i64::from(late);
-        let (from, to) = match (self.rest, late) {
-            (0, _) => (at_step.saturating_sub(self.step), at_step),
-            (rest, true) => (at_step.saturating_sub(rest), at_step),
-            (rest, false) => (at_step.saturating_sub(self.step), at_step.saturating_sub(rest)),
+    /// Returns the bucket or gap containing `t`.
+    pub(crate) fn span(&self, t: Timestamp) -> BucketSpan {
+        let elapsed = t.saturating_sub(self.origin);
+        // Index of the first step at or after `t`.
+        let k = elapsed.div_euclid(self.step) + i64::from(elapsed.rem_euclid(self.step) != 0);
+        let step_offset = k.saturating_mul(self.step);
+        let after_edge = self.remainder == 0 || step_offset.saturating_sub(elapsed) < self.remainder;
+        let bucket = 2 * k + i64::from(after_edge);
+        let (from, to) = match (self.remainder, after_edge) {
+            (0, _) => (step_offset.saturating_sub(self.step), step_offset),
+            (remainder, true) => (step_offset.saturating_sub(remainder), step_offset),
+            (remainder, false) => {
+                (step_offset.saturating_sub(self.step), step_offset.saturating_sub(remainder))
+            }
         };
         let last = 2 * (self.count() as i64 - 1) + 1;
-        let in_gap = self.whole == 0 && self.rest != 0 && !late;
-        let inside = bucket >= self.window(0).0 && bucket <= last && !in_gap;
-        BucketTimes {
-            after: self.origin.saturating_add(from),
-            to: self.origin.saturating_add(to),
+        let in_gap = self.full_steps == 0 && self.remainder != 0 && !after_edge;
+        let inside = bucket >= self.bucket_range(0).0 && bucket <= last && !in_gap;
+        BucketSpan {
+            start: self.origin.saturating_add(from),
+            end: self.origin.saturating_add(to),
             bucket: inside.then_some(bucket),
         }
     }
 
-    /// Returns the greatest time of which all borders of windows are multiples.
-    pub(crate) fn unit(&self) -> i64 {
-        let common = |mut a: u64, mut b: u64| {
+    /// Returns the greatest common divisor of all window edges, in nanoseconds.
+    pub(crate) fn edge_granularity(&self) -> i64 {
+        let gcd = |mut a: u64, mut b: u64| {
             while b != 0 {
                 (a, b) = (b, a % b);
             }
             a
         };
-        let times = [self.origin, self.step, self.interval].map(i64::unsigned_abs);
-        i64::try_from(times.into_iter().fold(0, common)).unwrap_or(i64::MAX)
+        let terms = [self.origin, self.step, self.interval].map(i64::unsigned_abs);
+        i64::try_from(terms.into_iter().fold(0, gcd)).unwrap_or(i64::MAX)
     }
 
-    /// Returns the first and last bucket of the window of step `m`.
-    pub(crate) fn window(&self, m: usize) -> (i64, i64) {
-        let m = m as i64;
-        let first = if self.rest == 0 { 2 * (m - self.whole + 1) } else { 2 * (m - self.whole) + 1 };
-        (first, 2 * m + 1)
+    /// Returns the first and last bucket index of a step's window, inclusive.
+    pub(crate) fn bucket_range(&self, step_index: usize) -> (i64, i64) {
+        let step_index = step_index as i64;
+        let first = if self.remainder == 0 {
+            2 * (step_index - self.full_steps + 1)
+        } else {
+            2 * (step_index - self.full_steps) + 1
+        };
+        (first, 2 * step_index + 1)
     }
 
-    /// Returns the bounds of the window of step `m`: after the first, up to the second.
-    pub(crate) fn bounds(&self, m: usize) -> (Timestamp, Timestamp) {
-        let end = self.origin.saturating_add(self.step.saturating_mul(m as i64));
+    /// Returns the bounds `(start, end]` of a step's window.
+    pub(crate) fn bounds(&self, step_index: usize) -> (Timestamp, Timestamp) {
+        let end = self.origin.saturating_add(self.step.saturating_mul(step_index as i64));
         (end.saturating_sub(self.interval), end)
     }
 }
@@ -180,7 +187,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn aligned_steps_reach_outwards() {
+    fn aligned_steps_round_outward() {
         let s = Steps::aligned(101, 199, 10);
         assert_eq!((s.at(0), s.count(), s.at(s.count() - 1)), (100, 11, 200));
         assert_eq!(Steps::aligned(100, 200, 10).count(), 11);
@@ -189,31 +196,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn buckets_make_up_the_windows(
+        fn buckets_partition_windows(
             start in -50i64..50, count in 1usize..8, step in 1i64..12, interval in 1i64..40, offset in -20i64..20,
             t in -150i64..250,
         ) {
             let steps = Steps::range(start, start + step * (count as i64 - 1), step);
             let w = Windows::new(steps, interval, offset);
-            for m in 0..count {
-                let at = steps.at(m) - offset;
+            for step_index in 0..count {
+                let at = steps.at(step_index) - offset;
                 let inside = at - interval < t && t <= at;
-                let (first, last) = w.window(m);
+                let (first, last) = w.bucket_range(step_index);
                 let found = w.bucket(t).is_some_and(|b| first <= b && b <= last);
-                prop_assert_eq!(found, inside, "step {}", m);
-                prop_assert!(!inside || w.times().contains(t));
-                prop_assert_eq!(w.bounds(m), (at - interval, at));
+                prop_assert_eq!(found, inside, "step {}", step_index);
+                prop_assert!(!inside || w.time_range().contains(t));
+                prop_assert_eq!(w.bounds(step_index), (at - interval, at));
             }
             let span = w.span(t);
             prop_assert!(span.contains(t));
-            let unit = w.unit();
-            let rounded_up = (t + unit - 1).div_euclid(unit) * unit;
+            let granularity = w.edge_granularity();
+            let rounded_up = (t + granularity - 1).div_euclid(granularity) * granularity;
             prop_assert_eq!(w.bucket(rounded_up), span.bucket);
-            for near in [span.after + 1, span.to] {
-                prop_assert_eq!(w.bucket(near), span.bucket);
+            for edge in [span.start + 1, span.end] {
+                prop_assert_eq!(w.bucket(edge), span.bucket);
             }
             if span.bucket.is_some() {
-                prop_assert!(w.bucket(span.after) != span.bucket && w.bucket(span.to + 1) != span.bucket);
+                prop_assert!(w.bucket(span.start) != span.bucket && w.bucket(span.end + 1) != span.bucket);
             }
         }
     }

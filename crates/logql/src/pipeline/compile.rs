@@ -1,30 +1,31 @@
-//! From stages to a pipeline.
+//! Compiles AST stages into a [`Pipeline`], and pushes projections and filters down into its parsers.
 
 use std::sync::Arc;
 
 use super::filter::Filter;
 use super::parsers::Parser;
 use super::path::{parse_json_path, parse_logfmt_key};
-use super::skim::Skim;
+use super::prefilter::Prefilter;
 use super::{
-    Assignment, ERROR, Hints, NameId, Op, ParserStage, Pick, Pipeline, Probe, check_pattern, check_regexp,
-    line, sanitize,
+    Assignment, ERROR, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe, check_pattern,
+    check_regexp, line, sanitize,
 };
-use crate::ast::{Extraction, LabelFormatValue, LabelPick, Stage, Unwrap};
+use crate::ast::{Extraction, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
 use crate::template;
 use skald_model::regex::RegexBudget;
 
-/// The labels that are read behind the pipeline; `None` for all.
-pub(crate) type Needs = Option<Vec<String>>;
+/// The labels that a pipeline's consumer reads; `None` means all.
+pub(crate) type RequiredLabels = Option<Vec<String>>;
 
-/// Most parsers of a pipeline. Each knows the filters that follow it, so memory grows with the product.
-const PARSERS_MAX: usize = 64;
-/// Most filters that a parser applies itself.
-const HINTS_MAX: usize = 256;
+/// Maximum parsers per pipeline. Each holds a copy of the filters after it, so memory grows with parsers ×
+/// filters.
+const MAX_PARSERS: usize = 64;
+/// Maximum filters pushed down into one parser.
+const MAX_PUSHDOWN_FILTERS: usize = 256;
 
-/// Matches the escape sequences that color text on terminals.
-const ANSI: &str = concat!(
+/// Matches ANSI color escape sequences.
+const ANSI_ESCAPE_PATTERN: &str = concat!(
     "[\u{1b}\u{9b}][[\\]()#;?]*",
     "(?:(?:(?:[a-zA-Z\\d]*(?:;[a-zA-Z\\d]*)*)?\u{7})",
     "|(?:(?:\\d{1,4}(?:;\\d{0,4})*)?[\\dA-PRZcf-ntqry=><~]))"
@@ -33,49 +34,53 @@ const ANSI: &str = concat!(
 #[derive(Default)]
 struct Compiler {
     names: Vec<String>,
-    parsers: usize,
+    parser_count: usize,
 }
 
 impl Pipeline {
-    /// Compiles stages. Fails with the error that Loki reports when the stage first meets an entry.
-    pub(crate) fn compile(stages: &[Stage], needs: &Needs) -> Result<Arc<Self>, ParseError> {
-        Self::compile_with(stages, &[], needs)
+    /// Compiles `stages`. An invalid stage yields the error that Loki reports lazily, at the stage's first
+    /// entry.
+    pub(crate) fn compile(stages: &[Stage], required: &RequiredLabels) -> Result<Arc<Self>, ParseError> {
+        Self::compile_with(stages, &[], required)
     }
 
-    /// Compiles stages, with filters after them that do not belong to the pipeline but look at its labels.
+    /// Like [`Pipeline::compile`], but interns `names` first, so that the caller can look up these labels by
+    /// ID.
     pub(crate) fn compile_with(
         stages: &[Stage],
         names: &[&str],
-        needs: &Needs,
+        required: &RequiredLabels,
     ) -> Result<Arc<Self>, ParseError> {
         let mut compiler = Compiler::default();
         for name in names {
-            compiler.id(name);
+            compiler.intern(name);
         }
         let mut ops = Vec::with_capacity(stages.len());
         for stage in stages {
-            compiler.stage(stage, &mut ops).map_err(|reason| ParseError::stage(stage, reason))?;
+            compiler
+                .compile_stage(stage, &mut ops)
+                .map_err(|reason| ParseError::invalid_stage(stage, reason))?;
         }
-        let reads = compiler.add_hints(&mut ops, needs);
+        let input_labels = compiler.push_down(&mut ops, required);
         let decolorize = ops.iter().any(|op| matches!(op, Op::Decolorize)).then(|| {
-            skald_model::regex::Regex::new(ANSI, skald_model::regex::Mode::Search)
-                .expect("the expression for colors is valid")
+            skald_model::regex::Regex::new(ANSI_ESCAPE_PATTERN, skald_model::regex::Mode::Search)
+                .expect("ANSI escape pattern is valid")
         });
         let has_filters = ops.iter().any(|op| matches!(op, Op::Line(_) | Op::Filter(_)));
         let reads_line = ops.iter().any(Op::reads_line);
         let filters_errors = stages.iter().any(|stage| match stage {
-            Stage::LabelFilter(filter) => filter.names().contains(&ERROR),
+            Stage::LabelFilter(filter) => filter.label_names().contains(&ERROR),
             _ => false,
         });
-        let Compiler { names, parsers } = compiler;
-        let reads = reads.map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
+        let Compiler { names, parser_count } = compiler;
+        let input_labels = input_labels.map(|ids| ids.iter().map(|id| names[*id as usize].clone()).collect());
         Ok(Arc::new(Pipeline {
             stages: ops,
             names,
-            parsers,
+            parser_count,
             decolorize,
             has_filters,
-            reads,
+            input_labels,
             reads_line,
             filters_errors,
         }))
@@ -83,7 +88,7 @@ impl Pipeline {
 }
 
 impl Compiler {
-    fn id(&mut self, name: &str) -> NameId {
+    fn intern(&mut self, name: &str) -> NameId {
         let found = self.names.iter().position(|n| n == name);
         found.unwrap_or_else(|| {
             self.names.push(name.to_owned());
@@ -91,53 +96,53 @@ impl Compiler {
         }) as NameId
     }
 
-    fn parse(&mut self, parser: Parser) -> Result<Op, String> {
-        if self.parsers == PARSERS_MAX {
-            return Err(format!("too many parsers in one pipeline (limit {PARSERS_MAX})"));
+    fn parser_op(&mut self, parser: Parser) -> Result<Op, String> {
+        if self.parser_count == MAX_PARSERS {
+            return Err(format!("too many parsers in one pipeline (limit {MAX_PARSERS})"));
         }
-        self.parsers += 1;
-        Ok(Op::Parse(ParserStage { parser, hints: Hints::default(), probe: None, skims: vec![] }))
+        self.parser_count += 1;
+        Ok(Op::Parse(ParserStage { parser, hints: ParserHints::default(), probe: None, prefilters: vec![] }))
     }
 
-    fn stage(&mut self, stage: &Stage, ops: &mut Vec<Op>) -> Result<(), String> {
+    fn compile_stage(&mut self, stage: &Stage, ops: &mut Vec<Op>) -> Result<(), String> {
         let op = match stage {
             Stage::LineFilter(filter) => {
                 ops.extend(line::lower(filter)?.into_iter().map(Op::Line));
                 return Ok(());
             }
-            Stage::Json(list) if list.is_empty() => self.parse(Parser::Json)?,
-            Stage::Json(list) => {
-                let paths = list
+            Stage::Json(extractions) if extractions.is_empty() => self.parser_op(Parser::Json)?,
+            Stage::Json(extractions) => {
+                let paths = extractions
                     .iter()
-                    .map(|e| Ok((self.id(&e.name), parse_json_path(&e.expression)?)))
+                    .map(|e| Ok((self.intern(&e.name), parse_json_path(&e.expression)?)))
                     .collect::<Result<_, String>>()?;
-                self.parse(Parser::JsonPaths(paths))?
+                self.parser_op(Parser::JsonPaths(paths))?
             }
             Stage::Logfmt { strict, keep_empty, extractions } if extractions.is_empty() => {
-                self.parse(Parser::Logfmt { strict: *strict, keep_empty: *keep_empty })?
+                self.parser_op(Parser::Logfmt { strict: *strict, keep_empty: *keep_empty })?
             }
             Stage::Logfmt { strict, extractions, .. } => {
                 let keys = self.logfmt_keys(extractions)?;
-                self.parse(Parser::LogfmtKeys { strict: *strict, keys })?
+                self.parser_op(Parser::LogfmtKeys { strict: *strict, keys })?
             }
             Stage::Regexp(expression) => {
-                // The parser has counted it against the budget of the query.
-                let regex = check_regexp(expression, &mut RegexBudget::of_one())?;
+                // Query parsing already charged this regex to the query's budget.
+                let regex = check_regexp(expression, &mut RegexBudget::standalone())?;
                 let groups = regex
                     .groups()
                     .iter()
                     .enumerate()
-                    .filter_map(|(i, name)| Some((i + 1, self.id(&sanitize(name.as_deref()?, true)))))
+                    .filter_map(|(i, name)| Some((i + 1, self.intern(&sanitize(name.as_deref()?, true)))))
                     .collect();
-                self.parse(Parser::Regexp(regex, groups))?
+                self.parser_op(Parser::Regexp(regex, groups))?
             }
             Stage::Pattern(expression) => {
                 let pattern = check_pattern(expression)?;
-                let names = pattern.names().iter().map(|n| self.id(n)).collect();
-                self.parse(Parser::Pattern(pattern, names))?
+                let names = pattern.names().iter().map(|n| self.intern(n)).collect();
+                self.parser_op(Parser::Pattern(pattern, names))?
             }
-            Stage::Unpack => self.parse(Parser::Unpack)?,
-            Stage::LabelFilter(filter) => Op::Filter(Filter::compile(filter, &mut |name| self.id(name))?),
+            Stage::Unpack => self.parser_op(Parser::Unpack)?,
+            Stage::LabelFilter(filter) => Op::Filter(Filter::compile(filter, &mut |name| self.intern(name))?),
             Stage::LineFormat(text) => {
                 let template = template::parse("line", text);
                 Op::LineFormat(template.map_err(|e| format!("invalid line template: {e}"))?)
@@ -156,141 +161,154 @@ impl Compiler {
                     }
                 }
                 for format in formats {
-                    let assign = match &format.value {
-                        LabelFormatValue::Rename(source) => Assignment::Rename(self.id(source)),
+                    let assignment = match &format.value {
+                        LabelFormatValue::Rename(source) => Assignment::Rename(self.intern(source)),
                         LabelFormatValue::Template(text) => Assignment::Template(
                             template::parse("label", text)
                                 .map_err(|e| format!("invalid template for label '{}': {e}", format.name))?,
                         ),
                     };
-                    out.push((self.id(&format.name), assign));
+                    out.push((self.intern(&format.name), assignment));
                 }
                 Op::LabelFormat(out)
             }
             Stage::Decolorize => Op::Decolorize,
-            Stage::Drop(picks) => Op::Drop(self.picks(picks)),
-            Stage::Keep(picks) => Op::Keep(self.picks(picks)),
+            Stage::Drop(targets) => Op::Drop(self.named_matchers(targets)),
+            Stage::Keep(targets) => Op::Keep(self.named_matchers(targets)),
         };
         ops.push(op);
         Ok(())
     }
 
-    fn logfmt_keys(&mut self, list: &[Extraction]) -> Result<Vec<(NameId, String)>, String> {
-        list.iter()
-            .map(|e| Ok((self.id(&e.name), sanitize(&parse_logfmt_key(&e.expression)?, true))))
+    fn logfmt_keys(&mut self, extractions: &[Extraction]) -> Result<Vec<(NameId, String)>, String> {
+        extractions
+            .iter()
+            .map(|e| Ok((self.intern(&e.name), sanitize(&parse_logfmt_key(&e.expression)?, true))))
             .collect()
     }
 
-    fn picks(&mut self, picks: &[LabelPick]) -> Vec<Pick> {
-        picks
+    fn named_matchers(&mut self, targets: &[NameOrMatcher]) -> Vec<NamedMatcher> {
+        targets
             .iter()
-            .map(|p| match p {
-                LabelPick::Name(name) => Pick { id: self.id(name), matcher: None },
-                LabelPick::Matcher(m) => Pick { id: self.id(&m.name), matcher: Some(m.clone()) },
+            .map(|target| match target {
+                NameOrMatcher::Name(name) => NamedMatcher { id: self.intern(name), matcher: None },
+                NameOrMatcher::Matcher(m) => {
+                    NamedMatcher { id: self.intern(&m.name), matcher: Some(m.clone()) }
+                }
             })
             .collect()
     }
 
-    fn skim(&self, parser: &Parser, filter: &Filter) -> Option<Skim> {
+    fn prefilter(&self, parser: &Parser, filter: &Filter) -> Option<Prefilter> {
         let label = filter.single_label()?;
-        Skim::new(parser, filter, self.names.get(label as usize)?)
+        Prefilter::new(parser, filter, self.names.get(label as usize)?)
     }
 
-    /// Walks the stages backwards to find what each parser must extract, and which filters it can apply itself. Returns the
-    /// labels that are read of an entry before the first stage; `None` for all.
-    fn add_hints(&mut self, ops: &mut [Op], needs: &Needs) -> Option<Vec<NameId>> {
-        let mut needs: Option<Vec<NameId>> =
-            needs.as_ref().map(|names| names.iter().map(|n| self.id(n)).collect());
+    /// Walks the stages backward to compute the projection and filters of each parser. Returns the labels
+    /// that are required as input to the first stage; `None` means all.
+    fn push_down(&mut self, ops: &mut [Op], required: &RequiredLabels) -> Option<Vec<NameId>> {
+        let mut required: Option<Vec<NameId>> =
+            required.as_ref().map(|names| names.iter().map(|n| self.intern(n)).collect());
         let mut filters: Vec<(NameId, Filter)> = vec![];
-        // The filters among them that no stage separates from the parser which makes or removes labels.
-        let mut next: Vec<Filter> = vec![];
+        // The subset of `filters` that can become prefilters: no label-changing stage separates them from the
+        // parser.
+        let mut adjacent: Vec<Filter> = vec![];
         for op in ops.iter_mut().rev() {
             if !matches!(op, Op::Line(_) | Op::Filter(_) | Op::Parse(_)) {
-                next.clear();
+                adjacent.clear();
             }
-            let mut add = |ids: &mut dyn Iterator<Item = NameId>| {
-                if let Some(needs) = &mut needs {
-                    needs.extend(ids.filter(|id| !needs.contains(id)).collect::<Vec<_>>());
+            let mut require = |ids: &mut dyn Iterator<Item = NameId>| {
+                if let Some(required) = &mut required {
+                    required.extend(ids.filter(|id| !required.contains(id)).collect::<Vec<_>>());
                 }
             };
             match op {
                 Op::Line(_) | Op::Decolorize => {}
-                Op::Parse(ParserStage { parser, hints, probe, skims }) => {
-                    *skims = next.drain(..).rev().filter_map(|f| self.skim(parser, &f)).collect();
-                    let mut wanted = needs.clone();
-                    if let Some(wanted) = &mut wanted {
-                        wanted.sort_unstable();
-                        wanted.dedup();
+                Op::Parse(ParserStage { parser, hints, probe, prefilters }) => {
+                    *prefilters =
+                        adjacent.drain(..).rev().filter_map(|f| self.prefilter(parser, &f)).collect();
+                    let mut projection = required.clone();
+                    if let Some(projection) = &mut projection {
+                        projection.sort_unstable();
+                        projection.dedup();
                     }
-                    // The filters were met last to first, and the first on a label counts.
-                    let filters: Vec<_> = filters.iter().rev().take(HINTS_MAX).cloned().collect();
+                    // Restore pipeline order, because the parser applies only the first filter on each label.
+                    let filters: Vec<_> = filters.iter().rev().take(MAX_PUSHDOWN_FILTERS).cloned().collect();
                     let mut labels: Vec<NameId> = filters.iter().map(|(id, _)| *id).collect();
                     labels.sort_unstable();
                     labels.dedup();
-                    let much_else = wanted.as_ref().is_none_or(|w| w.len() > labels.len() + 4);
+                    let is_worth_probing =
+                        projection.as_ref().is_none_or(|projected| projected.len() > labels.len() + 4);
                     if !labels.is_empty()
-                        && much_else
+                        && is_worth_probing
                         && matches!(parser, Parser::Json | Parser::Logfmt { .. })
                     {
-                        let hints = Hints { needs: Some(labels.clone()), filters: filters.clone() };
+                        let hints = ParserHints { required: Some(labels.clone()), filters: filters.clone() };
                         *probe = Some(Probe { labels, hints });
                     }
-                    *hints = Hints { needs: wanted, filters };
+                    *hints = ParserHints { required: projection, filters };
                 }
                 Op::Filter(filter) => {
                     let mut ids = vec![];
-                    filter.add_labels(&mut ids);
-                    add(&mut ids.into_iter());
-                    if filter.can_err() {
-                        next.retain(|later| !later.passes_errors());
+                    filter.collect_labels(&mut ids);
+                    require(&mut ids.into_iter());
+                    if filter.can_set_error() {
+                        adjacent.retain(|later| !later.passes_on_error());
                     }
                     if let Some(id) = filter.single_label() {
                         filters.push((id, filter.clone()));
-                        next.push(filter.clone());
+                        adjacent.push(filter.clone());
                     }
                 }
                 Op::LineFormat(template) => match template.fields() {
                     Some(fields) => {
-                        let ids: Vec<NameId> = fields.iter().map(|f| self.id(f)).collect();
-                        add(&mut ids.into_iter());
+                        let ids: Vec<NameId> = fields.iter().map(|f| self.intern(f)).collect();
+                        require(&mut ids.into_iter());
                     }
-                    None => needs = None,
+                    None => required = None,
                 },
                 Op::LabelFormat(formats) => {
-                    for (_, assign) in formats.iter() {
-                        match assign {
+                    for (_, assignment) in formats.iter() {
+                        match assignment {
                             Assignment::Rename(source) => {
-                                if let Some(needs) = &mut needs {
-                                    needs.push(*source);
+                                if let Some(required) = &mut required {
+                                    required.push(*source);
                                 }
                             }
-                            Assignment::Template(template) => match (template.fields(), &mut needs) {
-                                (Some(fields), Some(needs)) => {
-                                    needs.extend(fields.iter().map(|f| self.id(f)).collect::<Vec<_>>());
+                            Assignment::Template(template) => match (template.fields(), &mut required) {
+                                (Some(fields), Some(required)) => {
+                                    required
+                                        .extend(fields.iter().map(|f| self.intern(f)).collect::<Vec<_>>());
                                 }
-                                _ => needs = None,
+                                _ => required = None,
                             },
                         }
                     }
                 }
-                Op::Drop(picks) => add(&mut picks.iter().filter(|p| p.matcher.is_some()).map(|p| p.id)),
-                Op::Keep(picks) => {
-                    let kept = picks.iter().map(|p| p.id);
-                    match &mut needs {
-                        None => needs = Some(kept.collect()),
-                        Some(needs) => needs.extend(
-                            picks.iter().filter(|p| p.matcher.is_some()).map(|p| p.id).collect::<Vec<_>>(),
+                Op::Drop(targets) => require(
+                    &mut targets.iter().filter(|target| target.matcher.is_some()).map(|target| target.id),
+                ),
+                Op::Keep(targets) => {
+                    let kept = targets.iter().map(|target| target.id);
+                    match &mut required {
+                        None => required = Some(kept.collect()),
+                        Some(required) => required.extend(
+                            targets
+                                .iter()
+                                .filter(|target| target.matcher.is_some())
+                                .map(|target| target.id)
+                                .collect::<Vec<_>>(),
                         ),
                     }
                 }
             }
         }
-        needs
+        required
     }
 }
 
-/// Returns the labels that unwrapping and the filters after it look at.
+/// Returns the labels that `unwrap` and its post-filters read.
 pub(crate) fn unwrap_labels(unwrap: &Unwrap) -> Vec<String> {
-    let filters = unwrap.filters.iter().flat_map(|filter| filter.names());
+    let filters = unwrap.filters.iter().flat_map(|filter| filter.label_names());
     std::iter::once(&*unwrap.label).chain(filters).map(str::to_owned).collect()
 }

@@ -1,16 +1,17 @@
-//! The way of labels from a parser to the entry in hand.
+//! Label extraction: the sink that receives a parser's output and applies the pushed-down projection and
+//! filters.
 
 use super::keys::{Key, label_name};
 use super::labels::{Category, EntryState, NameId};
-use super::{Filter, Hints};
+use super::{Filter, ParserHints};
 
-/// The reason to end a walk over a line early.
+/// The reason a parser stops before the end of the line.
 pub(super) enum Stop {
     Error(&'static str),
-    /// A filter failed.
+    /// A pushed-down filter failed.
     Drop,
-    /// Nothing more is wanted.
-    Enough,
+    /// The sink needs no more labels.
+    Complete,
 }
 
 impl From<&'static str> for Stop {
@@ -19,103 +20,103 @@ impl From<&'static str> for Stop {
     }
 }
 
-/// Takes the labels that the parsers `json` and `logfmt` find.
+/// Receives the labels that the `json` and `logfmt` parsers extract.
 pub(super) trait LabelSink {
-    /// Describes a key that a parser meets for the first time. `prefix` is the name of the object around it.
-    fn describe(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key;
+    /// Resolves a key that is not in the key cache yet. `prefix` is the label name of the enclosing object.
+    fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key;
 
-    /// Returns the label that a key becomes, if it is wanted and not there yet.
-    fn wanted(&mut self, name: NameId) -> Option<NameId>;
+    /// Returns the label to store the key `name` in, or `None` if it is not required or already extracted.
+    fn target_label(&mut self, name: NameId) -> Option<NameId>;
 
-    /// Takes the value of a wanted label. The error ends the walk.
+    /// Sets a label returned by [`LabelSink::target_label`]. An error stops the parser.
     fn set(&mut self, label: NameId, value: &[u8]) -> Result<(), Stop>;
 
-    /// Returns the number of labels that were touched.
-    fn touched(&self) -> usize;
+    /// Returns the number of labels set or removed so far.
+    fn touched_count(&self) -> usize;
 
-    /// Removes the labels that were touched first after `count` others.
-    fn forget_since(&mut self, count: usize);
+    /// Removes all touched labels except the first `count`.
+    fn remove_touched_since(&mut self, count: usize);
 }
 
-/// Puts labels into the state of an entry as far as they are wanted.
+/// A [`LabelSink`] that writes the required labels to an [`EntryState`].
 pub(super) struct Extractor<'a> {
     pub(super) state: &'a mut EntryState,
-    hints: &'a Hints,
-    /// Number of wanted labels that are still missing; never zero if all are wanted.
+    hints: &'a ParserHints,
+    /// The number of required labels that are still missing; `usize::MAX` if all labels are required.
     missing: usize,
 }
 
 impl<'a> Extractor<'a> {
-    pub(super) fn new(state: &'a mut EntryState, hints: &'a Hints) -> Self {
-        let missing = match &hints.needs {
+    pub(super) fn new(state: &'a mut EntryState, hints: &'a ParserHints) -> Self {
+        let missing = match &hints.required {
             None => usize::MAX,
-            Some(needs) => needs.iter().filter(|id| state.category(**id).is_none()).count(),
+            Some(required) => required.iter().filter(|id| state.category(**id).is_none()).count(),
         };
         Self { state, hints, missing }
     }
 
-    /// Returns true if no label is missing.
-    pub(super) fn has_all(&self) -> bool {
+    /// Returns `true` if all required labels are present.
+    pub(super) fn is_complete(&self) -> bool {
         self.missing == 0
     }
 
-    /// Returns false if a filter on this label fails.
-    pub(super) fn passes(&mut self, id: NameId) -> bool {
+    /// Returns `false` if the first pushed-down filter on this label fails.
+    pub(super) fn passes_filter(&mut self, id: NameId) -> bool {
         let filter: Option<&Filter> = self.hints.filters.iter().find(|(n, _)| *n == id).map(|(_, f)| f);
         filter.is_none_or(|f| f.matches(self.state))
     }
 }
 
 impl LabelSink for Extractor<'_> {
-    fn describe(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key {
-        // Names of nested objects repeat those around them.
-        if self.state.has_too_long_names() {
-            return Key::NOTHING;
+    fn resolve_key(&mut self, prefix: Option<NameId>, raw: &[u8]) -> Key {
+        // Nested keys repeat their parents' names, so flattened names can be far larger than the line.
+        if self.state.exceeds_name_budget() {
+            return Key::IGNORED;
         }
         let names = &mut self.state.names;
-        names.remember(raw.len());
-        let Some(name) = label_name(prefix, raw, names) else { return Key::NOTHING };
-        let id = names.id(&name);
-        let (relevant, wanted) = match &self.hints.needs {
+        names.charge_bytes(raw.len());
+        let Some(name) = label_name(prefix, raw, names) else { return Key::IGNORED };
+        let id = names.intern(&name);
+        let (needs_value, needs_children) = match &self.hints.required {
             None => (true, true),
-            Some(needs) => {
-                let extracted = names.extracted(id);
-                // An object is passed over if no wanted name begins with its own.
-                let begins = format!("{name}_");
+            Some(required) => {
+                let suffixed = names.suffixed(id);
+                // Skip a nested object unless its name is a prefix of a required label.
+                let child_prefix = format!("{name}_");
                 (
-                    needs.contains(&id) || needs.contains(&extracted),
-                    needs.iter().any(|id| names.name(*id).starts_with(&begins)),
+                    required.contains(&id) || required.contains(&suffixed),
+                    required.iter().any(|id| names.name(*id).starts_with(&child_prefix)),
                 )
             }
         };
-        Key { name: Some(id), object: None, relevant, wanted }
+        Key { name: Some(id), object: None, needs_value, needs_children }
     }
 
-    fn wanted(&mut self, name: NameId) -> Option<NameId> {
+    fn target_label(&mut self, name: NameId) -> Option<NameId> {
         let id = self.state.parsed_name(name);
-        let wanted = self.hints.needs.as_ref().is_none_or(|needs| needs.contains(&id));
-        (wanted && !self.state.is_parsed(id)).then_some(id)
+        let is_required = self.hints.required.as_ref().is_none_or(|required| required.contains(&id));
+        (is_required && !self.state.is_parsed(id)).then_some(id)
     }
 
     fn set(&mut self, id: NameId, value: &[u8]) -> Result<(), Stop> {
         self.state.set(Category::Parsed, id, value);
-        if !self.passes(id) {
+        if !self.passes_filter(id) {
             return Err(Stop::Drop);
         }
-        if self.hints.needs.is_some() {
+        if self.hints.required.is_some() {
             self.missing = self.missing.saturating_sub(1);
             if self.missing == 0 {
-                return Err(Stop::Enough);
+                return Err(Stop::Complete);
             }
         }
         Ok(())
     }
 
-    fn touched(&self) -> usize {
-        self.state.touched()
+    fn touched_count(&self) -> usize {
+        self.state.touched_count()
     }
 
-    fn forget_since(&mut self, count: usize) {
-        self.state.forget_since(count);
+    fn remove_touched_since(&mut self, count: usize) {
+        self.state.remove_touched_since(count);
     }
 }

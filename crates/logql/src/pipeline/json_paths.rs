@@ -1,20 +1,20 @@
-//! The keys of a JSON line that the labels of the `json` parser come from.
+//! Maps the labels that the `json` parser extracts back to their JSON paths.
 
 use std::collections::BTreeMap;
 
 use super::json_scan::{self, Kind, ScanError, Visit};
 use super::labels::sanitize;
 
-/// Deepest nesting of objects that is looked at, as in the parser.
+/// Maximum object nesting depth, the same as in the `json` parser.
 const MAX_DEPTH: usize = 64;
-/// Bytes of names and keys after which no more are collected. Each name repeats those around it.
+/// Maximum total bytes of collected names and keys. Each nested name repeats its parents' names.
 const MAX_BYTES: usize = 4 << 20;
 
-/// Returns for each label that the `json` parser makes of `line` the keys that lead to its value. Labels have no suffix
-/// yet.
+/// Returns the key path of each label that the `json` parser extracts from `line`. Label names have no
+/// `_extracted` suffix.
 pub(crate) fn json_paths(line: &[u8]) -> BTreeMap<String, Vec<String>> {
-    let (mut paths, mut room) = (BTreeMap::new(), MAX_BYTES);
-    walk(line, "", &mut Vec::new(), &mut paths, &mut room);
+    let (mut paths, mut budget) = (BTreeMap::new(), MAX_BYTES);
+    walk(line, "", &mut Vec::new(), &mut paths, &mut budget);
     paths
 }
 
@@ -23,22 +23,22 @@ fn walk(
     prefix: &str,
     path: &mut Vec<String>,
     paths: &mut BTreeMap<String, Vec<String>>,
-    room: &mut usize,
+    budget: &mut usize,
 ) {
-    // Keys before an error count. The parser has decided already that the line is JSON.
-    let _: Result<(), ScanError> = json_scan::each_pair(object, &mut |key, value, kind| {
+    // Ignore errors and keep the keys found before them. The `json` parser has already accepted this line.
+    let _: Result<(), ScanError> = json_scan::for_each_pair(object, &mut |key, value, kind| {
         let key = String::from_utf8_lossy(key);
-        let own = sanitize(&key, path.is_empty());
-        if !own.is_empty() {
+        let sanitized = sanitize(&key, path.is_empty());
+        if !sanitized.is_empty() {
             let bytes = prefix.len()
                 + key.len()
                 + path.iter().map(|key| key.len() + size_of::<String>()).sum::<usize>();
-            let Some(left) = room.checked_sub(bytes) else { return Ok(Visit::Stop) };
-            *room = left;
-            let name = if path.is_empty() { own } else { format!("{prefix}_{own}") };
+            let Some(remaining) = budget.checked_sub(bytes) else { return Ok(Visit::Stop) };
+            *budget = remaining;
+            let name = if path.is_empty() { sanitized } else { format!("{prefix}_{sanitized}") };
             path.push(key.into_owned());
             match kind {
-                Kind::Object if path.len() <= MAX_DEPTH => walk(value, &name, path, paths, room),
+                Kind::Object if path.len() <= MAX_DEPTH => walk(value, &name, path, paths, budget),
                 Kind::String | Kind::Number | Kind::Boolean => {
                     paths.entry(name).or_insert_with(|| path.clone());
                 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_keys_as_written() {
+    fn paths_keep_unsanitized_keys() {
         let paths = json_paths(r#"{"a b":{"1c":1,"d":[1],"e":null},"1x":true,"a_b_1c":2,"":3}"#.as_bytes());
         let paths: Vec<(&str, String)> = paths.iter().map(|(n, p)| (n.as_str(), p.join("/"))).collect();
         assert_eq!(paths, [("_1x", "1x".to_owned()), ("a_b_1c", "a b/1c".to_owned())]);

@@ -1,9 +1,9 @@
-//! Walking over JSON text without building anything, with the tolerance and the errors of the library Loki uses.
+//! A zero-copy JSON scanner that reproduces the leniency and the errors of Loki's `jsonparser` library.
 //!
-//! That library looks only as far as it must: what follows the first object is ignored, numbers are not checked, and
-//! its errors are guesses from the first character. Users see its texts in `__error_details__`.
+//! That library validates lazily: it ignores input after the first object, does not check numbers, and picks
+//! its error from a value's first character. Users see the error messages in `__error_details__`.
 
-/// The kind of a value, which its first character tells.
+/// The type of a JSON value, determined by its first character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     String,
@@ -14,35 +14,36 @@ pub(crate) enum Kind {
     Array,
 }
 
-/// An error with its text.
+/// A `jsonparser` error message.
 pub(crate) type ScanError = &'static str;
 
-pub(crate) const OBJECT: ScanError = "Value looks like object, but can't find closing '}' symbol";
-pub(crate) const ARRAY: ScanError = "Value looks like array, but can't find closing ']' symbol";
-const STRING: ScanError = "Value is string, but can't find closing '\"' symbol";
-const UNKNOWN: ScanError = "Unknown value type";
-pub(crate) const MALFORMED: ScanError = "Malformed JSON error";
-pub(crate) const ESCAPE: ScanError = "Encountered an invalid escape sequence in a string";
+pub(crate) const MALFORMED_OBJECT: ScanError = "Value looks like object, but can't find closing '}' symbol";
+pub(crate) const MALFORMED_ARRAY: ScanError = "Value looks like array, but can't find closing ']' symbol";
+const MALFORMED_STRING: ScanError = "Value is string, but can't find closing '\"' symbol";
+const UNKNOWN_VALUE_TYPE: ScanError = "Unknown value type";
+pub(crate) const MALFORMED_JSON: ScanError = "Malformed JSON error";
+pub(crate) const INVALID_ESCAPE: ScanError = "Encountered an invalid escape sequence in a string";
 
-/// The answer of a visitor: to go on or not.
+/// Whether to continue scanning after a visitor call.
 pub(crate) enum Visit {
     Continue,
     Stop,
 }
 
-/// Returns the index of the first byte at or after `at` that is no space.
+/// Returns the index of the first non-whitespace byte at or after `pos`.
 #[inline]
-pub(crate) fn skip_space(data: &[u8], at: usize) -> Option<usize> {
-    if data.get(at).is_some_and(|b| *b > b' ') {
-        return Some(at);
+pub(crate) fn skip_whitespace(data: &[u8], pos: usize) -> Option<usize> {
+    if data.get(pos).is_some_and(|b| *b > b' ') {
+        return Some(pos);
     }
-    data[at..].iter().position(|b| !matches!(b, b' ' | b'\n' | b'\r' | b'\t')).map(|p| at + p)
+    data[pos..].iter().position(|b| !matches!(b, b' ' | b'\n' | b'\r' | b'\t')).map(|p| pos + p)
 }
 
-/// Returns the index after the closing quote of a string whose content begins at `at`, and whether it holds escapes.
+/// Returns the index after the closing quote of the string whose content starts at `pos`, and whether the
+/// string contains escapes.
 #[inline]
-pub(crate) fn string_end(data: &[u8], at: usize) -> Option<(usize, bool)> {
-    let mut from = at;
+pub(crate) fn string_end(data: &[u8], pos: usize) -> Option<(usize, bool)> {
+    let mut from = pos;
     let mut escaped = false;
     loop {
         let found = from + memchr::memchr2(b'"', b'\\', &data[from..])?;
@@ -54,10 +55,10 @@ pub(crate) fn string_end(data: &[u8], at: usize) -> Option<(usize, bool)> {
     }
 }
 
-/// Returns the index after the bracket that closes the one at `at`.
-pub(crate) fn block_end(data: &[u8], at: usize, open: u8, close: u8) -> Option<usize> {
-    let mut level = 0usize;
-    let mut i = at;
+/// Returns the index after the bracket that closes the one at `pos`.
+pub(crate) fn block_end(data: &[u8], pos: usize, open: u8, close: u8) -> Option<usize> {
+    let mut depth = 0usize;
+    let mut i = pos;
     while i < data.len() {
         let b = data[i];
         if b == b'"' {
@@ -65,10 +66,10 @@ pub(crate) fn block_end(data: &[u8], at: usize, open: u8, close: u8) -> Option<u
             continue;
         }
         if b == open {
-            level += 1;
+            depth += 1;
         } else if b == close {
-            level -= 1;
-            if level == 0 {
+            depth -= 1;
+            if depth == 0 {
                 return Some(i + 1);
             }
         }
@@ -77,118 +78,119 @@ pub(crate) fn block_end(data: &[u8], at: usize, open: u8, close: u8) -> Option<u
     None
 }
 
-/// Returns the value that begins at or after `at`: its text (strings without quotes), kind, and the index after it.
-pub(crate) fn value(data: &[u8], at: usize) -> Result<(&[u8], Kind, usize), ScanError> {
-    let at = skip_space(data, at).ok_or(MALFORMED)?;
-    match data[at] {
+/// Scans the next value at or after `pos`. Returns its bytes (without quotes for strings), its kind, and the
+/// index after it.
+pub(crate) fn scan_value(data: &[u8], pos: usize) -> Result<(&[u8], Kind, usize), ScanError> {
+    let pos = skip_whitespace(data, pos).ok_or(MALFORMED_JSON)?;
+    match data[pos] {
         b'"' => {
-            let (end, _) = string_end(data, at + 1).ok_or(STRING)?;
-            Ok((&data[at + 1..end - 1], Kind::String, end))
+            let (end, _) = string_end(data, pos + 1).ok_or(MALFORMED_STRING)?;
+            Ok((&data[pos + 1..end - 1], Kind::String, end))
         }
         b'[' => {
-            let end = block_end(data, at, b'[', b']').ok_or(ARRAY)?;
-            Ok((&data[at..end], Kind::Array, end))
+            let end = block_end(data, pos, b'[', b']').ok_or(MALFORMED_ARRAY)?;
+            Ok((&data[pos..end], Kind::Array, end))
         }
         b'{' => {
-            let end = block_end(data, at, b'{', b'}').ok_or(OBJECT)?;
-            Ok((&data[at..end], Kind::Object, end))
+            let end = block_end(data, pos, b'{', b'}').ok_or(MALFORMED_OBJECT)?;
+            Ok((&data[pos..end], Kind::Object, end))
         }
         first => {
-            let len = data[at..]
+            let len = data[pos..]
                 .iter()
                 .position(|b| matches!(b, b' ' | b'\n' | b'\r' | b'\t' | b',' | b'}' | b']'))
-                .unwrap_or(data.len() - at);
-            let text = &data[at..at + len];
+                .unwrap_or(data.len() - pos);
+            let text = &data[pos..pos + len];
             let kind = match first {
                 b't' | b'f' if text == b"true" || text == b"false" => Kind::Boolean,
                 b'n' | b'u' if text == b"null" => Kind::Null,
                 b'0'..=b'9' | b'-' => Kind::Number,
-                _ => return Err(UNKNOWN),
+                _ => return Err(UNKNOWN_VALUE_TYPE),
             };
-            Ok((text, kind, at + len))
+            Ok((text, kind, pos + len))
         }
     }
 }
 
-/// Calls `visit` with each key (unescaped into `scratch` if it has escapes), value and kind of the object that `data`
-/// begins with.
-pub(crate) fn each_pair<'d, E: From<ScanError>>(
+/// Calls `visit` with the unescaped key, raw value and kind of each member of the object at the start of
+/// `data`.
+pub(crate) fn for_each_pair<'d, E: From<ScanError>>(
     data: &'d [u8],
     visit: &mut impl FnMut(&[u8], &'d [u8], Kind) -> Result<Visit, E>,
 ) -> Result<(), E> {
-    let mut at = match skip_space(data, 0) {
-        Some(at) if data[at] == b'{' => at + 1,
-        _ => return Err(OBJECT.into()),
+    let mut pos = match skip_whitespace(data, 0) {
+        Some(pos) if data[pos] == b'{' => pos + 1,
+        _ => return Err(MALFORMED_OBJECT.into()),
     };
-    at = skip_space(data, at).ok_or(MALFORMED)?;
-    if data[at] == b'}' {
+    pos = skip_whitespace(data, pos).ok_or(MALFORMED_JSON)?;
+    if data[pos] == b'}' {
         return Ok(());
     }
     loop {
-        match data[at] {
-            b'"' => at += 1,
+        match data[pos] {
+            b'"' => pos += 1,
             b'}' => return Ok(()),
-            _ => return Err(OBJECT.into()),
+            _ => return Err(MALFORMED_OBJECT.into()),
         }
-        let (end, escaped) = string_end(data, at).ok_or(MALFORMED)?;
-        let key = &data[at..end - 1];
-        let colon = skip_space(data, end).ok_or(MALFORMED)?;
+        let (end, escaped) = string_end(data, pos).ok_or(MALFORMED_JSON)?;
+        let key = &data[pos..end - 1];
+        let colon = skip_whitespace(data, end).ok_or(MALFORMED_JSON)?;
         let mut unescaped = Vec::new();
         let key = if escaped {
             if !unescape(key, &mut unescaped) {
-                return Err(ESCAPE.into());
+                return Err(INVALID_ESCAPE.into());
             }
             &unescaped[..]
         } else {
             key
         };
         if data[colon] != b':' {
-            return Err(MALFORMED.into());
+            return Err(MALFORMED_JSON.into());
         }
-        let (text, kind, after) = value(data, colon + 1)?;
+        let (text, kind, after) = scan_value(data, colon + 1)?;
         if let Visit::Stop = visit(key, text, kind)? {
             return Ok(());
         }
-        at = skip_space(data, after).ok_or(ARRAY)?;
-        match data[at] {
+        pos = skip_whitespace(data, after).ok_or(MALFORMED_ARRAY)?;
+        match data[pos] {
             b'}' => return Ok(()),
-            b',' => at += 1,
-            _ => return Err(OBJECT.into()),
+            b',' => pos += 1,
+            _ => return Err(MALFORMED_OBJECT.into()),
         }
-        at = skip_space(data, at).ok_or(ARRAY)?;
+        pos = skip_whitespace(data, pos).ok_or(MALFORMED_ARRAY)?;
     }
 }
 
-/// Calls `visit` with the values of the array `data` until it stops; errors end the walk.
+/// Returns the element at `index` of the array `data`, or `None` if the array is too short or malformed.
 pub(crate) fn nth_element(data: &[u8], index: usize) -> Option<(&[u8], Kind)> {
-    let mut at = skip_space(data, 0).filter(|at| data[*at] == b'[')? + 1;
+    let mut pos = skip_whitespace(data, 0).filter(|pos| data[*pos] == b'[')? + 1;
     let mut i = 0;
     loop {
-        at = skip_space(data, at)?;
-        if data[at] == b']' {
+        pos = skip_whitespace(data, pos)?;
+        if data[pos] == b']' {
             return None;
         }
-        let (text, kind, after) = value(data, at).ok()?;
+        let (text, kind, after) = scan_value(data, pos).ok()?;
         if i == index {
             return Some((text, kind));
         }
         i += 1;
-        at = skip_space(data, after)?;
-        if data[at] != b',' {
+        pos = skip_whitespace(data, after)?;
+        if data[pos] != b',' {
             return None;
         }
-        at += 1;
+        pos += 1;
     }
 }
 
-/// Appends the text of a JSON string without its escapes; false if one is not valid.
+/// Appends the unescaped content of a JSON string to `out`. Returns `false` on an invalid escape sequence.
 pub(crate) fn unescape(text: &[u8], out: &mut Vec<u8>) -> bool {
     let mut rest = text;
-    while let Some(at) = memchr::memchr(b'\\', rest) {
-        out.extend_from_slice(&rest[..at]);
-        let Some(kind) = rest.get(at + 1) else { return false };
-        rest = &rest[at + 2..];
-        let plain = match kind {
+    while let Some(pos) = memchr::memchr(b'\\', rest) {
+        out.extend_from_slice(&rest[..pos]);
+        let Some(kind) = rest.get(pos + 1) else { return false };
+        rest = &rest[pos + 2..];
+        let byte = match kind {
             b'"' | b'\\' | b'/' => *kind,
             b'b' => 8,
             b'f' => 12,
@@ -196,11 +198,13 @@ pub(crate) fn unescape(text: &[u8], out: &mut Vec<u8>) -> bool {
             b'r' => b'\r',
             b't' => b'\t',
             b'u' => {
-                let Some(mut code) = hex4(rest) else { return false };
+                let Some(mut code) = parse_hex4(rest) else { return false };
                 rest = &rest[4..];
                 if (0xd800..0xdc00).contains(&code) {
-                    let low =
-                        rest.strip_prefix(b"\\u").and_then(hex4).filter(|l| (0xdc00..0xe000).contains(l));
+                    let low = rest
+                        .strip_prefix(b"\\u")
+                        .and_then(parse_hex4)
+                        .filter(|l| (0xdc00..0xe000).contains(l));
                     let Some(low) = low else { return false };
                     rest = &rest[6..];
                     code = 0x10000 + ((code - 0xd800) << 10) + (low - 0xdc00);
@@ -211,13 +215,13 @@ pub(crate) fn unescape(text: &[u8], out: &mut Vec<u8>) -> bool {
             }
             _ => return false,
         };
-        out.push(plain);
+        out.push(byte);
     }
     out.extend_from_slice(rest);
     true
 }
 
-fn hex4(text: &[u8]) -> Option<u32> {
+fn parse_hex4(text: &[u8]) -> Option<u32> {
     let digits = std::str::from_utf8(text.get(..4)?).ok()?;
     digits.bytes().all(|b| b.is_ascii_hexdigit()).then(|| u32::from_str_radix(digits, 16).ok())?
 }
@@ -228,26 +232,26 @@ mod tests {
 
     fn pairs(text: &str) -> (Vec<(String, String)>, Option<ScanError>) {
         let mut out = vec![];
-        let end = each_pair::<ScanError>(text.as_bytes(), &mut |k, v, _| {
+        let result = for_each_pair::<ScanError>(text.as_bytes(), &mut |k, v, _| {
             out.push((String::from_utf8_lossy(k).into(), String::from_utf8_lossy(v).into()));
             Ok(Visit::Continue)
         });
-        (out, end.err())
+        (out, result.err())
     }
 
     #[test]
-    fn reads_as_far_as_it_can() {
+    fn yields_pairs_until_first_error() {
         assert_eq!(pairs(r#"{"a":1}{"a":2}"#).0.len(), 1);
-        assert_eq!(pairs("not json").1, Some(OBJECT));
-        assert_eq!(pairs(r#"{"level":"error","msg":"trunc"#).1, Some(STRING));
-        assert_eq!(pairs(r#"{"k":"v" "z":1}"#), (vec![("k".into(), "v".into())], Some(OBJECT)));
-        assert_eq!(pairs(r#"{"l":'single'}"#).1, Some(UNKNOWN));
+        assert_eq!(pairs("not json").1, Some(MALFORMED_OBJECT));
+        assert_eq!(pairs(r#"{"level":"error","msg":"trunc"#).1, Some(MALFORMED_STRING));
+        assert_eq!(pairs(r#"{"k":"v" "z":1}"#), (vec![("k".into(), "v".into())], Some(MALFORMED_OBJECT)));
+        assert_eq!(pairs(r#"{"l":'single'}"#).1, Some(UNKNOWN_VALUE_TYPE));
         assert_eq!(pairs(r#"{"l":"w",}"#).1, None);
         assert_eq!(pairs(r#"{"a":"\\\"}"}"#).0[0].1, r#"\\\"}"#);
     }
 
     #[test]
-    fn unescapes() {
+    fn unescapes_strings() {
         let mut out = vec![];
         assert!(unescape(br#"tab\tquote\"o\u0041\ud83d\ude00"#, &mut out));
         assert_eq!(out, "tab\tquote\"oA😀".as_bytes());
@@ -256,8 +260,8 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_are_walked_without_panic(data in proptest::collection::vec(proptest::sample::select(&b"{}[]\":, \\u01atn"[..]), 0..40)) {
-            let _ = each_pair::<ScanError>(&data, &mut |k, v, _| { let mut o = k.to_vec(); unescape(v, &mut o); Ok(Visit::Continue) });
+        fn never_panics_on_arbitrary_input(data in proptest::collection::vec(proptest::sample::select(&b"{}[]\":, \\u01atn"[..]), 0..40)) {
+            let _ = for_each_pair::<ScanError>(&data, &mut |k, v, _| { let mut o = k.to_vec(); unescape(v, &mut o); Ok(Visit::Continue) });
             let _ = nth_element(&data, 1);
         }
     }

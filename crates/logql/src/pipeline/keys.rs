@@ -1,93 +1,95 @@
-//! The keys of JSON objects and logfmt lines, with the labels that they become.
+//! Caches the mapping from JSON and logfmt keys to label names.
 
-use skald_model::TextTable;
+use skald_model::StringInterner;
 
-use super::labels::{NameId, Names, sanitize};
+use super::labels::{NameId, NameInterner, sanitize};
 
-/// A key that was met.
+/// A resolved key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Key {
-    /// The label's name; `None` if nothing is left of it.
+    /// The label name; `None` if the key is empty after sanitizing.
     pub(super) name: Option<NameId>,
-    /// The object's number in the cache, if the key was one.
+    /// The nested object's index in the [`KeyCache`], once the key has had an object value.
     pub(super) object: Option<u32>,
-    /// The label may be wanted.
-    pub(super) relevant: bool,
-    /// The key is an object, and a label under it may be wanted.
-    pub(super) wanted: bool,
+    /// Whether the key's own label may be required.
+    pub(super) needs_value: bool,
+    /// Whether a label nested under the key may be required.
+    pub(super) needs_children: bool,
 }
 
 impl Key {
-    /// A key that becomes no label.
-    pub(super) const NOTHING: Self = Self { name: None, object: None, relevant: false, wanted: false };
+    /// A key that yields no label.
+    pub(super) const IGNORED: Self =
+        Self { name: None, object: None, needs_value: false, needs_children: false };
 }
 
-/// Returns the name of the label that a key becomes; `None` if nothing is left of it. Names of the objects around it are joined by `_`.
-pub(super) fn label_name(prefix: Option<NameId>, raw: &[u8], names: &Names) -> Option<String> {
-    let own = sanitize(&String::from_utf8_lossy(raw), prefix.is_none());
+/// Returns the label name for a key, or `None` if the key is empty after sanitizing. A nested key is joined
+/// to `prefix` with `_`.
+pub(super) fn label_name(prefix: Option<NameId>, raw: &[u8], names: &NameInterner) -> Option<String> {
+    let sanitized = sanitize(&String::from_utf8_lossy(raw), prefix.is_none());
     match prefix {
-        _ if own.is_empty() => None,
-        None => Some(own),
-        Some(prefix) => Some(format!("{}_{own}", names.name(prefix))),
+        _ if sanitized.is_empty() => None,
+        None => Some(sanitized),
+        Some(prefix) => Some(format!("{}_{sanitized}", names.name(prefix))),
     }
 }
 
-/// The keys that a parser has met, so that their labels are looked up once.
+/// A per-parser cache, so that each distinct key is resolved only once.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache {
-    /// The keys of each object; the first object is the line itself.
+    /// The keys of each nested object. Index 0 is the top level.
     objects: Vec<ObjectKeys>,
 }
 
 /// The keys of one object.
 #[derive(Debug, Default)]
 struct ObjectKeys {
-    texts: TextTable,
-    /// The keys by the numbers of their texts.
-    known: Vec<Key>,
-    /// The keys of the last object by their position. Lines that are made alike need no look-up.
-    order: Vec<u32>,
+    interner: StringInterner,
+    /// The resolved keys, indexed by interned key ID.
+    resolved: Vec<Key>,
+    /// The key ID last seen at each position. Lines with the same layout skip the hash lookup.
+    last_order: Vec<u32>,
 }
 
 impl KeyCache {
-    /// Returns the key `raw`, which stands at `position` of an object, with its number there. `describe` is asked about keys that are
-    /// new.
-    pub(super) fn key(
+    /// Returns the ID and resolution of the key `raw` at `position` in `object`. Calls `resolve` on a cache
+    /// miss.
+    pub(super) fn get_or_resolve(
         &mut self,
         object: u32,
         position: usize,
         raw: &[u8],
-        describe: impl FnOnce() -> Key,
+        resolve: impl FnOnce() -> Key,
     ) -> (u32, Key) {
-        let place = object as usize;
-        if self.objects.len() <= place {
-            self.objects.resize_with(place + 1, ObjectKeys::default);
+        let index = object as usize;
+        if self.objects.len() <= index {
+            self.objects.resize_with(index + 1, ObjectKeys::default);
         }
-        let ObjectKeys { texts, known, order } = &mut self.objects[place];
-        if let Some(number) = order.get(position)
-            && texts.get(*number) == raw
+        let ObjectKeys { interner, resolved, last_order } = &mut self.objects[index];
+        if let Some(key_id) = last_order.get(position)
+            && interner.get(*key_id) == raw
         {
-            return (*number, known[*number as usize]);
+            return (*key_id, resolved[*key_id as usize]);
         }
-        let number = texts.add(raw);
-        if texts.len() > known.len() {
-            known.push(describe());
+        let key_id = interner.intern(raw);
+        if interner.len() > resolved.len() {
+            resolved.push(resolve());
         }
-        match order.get_mut(position) {
-            Some(last) => *last = number,
-            None => order.push(number),
+        match last_order.get_mut(position) {
+            Some(last) => *last = key_id,
+            None => last_order.push(key_id),
         }
-        (number, known[number as usize])
+        (key_id, resolved[key_id as usize])
     }
 
-    /// Returns the number of the object that a key of another object is.
-    pub(super) fn object(&mut self, object: u32, number: u32) -> u32 {
+    /// Returns the index of the object nested under a key of `object`, allocating it on first use.
+    pub(super) fn child_object(&mut self, object: u32, key_id: u32) -> u32 {
         let next = self.objects.len() as u32;
-        let key = &mut self.objects[object as usize].known[number as usize];
-        let inner = *key.object.get_or_insert(next);
-        if inner == next {
+        let key = &mut self.objects[object as usize].resolved[key_id as usize];
+        let child = *key.object.get_or_insert(next);
+        if child == next {
             self.objects.push(ObjectKeys::default());
         }
-        inner
+        child
     }
 }

@@ -1,8 +1,8 @@
-//! The labels of the entry in hand.
+//! The mutable label set of the entry that a pipeline is processing.
 //!
-//! Names are interned, so that a label is found by number; values lie in one buffer that is reused from entry to
-//! entry. A stream's own labels are set up once per stream, and the finished label sets are kept, so that entries
-//! whose sets repeat cost no allocation.
+//! Names are interned, so a lookup is an array access. Values are stored in one buffer that is reused across
+//! entries. Stream labels are loaded once per stream, and finished label sets are cached, so an entry with a
+//! repeated label set allocates nothing.
 
 use std::sync::Arc;
 
@@ -10,20 +10,21 @@ use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair;
 use skald_model::{EntryLabels, Labels, LabelsRef};
 
-/// The label that says that a stage failed.
+/// The label that holds the error type when a stage fails.
 pub const ERROR: &str = "__error__";
-/// The label that tells the reason.
+/// The label that holds the error message when a stage fails.
 pub const ERROR_DETAILS: &str = "__error_details__";
-/// The suffix of a label whose name would hide another label.
+/// The suffix for a label whose name collides with an existing label.
 pub(crate) const DUPLICATE_SUFFIX: &str = "_extracted";
 
-/// Finished label sets kept per stream, and streams kept, before all are dropped.
+/// Maximum cached label sets per stream. Reaching a cache limit clears that cache.
 const MAX_SETS: usize = 4096;
 const MAX_STREAMS: usize = 16_384;
-/// Names kept, and their bytes, before a task starts over, so that lines cannot fill the memory with invented keys.
+/// Soft limits on interned names. A task resets when it reaches one, so that high-cardinality keys cannot
+/// exhaust memory.
 const MAX_NAMES: usize = 200_000;
 const MAX_NAME_BYTES: usize = 8 << 20;
-/// Bytes of finished label sets that are kept.
+/// Maximum bytes of cached label sets across all streams.
 const MAX_SET_BYTES: usize = 8 << 20;
 
 /// An interned name.
@@ -38,32 +39,32 @@ pub(crate) enum Category {
     Parsed,
 }
 
-/// Interned names.
+/// Maps label names to dense IDs.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct NameInterner {
     ids: FxHashMap<Arc<str>, NameId>,
     names: Vec<Arc<str>>,
-    /// The id of the name with the suffix, once it was needed.
-    extracted: Vec<Option<NameId>>,
+    /// The ID of each name with [`DUPLICATE_SUFFIX`] appended, computed lazily.
+    suffixed: Vec<Option<NameId>>,
     bytes: usize,
 }
 
-impl Names {
-    pub(crate) fn id(&mut self, name: &str) -> NameId {
+impl NameInterner {
+    pub(crate) fn intern(&mut self, name: &str) -> NameId {
         if let Some(id) = self.ids.get(name) {
             return *id;
         }
         let name: Arc<str> = name.into();
         let id = self.names.len() as NameId;
         self.names.push(name.clone());
-        self.extracted.push(None);
+        self.suffixed.push(None);
         self.bytes += name.len();
         self.ids.insert(name, id);
         id
     }
 
-    /// Counts bytes that others remember of the keys that they have met.
-    pub(crate) fn remember(&mut self, bytes: usize) {
+    /// Counts memory held elsewhere, such as a parser's key cache, toward the size limits.
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
@@ -75,46 +76,55 @@ impl Names {
         self.ids.get(name).copied()
     }
 
-    /// Returns the name with the suffix for labels that would hide another.
-    pub(crate) fn extracted(&mut self, id: NameId) -> NameId {
-        if let Some(id) = self.extracted[id as usize] {
+    /// Returns the ID of the name with [`DUPLICATE_SUFFIX`] appended.
+    pub(crate) fn suffixed(&mut self, id: NameId) -> NameId {
+        if let Some(id) = self.suffixed[id as usize] {
             return id;
         }
-        let longer = format!("{}{DUPLICATE_SUFFIX}", self.name(id));
-        let found = self.id(&longer);
-        self.extracted[id as usize] = Some(found);
-        found
+        let suffixed_name = format!("{}{DUPLICATE_SUFFIX}", self.name(id));
+        let suffixed_id = self.intern(&suffixed_name);
+        self.suffixed[id as usize] = Some(suffixed_id);
+        suffixed_id
     }
 
-    /// Returns true if their owner should start over after the entry at hand.
-    pub(crate) fn are_too_many(&self) -> bool {
+    /// Returns `true` if the interner should be reset after the current entry.
+    pub(crate) fn is_over_soft_limit(&self) -> bool {
         self.names.len() >= MAX_NAMES || self.bytes >= MAX_NAME_BYTES
     }
 
-    /// Returns true if the names of one entry alone take more memory than all should.
-    pub(crate) fn are_far_too_long(&self) -> bool {
+    /// Returns `true` if the names exceed twice the soft limit, which means that the current entry alone
+    /// exceeds it.
+    pub(crate) fn is_over_hard_limit(&self) -> bool {
         self.bytes > 2 * MAX_NAME_BYTES
     }
 }
 
-/// A value in the buffer.
+/// The location of a value in [`EntryState::values`].
 #[derive(Clone, Copy, Debug, Default)]
 struct BufferRange {
     start: u32,
     len: u32,
 }
 
-/// The entry's value for a name. It counts only if the stamp is the entry's.
+/// An entry's value for one name. Valid only if `version` equals [`EntryState::entry_version`], so slots need
+/// no clearing between entries.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
-    stamp: u32,
-    /// `None`: the label was removed.
+    version: u32,
+    /// `None` if the label was removed.
     value: Option<(CategoryByte, BufferRange)>,
 }
 
 type CategoryByte = u8;
 
-/// A stream that was met.
+/// The state that [`EntryState::rollback`] restores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Savepoint {
+    touched_count: usize,
+    value_bytes: usize,
+}
+
+/// A stream's interned label names and its cache of finished label sets.
 #[derive(Debug)]
 struct StreamState {
     labels: Labels,
@@ -122,203 +132,206 @@ struct StreamState {
     sets: FxHashMap<Box<[u8]>, Arc<EntryLabels>>,
     hits: u32,
     misses: u32,
-    /// Entries that are not to be looked up, because sets did not repeat.
-    unsought: u32,
+    /// Entries that will bypass the cache because its hit rate was below 20%.
+    bypass_remaining: u32,
 }
 
 impl StreamState {
     fn new(labels: Labels, names: Vec<NameId>) -> Self {
-        Self { labels, names, sets: FxHashMap::default(), hits: 0, misses: 0, unsought: 0 }
+        Self { labels, names, sets: FxHashMap::default(), hits: 0, misses: 0, bypass_remaining: 0 }
     }
 
-    fn find(&mut self, key: &[u8]) -> Option<Arc<EntryLabels>> {
-        let found = self.sets.get(key).cloned();
-        if found.is_some() {
+    fn get_cached(&mut self, key: &[u8]) -> Option<Arc<EntryLabels>> {
+        let cached = self.sets.get(key).cloned();
+        if cached.is_some() {
             self.hits += 1;
         } else {
             self.misses += 1;
         }
         if self.hits + self.misses >= 1024 {
             if self.hits * 4 < self.misses {
-                self.unsought = 16 * 1024;
+                self.bypass_remaining = 16 * 1024;
                 self.sets.clear();
             }
             (self.hits, self.misses) = (0, 0);
         }
-        found
+        cached
     }
 }
 
-/// The labels of the entry in hand.
+/// The labels and error state of the current entry.
 #[derive(Debug, Default)]
 pub(crate) struct EntryState {
-    pub(crate) names: Names,
+    pub(crate) names: NameInterner,
     streams: Vec<StreamState>,
-    by_labels: FxHashMap<Labels, usize>,
+    stream_indexes: FxHashMap<Labels, usize>,
     current: Option<usize>,
-    /// Number of times that the streams were forgotten. Afterwards their numbers stand for others.
+    /// Incremented whenever `streams` is cleared, because stream indexes are then reused.
     epoch: u32,
 
-    /// Per name: the value in the stream's labels, if the stamp is the stream's.
-    base: Vec<(u32, BufferRange)>,
-    base_stamp: u32,
-    /// Bytes of the stream's values at the beginning of `values`.
-    base_bytes: usize,
+    /// The stream's label values, indexed by [`NameId`]. Valid only if the version equals `stream_version`.
+    stream_values: Vec<(u32, BufferRange)>,
+    stream_version: u32,
+    /// The length of the prefix of `values` that holds the stream's values.
+    stream_bytes: usize,
 
     slots: Vec<Slot>,
-    stamp: u32,
+    entry_version: u32,
+    /// The labels set or removed for this entry, in order of first change.
     touched: Vec<NameId>,
     values: Vec<u8>,
-    /// Most bytes of `values` for this entry, unless it has no bound.
-    values_max: Option<usize>,
-    is_full: bool,
-    /// Bytes of the finished sets of all streams.
+    /// The maximum length of `values` for this entry; `None` means unlimited.
+    max_value_bytes: Option<usize>,
+    is_over_budget: bool,
+    /// Estimated bytes of the cached label sets of all streams.
     set_bytes: usize,
 
     error: Option<&'static str>,
-    details: String,
-    /// Templates always see the error.
-    pub(crate) shows_errors: bool,
+    error_details: String,
+    /// Whether templates see the error even if no label was touched.
+    pub(crate) always_expose_errors: bool,
     key: Vec<u8>,
 }
 
 impl EntryState {
-    /// Begins an entry of `stream` with `metadata`.
-    pub(crate) fn begin(&mut self, stream: &Labels, metadata: LabelsRef<'_>) {
+    /// Resets the state for a new entry of `stream` with `metadata`.
+    pub(crate) fn start_entry(&mut self, stream: &Labels, metadata: LabelsRef<'_>) {
         self.enter_stream(stream);
-        self.stamp = self.stamp.wrapping_add(1);
-        if self.stamp == 0 {
+        self.entry_version = self.entry_version.wrapping_add(1);
+        if self.entry_version == 0 {
             self.slots.fill(Slot::default());
-            self.stamp = 1;
+            self.entry_version = 1;
         }
         self.touched.clear();
-        self.values.truncate(self.base_bytes);
-        (self.values_max, self.is_full) = (None, false);
+        self.values.truncate(self.stream_bytes);
+        self.max_value_bytes = None;
+        self.is_over_budget = false;
         self.error = None;
-        self.details.clear();
+        self.error_details.clear();
         for (name, value) in metadata.iter() {
-            let mut id = self.names.id(name);
-            if self.base_has(id) {
-                id = self.names.extracted(id);
+            let mut id = self.names.intern(name);
+            if self.has_stream_label(id) {
+                id = self.names.suffixed(id);
             }
             self.set(Category::Metadata, id, value.as_bytes());
         }
     }
 
-    /// Lets the stages add `bytes` of values to the entry's labels. Those beyond it are left out, and
-    /// [`EntryState::is_full`] tells.
-    pub(crate) fn make_room(&mut self, bytes: usize) {
-        self.values_max = Some(self.values.len().saturating_add(bytes));
+    /// Allows stages to add `bytes` of label values to the entry. Values beyond that are discarded, and
+    /// [`EntryState::is_over_budget`] returns `true`.
+    pub(crate) fn set_value_budget(&mut self, bytes: usize) {
+        self.max_value_bytes = Some(self.values.len().saturating_add(bytes));
     }
 
-    /// Returns true if the names of one entry alone take more memory than all should. It then counts as full.
-    pub(crate) fn has_too_long_names(&mut self) -> bool {
-        self.is_full |= self.values_max.is_some() && self.names.are_far_too_long();
-        self.is_full
+    /// Marks the entry as over budget if the interned names exceed their hard limit. Returns
+    /// [`EntryState::is_over_budget`].
+    pub(crate) fn exceeds_name_budget(&mut self) -> bool {
+        self.is_over_budget |= self.max_value_bytes.is_some() && self.names.is_over_hard_limit();
+        self.is_over_budget
     }
 
-    /// Returns true if a value was left out because the entry has too many bytes of them.
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_full
+    /// Returns `true` if a label was discarded because the entry exceeded its byte budget.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.is_over_budget
     }
 
     fn enter_stream(&mut self, stream: &Labels) {
         if let Some(current) = self.current {
-            let known = &self.streams[current].labels;
-            let same = std::ptr::eq(known.packed(), stream.packed());
-            if same || known == stream {
+            let current_labels = &self.streams[current].labels;
+            let is_same_buffer = std::ptr::eq(current_labels.packed(), stream.packed());
+            if is_same_buffer || current_labels == stream {
                 return;
             }
         }
-        if self.streams.len() >= MAX_STREAMS || self.names.are_too_many() {
+        if self.streams.len() >= MAX_STREAMS || self.names.is_over_soft_limit() {
             self.streams.clear();
-            self.by_labels.clear();
+            self.stream_indexes.clear();
             self.set_bytes = 0;
             self.epoch += 1;
         }
-        let index = match self.by_labels.get(stream) {
+        let index = match self.stream_indexes.get(stream) {
             Some(index) => *index,
             None => {
-                let names = stream.iter().map(|(n, _)| self.names.id(n)).collect();
+                let names = stream.iter().map(|(n, _)| self.names.intern(n)).collect();
                 self.streams.push(StreamState::new(stream.clone(), names));
-                self.by_labels.insert(stream.clone(), self.streams.len() - 1);
+                self.stream_indexes.insert(stream.clone(), self.streams.len() - 1);
                 self.streams.len() - 1
             }
         };
         self.current = Some(index);
-        self.base_stamp = self.base_stamp.wrapping_add(1);
-        if self.base_stamp == 0 {
-            self.base.fill((0, BufferRange::default()));
-            self.base_stamp = 1;
+        self.stream_version = self.stream_version.wrapping_add(1);
+        if self.stream_version == 0 {
+            self.stream_values.fill((0, BufferRange::default()));
+            self.stream_version = 1;
         }
         self.values.clear();
         let state = &self.streams[index];
         for (id, (_, value)) in state.names.iter().zip(state.labels.iter()) {
             let span = BufferRange { start: self.values.len() as u32, len: value.len() as u32 };
             self.values.extend_from_slice(value.as_bytes());
-            let place = *id as usize;
-            if self.base.len() <= place {
-                self.base.resize(place + 1, (0, BufferRange::default()));
+            let name_index = *id as usize;
+            if self.stream_values.len() <= name_index {
+                self.stream_values.resize(name_index + 1, (0, BufferRange::default()));
             }
-            self.base[place] = (self.base_stamp, span);
+            self.stream_values[name_index] = (self.stream_version, span);
         }
-        self.base_bytes = self.values.len();
+        self.stream_bytes = self.values.len();
     }
 
-    /// Returns an empty state that is not taken for this one.
-    pub(crate) fn successor(&self) -> Self {
+    /// Returns an empty state in a new epoch, so that its cache keys differ from this state's.
+    pub(crate) fn next_epoch(&self) -> Self {
         Self { epoch: self.epoch + 1, ..Self::default() }
     }
 
-    /// Returns true if names piled up so that the task should be rebuilt.
-    pub(crate) fn is_overgrown(&self) -> bool {
-        self.names.are_too_many()
+    /// Returns `true` if so many names are interned that the task should be reset.
+    pub(crate) fn should_reset(&self) -> bool {
+        self.names.is_over_soft_limit()
     }
 
-    /// Returns true if the stored stream has this label, even if a stage has removed it.
-    pub(crate) fn base_has(&self, id: NameId) -> bool {
-        self.base.get(id as usize).is_some_and(|(stamp, _)| *stamp == self.base_stamp)
+    /// Returns `true` if the stored stream has this label, even if a stage has removed it.
+    pub(crate) fn has_stream_label(&self, id: NameId) -> bool {
+        self.stream_values.get(id as usize).is_some_and(|(version, _)| *version == self.stream_version)
     }
 
     fn slot(&self, id: NameId) -> Option<&Slot> {
-        self.slots.get(id as usize).filter(|s| s.stamp == self.stamp)
+        self.slots.get(id as usize).filter(|s| s.version == self.entry_version)
     }
 
-    fn span(&self, id: NameId) -> Option<(Category, BufferRange)> {
+    fn lookup(&self, id: NameId) -> Option<(Category, BufferRange)> {
         match self.slot(id) {
-            Some(slot) => slot.value.map(|(c, span)| (category(c), span)),
+            Some(slot) => slot.value.map(|(c, span)| (decode_category(c), span)),
             None => self
-                .base
+                .stream_values
                 .get(id as usize)
-                .filter(|(stamp, _)| *stamp == self.base_stamp)
+                .filter(|(version, _)| *version == self.stream_version)
                 .map(|(_, span)| (Category::Stream, *span)),
         }
     }
 
-    fn text(&self, span: BufferRange) -> &str {
-        // Values are checked when they are set.
+    fn value_str(&self, span: BufferRange) -> &str {
+        // Values are validated as UTF-8 when they are set.
         std::str::from_utf8(&self.values[span.start as usize..][..span.len as usize]).unwrap_or_default()
     }
 
     /// Returns the value of a label.
     pub(crate) fn get(&self, id: NameId) -> Option<&str> {
-        self.span(id).map(|(_, span)| self.text(span))
+        self.lookup(id).map(|(_, span)| self.value_str(span))
     }
 
     /// Returns the origin of a label.
     pub(crate) fn category(&self, id: NameId) -> Option<Category> {
-        self.span(id).map(|(category, _)| category)
+        self.lookup(id).map(|(category, _)| category)
     }
 
-    /// Returns the value of a label by name; the error labels are not among them.
+    /// Returns the value of a label by name. Does not cover the error labels.
     pub(crate) fn get_by_name(&self, name: &str) -> Option<&str> {
         self.names.get(name).and_then(|id| self.get(id))
     }
 
-    /// Sets a label, whatever it was before. Bytes that are not UTF-8 are replaced.
+    /// Sets or overwrites a label. Invalid UTF-8 is replaced with U+FFFD.
     pub(crate) fn set(&mut self, category: Category, id: NameId, value: &[u8]) {
-        if self.values_max.is_some_and(|max| self.values.len() + value.len() > max) {
-            self.is_full = true;
+        if self.max_value_bytes.is_some_and(|max| self.values.len() + value.len() > max) {
+            self.is_over_budget = true;
             return;
         }
         let start = self.values.len() as u32;
@@ -330,41 +343,42 @@ impl EntryState {
         self.put(id, Some((category as u8, span)));
     }
 
-    /// Moves the value of `from` to `to`, which counts as made by the query.
+    /// Moves the value of `from` to `to`, which becomes a parsed label.
     pub(crate) fn rename(&mut self, from: NameId, to: NameId) {
-        if let Some((_, span)) = self.span(from) {
+        if let Some((_, span)) = self.lookup(from) {
             self.put(to, Some((Category::Parsed as u8, span)));
             self.put(from, None);
         }
     }
 
-    /// Returns true if the entry says anything about a label, or a stage has removed it.
+    /// Returns `true` if the entry's metadata or a stage has set or removed this label.
     pub(crate) fn is_touched(&self, id: NameId) -> bool {
         self.slot(id).is_some()
     }
 
-    /// Returns the state of the entry, for [`EntryState::roll_back`].
-    pub(crate) fn mark(&self) -> (usize, usize) {
-        (self.touched.len(), self.values.len())
+    /// Returns a savepoint for [`EntryState::rollback`].
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        Savepoint { touched_count: self.touched.len(), value_bytes: self.values.len() }
     }
 
-    /// Undoes everything since `mark`, when there was no error and none of the labels set since had been touched.
-    pub(crate) fn roll_back(&mut self, (touched, values): (usize, usize)) {
-        for id in self.touched.drain(touched..) {
+    /// Undoes all changes since `savepoint`. At the savepoint, the entry must have had no error, and the labels
+    /// changed since must have been untouched.
+    pub(crate) fn rollback(&mut self, savepoint: Savepoint) {
+        for id in self.touched.drain(savepoint.touched_count..) {
             self.slots[id as usize] = Slot::default();
         }
-        self.values.truncate(values);
+        self.values.truncate(savepoint.value_bytes);
         self.error = None;
-        self.details.clear();
+        self.error_details.clear();
     }
 
-    /// Returns the number of labels that the entry has touched.
-    pub(crate) fn touched(&self) -> usize {
+    /// Returns the number of labels set or removed for this entry.
+    pub(crate) fn touched_count(&self) -> usize {
         self.touched.len()
     }
 
-    /// Removes the labels that were touched first after `count` others.
-    pub(crate) fn forget_since(&mut self, count: usize) {
+    /// Removes all touched labels except the first `count`.
+    pub(crate) fn remove_touched_since(&mut self, count: usize) {
         for i in count..self.touched.len() {
             self.put(self.touched[i], None);
         }
@@ -376,38 +390,39 @@ impl EntryState {
     }
 
     fn put(&mut self, id: NameId, value: Option<(CategoryByte, BufferRange)>) {
-        let place = id as usize;
-        if self.slots.len() <= place {
-            self.slots.resize(place + 1, Slot::default());
+        let index = id as usize;
+        if self.slots.len() <= index {
+            self.slots.resize(index + 1, Slot::default());
         }
-        let slot = &mut self.slots[place];
-        if slot.stamp != self.stamp {
-            slot.stamp = self.stamp;
+        let slot = &mut self.slots[index];
+        if slot.version != self.entry_version {
+            slot.version = self.entry_version;
             self.touched.push(id);
         }
         slot.value = value;
     }
 
-    /// Returns the name under which a parser stores a key: with a suffix if the stream or the metadata has it already.
+    /// Returns the name under which a parser stores a key. It is suffixed if it collides with a stream label
+    /// or structured metadata.
     pub(crate) fn parsed_name(&mut self, id: NameId) -> NameId {
-        if self.base_has(id) || self.category(id) == Some(Category::Metadata) {
-            self.names.extracted(id)
+        if self.has_stream_label(id) || self.category(id) == Some(Category::Metadata) {
+            self.names.suffixed(id)
         } else {
             id
         }
     }
 
-    /// Returns true if an earlier key or stage has made this label.
+    /// Returns `true` if an earlier key or stage has already extracted this label.
     pub(crate) fn is_parsed(&self, id: NameId) -> bool {
         self.slot(id).and_then(|s| s.value).is_some_and(|(c, _)| c == Category::Parsed as u8)
     }
 
-    /// Notes that a stage failed.
-    pub(crate) fn fail(&mut self, error: &'static str, details: Option<&str>) {
+    /// Records a stage failure. Keeps the previous details if `details` is `None`.
+    pub(crate) fn set_error(&mut self, error: &'static str, details: Option<&str>) {
         self.error = Some(error);
         if let Some(details) = details {
-            self.details.clear();
-            self.details.push_str(details);
+            self.error_details.clear();
+            self.error_details.push_str(details);
         }
     }
 
@@ -415,20 +430,24 @@ impl EntryState {
         self.error.unwrap_or_default()
     }
 
-    pub(crate) fn details(&self) -> &str {
-        &self.details
+    pub(crate) fn error_details(&self) -> &str {
+        &self.error_details
     }
 
-    /// Returns the details as the entry's labels show them: not alone on an entry that no stage has touched, as in
-    /// Loki.
-    fn shown_details(&self) -> &str {
-        if self.error.is_none() && self.touched.is_empty() { "" } else { &self.details }
+    /// Returns the value of `__error_details__` in the result. As in Loki, it is hidden if the entry has no
+    /// error and no touched labels.
+    fn visible_details(&self) -> &str {
+        if self.error.is_none() && self.touched.is_empty() { "" } else { &self.error_details }
     }
 
-    /// Returns the error and its details as templates see them. As in Loki they are empty on an entry whose labels are those of
-    /// the stream, unless the query filters by errors.
-    pub(crate) fn errors_in_templates(&self) -> (&str, &str) {
-        if self.shows_errors || !self.touched.is_empty() { (self.error(), &self.details) } else { ("", "") }
+    /// Returns the error and its details as exposed to templates. As in Loki, both are empty if the entry has
+    /// no touched labels, unless the query filters on `__error__`.
+    pub(crate) fn template_errors(&self) -> (&str, &str) {
+        if self.always_expose_errors || !self.touched.is_empty() {
+            (self.error(), &self.error_details)
+        } else {
+            ("", "")
+        }
     }
 
     pub(crate) fn has_error(&self) -> bool {
@@ -439,26 +458,26 @@ impl EntryState {
         self.error = None;
     }
 
-    pub(crate) fn clear_details(&mut self) {
-        self.details.clear();
+    pub(crate) fn clear_error_details(&mut self) {
+        self.error_details.clear();
     }
 
-    /// Returns the ids of all labels that are there, the stream's first; in no particular order.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = NameId> + '_ {
-        let base = self.current.map_or(&[][..], |c| &self.streams[c].names[..]);
-        let untouched = base.iter().copied().filter(|id| self.slot(*id).is_none());
+    /// Returns the IDs of all present labels, unsorted, starting with the untouched stream labels.
+    pub(crate) fn label_ids(&self) -> impl Iterator<Item = NameId> + '_ {
+        let stream_ids = self.current.map_or(&[][..], |c| &self.streams[c].names[..]);
+        let untouched = stream_ids.iter().copied().filter(|id| self.slot(*id).is_none());
         let set = self.touched.iter().copied();
         untouched.chain(set.filter(|id| self.slot(*id).is_some_and(|s| s.value.is_some())))
     }
 
-    /// Returns all labels with the error labels, in no particular order.
+    /// Returns all labels, including the error labels, unsorted.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.pairs_with(self.error(), self.shown_details())
+        self.pairs_with(self.error(), self.visible_details())
     }
 
-    /// Returns all labels as templates see them, in no particular order.
-    pub(crate) fn pairs_in_templates(&self) -> impl Iterator<Item = (&str, &str)> {
-        let (error, details) = self.errors_in_templates();
+    /// Returns all labels as exposed to templates, unsorted.
+    pub(crate) fn template_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let (error, details) = self.template_errors();
         self.pairs_with(error, details)
     }
 
@@ -467,19 +486,20 @@ impl EntryState {
         error: &'s str,
         details: &'s str,
     ) -> impl Iterator<Item = (&'s str, &'s str)> {
-        let labels = self.ids().map(|id| (self.names.name(id), self.get(id).unwrap_or_default()));
+        let labels = self.label_ids().map(|id| (self.names.name(id), self.get(id).unwrap_or_default()));
         labels.chain([(ERROR, error), (ERROR_DETAILS, details)].into_iter().filter(|(_, v)| !v.is_empty()))
     }
 
-    /// Appends bytes that stand for the labels of the entry: equal bytes mean equal labels.
-    pub(crate) fn add_key(&self, key: &mut Vec<u8>) {
+    /// Appends a cache key for the entry's labels. Equal keys imply equal labels.
+    pub(crate) fn append_cache_key(&self, key: &mut Vec<u8>) {
         key.extend_from_slice(&self.epoch.to_le_bytes());
         key.extend_from_slice(&(self.current.unwrap_or(usize::MAX) as u32).to_le_bytes());
-        self.add_changes(key);
+        self.append_changes(key);
     }
 
-    /// Appends bytes that tell label sets of one stream apart.
-    fn add_changes(&self, key: &mut Vec<u8>) {
+    /// Appends an encoding of the changes to the stream's labels, which identifies a label set within its
+    /// stream.
+    fn append_changes(&self, key: &mut Vec<u8>) {
         for id in &self.touched {
             let slot = self.slots[*id as usize];
             key.extend_from_slice(&id.to_le_bytes());
@@ -492,7 +512,7 @@ impl EntryState {
                 }
             }
         }
-        let details = self.shown_details();
+        let details = self.visible_details();
         if self.error.is_some() || !details.is_empty() {
             key.extend_from_slice(&u32::MAX.to_le_bytes());
             key.extend_from_slice(self.error().as_bytes());
@@ -501,17 +521,17 @@ impl EntryState {
         }
     }
 
-    /// Returns the finished labels; sets that were made before are shared.
+    /// Returns the entry's final labels, from the cache if possible.
     pub(crate) fn finish(&mut self) -> Arc<EntryLabels> {
         let Some(current) = self.current else { return Arc::new(self.build()) };
-        if self.streams[current].unsought > 0 {
-            self.streams[current].unsought -= 1;
+        if self.streams[current].bypass_remaining > 0 {
+            self.streams[current].bypass_remaining -= 1;
             return Arc::new(self.build());
         }
         let mut key = std::mem::take(&mut self.key);
         key.clear();
-        self.add_changes(&mut key);
-        let labels = self.streams[current].find(&key).unwrap_or_else(|| {
+        self.append_changes(&mut key);
+        let labels = self.streams[current].get_cached(&key).unwrap_or_else(|| {
             let labels = Arc::new(self.build());
             self.set_bytes += 2 * key.len();
             if self.set_bytes >= MAX_SET_BYTES {
@@ -530,32 +550,32 @@ impl EntryState {
     }
 
     fn build(&self) -> EntryLabels {
-        // Mostly the stream's labels are as they were, and then they are shared too.
-        let whole_stream = self
+        // Stream labels are usually unchanged, in which case the result shares their buffer.
+        let unchanged_stream = self
             .current
             .map(|c| &self.streams[c].labels)
-            .filter(|_| self.touched.iter().all(|id| !self.base_has(*id)));
+            .filter(|_| self.touched.iter().all(|id| !self.has_stream_label(*id)));
         let mut groups: [Vec<(&str, &str)>; 3] = Default::default();
         let mut add = |id: NameId| {
-            if let Some((category, span)) = self.span(id) {
-                groups[category as usize].push((self.names.name(id), self.text(span)));
+            if let Some((category, span)) = self.lookup(id) {
+                groups[category as usize].push((self.names.name(id), self.value_str(span)));
             }
         };
-        match whole_stream {
+        match unchanged_stream {
             Some(_) => self.touched.iter().for_each(|id| add(*id)),
-            None => self.ids().for_each(add),
+            None => self.label_ids().for_each(add),
         }
-        for (name, value) in [(ERROR, self.error()), (ERROR_DETAILS, self.shown_details())] {
+        for (name, value) in [(ERROR, self.error()), (ERROR_DETAILS, self.visible_details())] {
             if !value.is_empty() {
                 groups[Category::Parsed as usize].push((name, value));
             }
         }
         let [stream, structured_metadata, parsed] = groups.map(pack);
-        EntryLabels { stream: whole_stream.cloned().unwrap_or(stream), structured_metadata, parsed }
+        EntryLabels { stream: unchanged_stream.cloned().unwrap_or(stream), structured_metadata, parsed }
     }
 }
 
-fn category(byte: CategoryByte) -> Category {
+fn decode_category(byte: CategoryByte) -> Category {
     match byte {
         0 => Category::Stream,
         1 => Category::Metadata,
@@ -563,7 +583,7 @@ fn category(byte: CategoryByte) -> Category {
     }
 }
 
-/// Packs pairs into a label set that may hold empty values, as Loki's answers do.
+/// Packs pairs into a label set. Keeps empty values, as Loki's responses do.
 pub(crate) fn pack(mut pairs: Vec<(&str, &str)>) -> Labels {
     pairs.sort_unstable();
     let mut out = Vec::with_capacity(pairs.iter().map(|(n, v)| n.len() + v.len() + 4).sum());
@@ -573,12 +593,12 @@ pub(crate) fn pack(mut pairs: Vec<(&str, &str)>) -> Labels {
     LabelsRef::from_trusted(&out).to_owned()
 }
 
-/// Makes a key a label name as Loki does: any character but `[a-zA-Z0-9_]` becomes `_`, and a leading digit gets one in
-/// front if the name begins here.
-pub(crate) fn sanitize(key: &str, begins: bool) -> String {
+/// Converts a key to a label name, as Loki does. Characters outside `[a-zA-Z0-9_]` become `_`. If
+/// `is_name_start`, a leading digit is prefixed with `_`.
+pub(crate) fn sanitize(key: &str, is_name_start: bool) -> String {
     let key = key.trim();
     let mut out = String::with_capacity(key.len() + 1);
-    if begins && key.starts_with(|c: char| c.is_ascii_digit()) {
+    if is_name_start && key.starts_with(|c: char| c.is_ascii_digit()) {
         out.push('_');
     }
     out.extend(key.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '_' }));
@@ -590,13 +610,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn label_sets_are_shared_and_kept_apart_by_origin() {
+    fn shares_label_sets_and_separates_categories() {
         let mut state = EntryState::default();
         let stream = Labels::from_pairs([("app", "a"), ("pod", "p")]);
         let metadata = Labels::from_pairs([("pod", "m"), ("trace", "t")]);
         let mut run = |value: &str| {
-            state.begin(&stream, metadata.as_ref());
-            let id = state.names.id("app");
+            state.start_entry(&stream, metadata.as_ref());
+            let id = state.names.intern("app");
             let id = state.parsed_name(id);
             state.set(Category::Parsed, id, value.as_bytes());
             state.finish()
@@ -609,15 +629,15 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_is_gone_for_this_entry_only() {
+    fn label_removal_affects_only_current_entry() {
         let mut state = EntryState::default();
         let stream = Labels::from_pairs([("app", "a")]);
-        state.begin(&stream, LabelsRef::EMPTY);
-        let id = state.names.id("app");
+        state.start_entry(&stream, LabelsRef::EMPTY);
+        let id = state.names.intern("app");
         state.remove(id);
         assert_eq!(state.get(id), None);
-        assert!(state.base_has(id) && state.finish().stream.is_empty());
-        state.begin(&stream, LabelsRef::EMPTY);
+        assert!(state.has_stream_label(id) && state.finish().stream.is_empty());
+        state.start_entry(&stream, LabelsRef::EMPTY);
         assert_eq!(state.get(id), Some("a"));
     }
 }

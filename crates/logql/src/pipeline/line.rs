@@ -1,4 +1,4 @@
-//! From line filters to the conditions that storage applies.
+//! Lowers LogQL line filters to storage predicates, extracting literals from regexes for index pruning.
 
 use std::sync::Arc;
 
@@ -12,63 +12,63 @@ use super::ip::IpMatcher;
 use super::pattern::Pattern;
 use crate::ast::{self, LineOp, LineOperand};
 
-/// Alternatives of literals beyond which a regular expression is left to its own engine.
+/// Maximum literals that a regex is expanded into. Larger alternations run on the regex engine.
 const MAX_LITERALS: usize = 8;
-/// Shorter literals exclude too little to be looked for.
+/// Shorter literals are not selective enough to search for.
 const MIN_REQUIRED_BYTES: usize = 2;
 
-/// Turns a filter into conditions that must all hold. The error has Loki's words.
+/// Lowers a line filter to a conjunction of predicates. Error messages match Loki's.
 pub(crate) fn lower(filter: &ast::LineFilter) -> Result<Vec<LineFilter>, String> {
-    let negative = filter.op.is_negative();
+    let negated = filter.op.is_negated();
     let mut out = vec![];
     for operand in &filter.alternatives {
         out.extend(match (operand, filter.op) {
             (LineOperand::Ip(pattern), LineOp::Contains | LineOp::NotContains) => {
-                vec![custom(LineCondition::Ip(IpMatcher::new(pattern)?), negative)]
+                vec![custom_filter(LineCondition::Ip(IpMatcher::new(pattern)?), negated)]
             }
             (LineOperand::Ip(_), _) => return Err("ip: invalid operation".to_owned()),
-            (LineOperand::Expression(expression), _) => regex(expression.clone(), negative),
+            (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
             (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {
-                vec![literal(&to_bytes(text), negative)]
+                vec![literal_filter(&to_bytes(text), negated)]
             }
             (LineOperand::Text(text), LineOp::Matches | LineOp::NotMatches) => {
-                regex(Regex::new(text, Mode::Search)?, negative)
+                lower_regex(Regex::new(text, Mode::Search)?, negated)
             }
             (LineOperand::Text(text), LineOp::Pattern | LineOp::NotPattern) => {
-                let pattern = Pattern::filter(text)?;
-                let alone = filter.alternatives.len() == 1;
-                // A single pattern's literals are conditions that storage can prune by.
-                let mut all: Vec<LineFilter> = if alone && !negative {
-                    pattern.literals().map(|l| literal(l, false)).collect()
+                let pattern = Pattern::for_line_filter(text)?;
+                let is_only_operand = filter.alternatives.len() == 1;
+                // Storage can prune by the literals of a single pattern.
+                let mut filters: Vec<LineFilter> = if is_only_operand && !negated {
+                    pattern.literals().map(|l| literal_filter(l, false)).collect()
                 } else {
                     vec![]
                 };
-                all.push(custom(LineCondition::Pattern(pattern), negative));
-                all
+                filters.push(custom_filter(LineCondition::Pattern(pattern), negated));
+                filters
             }
         });
     }
-    // One of the alternatives must match; of a negative filter none may, so that each is a condition of its own.
-    if negative || filter.alternatives.len() == 1 {
+    // Alternatives form a disjunction. When negated, they form a conjunction of negated predicates.
+    if negated || filter.alternatives.len() == 1 {
         return Ok(out);
     }
     Ok(vec![LineFilter::Any(out)])
 }
 
-fn literal(bytes: &[u8], negative: bool) -> LineFilter {
+fn literal_filter(bytes: &[u8], negated: bool) -> LineFilter {
     let needle = Needle::new(bytes);
-    if negative { LineFilter::NotContains(needle) } else { LineFilter::Contains(needle) }
+    if negated { LineFilter::NotContains(needle) } else { LineFilter::Contains(needle) }
 }
 
-fn custom(condition: LineCondition, negative: bool) -> LineFilter {
-    LineFilter::Custom(Arc::new(Custom { condition, negative }))
+fn custom_filter(condition: LineCondition, negated: bool) -> LineFilter {
+    LineFilter::Custom(Arc::new(OpaqueFilter { condition, negated }))
 }
 
-/// A condition that storage cannot look into.
+/// A predicate that storage can evaluate but not use for pruning.
 #[derive(Debug)]
-struct Custom {
+struct OpaqueFilter {
     condition: LineCondition,
-    negative: bool,
+    negated: bool,
 }
 
 #[derive(Debug)]
@@ -77,82 +77,86 @@ enum LineCondition {
     Pattern(Pattern),
 }
 
-impl CustomFilter for Custom {
+impl CustomFilter for OpaqueFilter {
     fn matches(&self, line: &[u8]) -> bool {
-        self.negative
+        self.negated
             != match &self.condition {
-                LineCondition::Ip(ip) => ip.find(line),
+                LineCondition::Ip(ip) => ip.is_match(line),
                 LineCondition::Pattern(pattern) => pattern.matches(line),
             }
     }
 }
 
-/// Turns a regular expression into conditions. One that is only literals becomes a search for them, and any other one
-/// carries the literals that its matches contain.
-fn regex(regex: Regex, negative: bool) -> Vec<LineFilter> {
+/// Lowers a regex to predicates. An alternation of literals becomes substring searches. Any other regex is
+/// annotated with the literals that every match must contain.
+fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
     let hir = regex_syntax::ParserBuilder::new().utf8(false).build().parse(regex.translated()).ok();
-    let hir = hir.as_ref().map(trim);
-    if let Some(literals) = hir.as_ref().and_then(literals) {
-        let mut needles: Vec<LineFilter> = literals.iter().map(|l| literal(l, negative)).collect();
+    let hir = hir.as_ref().map(trim_optional);
+    if let Some(literals) = hir.as_ref().and_then(exact_literals) {
+        let mut needles: Vec<LineFilter> = literals.iter().map(|l| literal_filter(l, negated)).collect();
         return match needles.len() {
             1 => needles,
-            _ if negative => needles,
+            _ if negated => needles,
             0 => vec![],
             _ => vec![LineFilter::Any(std::mem::take(&mut needles))],
         };
     }
-    let (mut required, mut small): (Clauses, Clauses) = (vec![], vec![]);
+    let (mut required, mut folded): (Clauses, Clauses) = (vec![], vec![]);
     if let Some(hir) = &hir {
-        clauses(hir, &mut required);
-        if folds_case(hir) {
-            folded_clauses(hir, &mut small);
+        collect_clauses(hir, &mut required);
+        if has_case_folding(hir) {
+            collect_folded_clauses(hir, &mut folded);
         }
     }
     let required = required.iter().map(|c| c.iter().map(|l| Needle::new(l)).collect()).collect();
-    let folded = small.into_iter().map(|c| c.into_iter().map(Vec::into_boxed_slice).collect()).collect();
+    let folded = folded.into_iter().map(|c| c.into_iter().map(Vec::into_boxed_slice).collect()).collect();
     let regex = LineRegex { regex, required, folded };
-    vec![if negative { LineFilter::NotMatches(regex) } else { LineFilter::Matches(regex) }]
+    vec![if negated { LineFilter::NotMatches(regex) } else { LineFilter::Matches(regex) }]
 }
 
-/// Cuts off parts that may match nothing at either end: `.*abc.*` is found where `abc` is.
-fn trim(hir: &Hir) -> Hir {
-    fn optional(h: &Hir) -> bool {
+/// Strips optional leading and trailing parts: in an unanchored search, `.*abc.*` is equivalent to `abc`.
+fn trim_optional(hir: &Hir) -> Hir {
+    fn is_optional(h: &Hir) -> bool {
         matches!(h.kind(), HirKind::Repetition(r) if r.min == 0) || matches!(h.kind(), HirKind::Empty)
     }
     match hir.kind() {
         HirKind::Repetition(r) if r.min == 0 => Hir::empty(),
-        HirKind::Capture(c) => trim(&c.sub),
+        HirKind::Capture(c) => trim_optional(&c.sub),
         HirKind::Concat(parts) => {
-            let start = parts.iter().position(|p| !optional(p)).unwrap_or(parts.len());
-            let end = parts.iter().rposition(|p| !optional(p)).map_or(start, |p| p + 1);
+            let start = parts.iter().position(|p| !is_optional(p)).unwrap_or(parts.len());
+            let end = parts.iter().rposition(|p| !is_optional(p)).map_or(start, |p| p + 1);
             Hir::concat(parts[start..end].to_vec())
         }
         _ => hir.clone(),
     }
 }
 
-/// Returns the literals that the expression is an alternation of, if it is nothing else.
-fn literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
+/// Returns the literals that the regex matches, if it is equivalent to an alternation of at most
+/// [`MAX_LITERALS`].
+fn exact_literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     let out = match hir.kind() {
         HirKind::Empty => vec![vec![]],
         HirKind::Literal(l) => vec![l.0.to_vec()],
-        HirKind::Capture(c) => literals(&c.sub)?,
+        HirKind::Capture(c) => exact_literals(&c.sub)?,
         HirKind::Alternation(parts) => {
             let mut out = vec![];
             for part in parts {
-                out.extend(literals(part)?);
+                out.extend(exact_literals(part)?);
             }
             out
         }
-        HirKind::Class(class) => class.literal().map(|l| vec![l]).or_else(|| small_class(hir))?,
+        HirKind::Class(class) => class.literal().map(|l| vec![l]).or_else(|| expand_small_class(hir))?,
         HirKind::Concat(parts) => {
             let mut out: Vec<Vec<u8>> = vec![vec![]];
             for part in parts {
-                let tails = literals(part)?;
-                if out.len() * tails.len() > MAX_LITERALS {
+                let suffixes = exact_literals(part)?;
+                if out.len() * suffixes.len() > MAX_LITERALS {
                     return None;
                 }
-                out = out.iter().flat_map(|h| tails.iter().map(move |t| [&h[..], t].concat())).collect();
+                out = out
+                    .iter()
+                    .flat_map(|prefix| suffixes.iter().map(move |suffix| [&prefix[..], suffix].concat()))
+                    .collect();
             }
             out
         }
@@ -161,9 +165,9 @@ fn literals(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     (out.len() <= MAX_LITERALS).then_some(out)
 }
 
-/// Returns the few characters of a class such as `[78]`, each as a literal. Not those of a folded letter: the engine
-/// searches for all spellings at once, which is faster than one search for each.
-fn small_class(hir: &Hir) -> Option<Vec<Vec<u8>>> {
+/// Expands a small class such as `[78]` into one literal per character. Skips letters, because the regex
+/// engine finds all case variants faster than one search per variant would.
+fn expand_small_class(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     let HirKind::Class(regex_syntax::hir::Class::Unicode(class)) = hir.kind() else { return None };
     let mut out = vec![];
     for range in class.ranges() {
@@ -172,7 +176,7 @@ fn small_class(hir: &Hir) -> Option<Vec<Vec<u8>>> {
                 return None;
             }
             out.push(c.to_string().into_bytes());
-            // More would make too many alternatives of a longer literal.
+            // Larger classes would multiply into too many alternatives when concatenated.
             if out.len() > 4 {
                 return None;
             }
@@ -181,82 +185,84 @@ fn small_class(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     Some(out)
 }
 
-/// Lists of literals. One of each list occurs in every match.
+/// Required literals in conjunctive normal form: every match contains at least one literal of each clause.
 type Clauses = Vec<Vec<Vec<u8>>>;
 
-/// Adds clauses of literals: of each clause one occurs in every match. Literals are case-sensitive bytes; letters that
-/// the expression folds are classes and end a literal.
-fn clauses(hir: &Hir, out: &mut Clauses) {
+/// Appends the clauses that every match satisfies. Literals are case-sensitive; a case-folded letter is a
+/// class and ends a literal.
+fn collect_clauses(hir: &Hir, out: &mut Clauses) {
     match hir.kind() {
-        HirKind::Literal(l) => add(vec![l.0.to_vec()], out),
-        HirKind::Capture(c) => clauses(&c.sub, out),
-        HirKind::Repetition(r) if r.min > 0 => clauses(&r.sub, out),
+        HirKind::Literal(l) => push_clause(vec![l.0.to_vec()], out),
+        HirKind::Capture(c) => collect_clauses(&c.sub, out),
+        HirKind::Repetition(r) if r.min > 0 => collect_clauses(&r.sub, out),
         HirKind::Alternation(parts) => {
-            // The best clause of each alternative makes one of the whole.
+            // The union of each branch's most selective clause holds for the whole alternation.
             let mut union = vec![];
             for part in parts {
-                let mut own = vec![];
-                clauses(part, &mut own);
-                match own.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
+                let mut branch_clauses = vec![];
+                collect_clauses(part, &mut branch_clauses);
+                match branch_clauses.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
                     Some(clause) => union.extend(clause),
                     None => return,
                 }
             }
-            add(union, out);
+            push_clause(union, out);
         }
         HirKind::Concat(parts) => {
-            // Neighbours that are literals or small sets of them join.
+            // Concatenate adjacent literal sets into their cross product.
             let mut run: Vec<Vec<u8>> = vec![vec![]];
             for part in parts {
-                let next = literals(part).filter(|l| l.len() * run.len() <= 8);
+                let next = exact_literals(part).filter(|l| l.len() * run.len() <= 8);
                 match next {
-                    Some(tails) => {
+                    Some(suffixes) => {
                         run = run
                             .iter()
-                            .flat_map(|h| tails.iter().map(move |t| [&h[..], t].concat()))
+                            .flat_map(|prefix| {
+                                suffixes.iter().map(move |suffix| [&prefix[..], suffix].concat())
+                            })
                             .collect();
                     }
                     None => {
-                        add(std::mem::replace(&mut run, vec![vec![]]), out);
-                        clauses(part, out);
+                        push_clause(std::mem::replace(&mut run, vec![vec![]]), out);
+                        collect_clauses(part, out);
                     }
                 }
             }
-            add(run, out);
+            push_clause(run, out);
         }
         HirKind::Empty | HirKind::Class(_) | HirKind::Look(_) | HirKind::Repetition(_) => {}
     }
 }
 
-fn add(clause: Vec<Vec<u8>>, out: &mut Clauses) {
+fn push_clause(clause: Vec<Vec<u8>>, out: &mut Clauses) {
     if clause.len() <= 2 * MAX_LITERALS && clause.iter().all(|l| l.len() >= MIN_REQUIRED_BYTES) {
         out.push(clause);
     }
 }
 
-/// Returns true if the expression has a letter of either case.
-fn folds_case(hir: &Hir) -> bool {
+/// Returns `true` if the regex contains a case-insensitive ASCII letter.
+fn has_case_folding(hir: &Hir) -> bool {
     match hir.kind() {
         HirKind::Class(_) => folded_letter(hir).is_some(),
-        HirKind::Capture(c) => folds_case(&c.sub),
-        HirKind::Repetition(r) => folds_case(&r.sub),
-        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().any(folds_case),
+        HirKind::Capture(c) => has_case_folding(&c.sub),
+        HirKind::Repetition(r) => has_case_folding(&r.sub),
+        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().any(has_case_folding),
         HirKind::Empty | HirKind::Literal(_) | HirKind::Look(_) => false,
     }
 }
 
-/// Returns the small letter of a class of one ASCII letter in either case. Not of those that other characters fold to
-/// (the Kelvin sign to k, the long s to s), as these would have to be looked for, too.
+/// Returns the lowercase letter if the class is exactly the two cases of one ASCII letter. This excludes `k`
+/// and `s`, whose classes also contain the Kelvin sign and the long s.
 fn folded_letter(hir: &Hir) -> Option<u8> {
     let HirKind::Class(regex_syntax::hir::Class::Unicode(class)) = hir.kind() else { return None };
-    let [large, small] = class.ranges() else { return None };
-    let single = large.len() == 1 && small.len() == 1;
-    let letter = small.start();
-    (single && letter.is_ascii_lowercase() && large.start() == letter.to_ascii_uppercase())
+    let [uppercase, lowercase] = class.ranges() else { return None };
+    let are_single_chars = uppercase.len() == 1 && lowercase.len() == 1;
+    let letter = lowercase.start();
+    (are_single_chars && letter.is_ascii_lowercase() && uppercase.start() == letter.to_ascii_uppercase())
         .then_some(letter as u8)
 }
 
-/// Returns the text in small letters that the expression is, if it is nothing else.
+/// Returns the lowercased literal if the regex is a single, possibly case-insensitive, literal.
 fn folded_literal(hir: &Hir) -> Option<Vec<u8>> {
     match hir.kind() {
         HirKind::Empty => Some(vec![]),
@@ -270,25 +276,25 @@ fn folded_literal(hir: &Hir) -> Option<Vec<u8>> {
     }
 }
 
-/// Adds clauses of literals in small letters; see [`LineRegex::folded`].
-fn folded_clauses(hir: &Hir, out: &mut Clauses) {
+/// Appends clauses of lowercased literals; see [`LineRegex::folded`].
+fn collect_folded_clauses(hir: &Hir, out: &mut Clauses) {
     if let Some(literal) = folded_literal(hir) {
-        return add(vec![literal], out);
+        return push_clause(vec![literal], out);
     }
     match hir.kind() {
-        HirKind::Capture(c) => folded_clauses(&c.sub, out),
-        HirKind::Repetition(r) if r.min > 0 => folded_clauses(&r.sub, out),
+        HirKind::Capture(c) => collect_folded_clauses(&c.sub, out),
+        HirKind::Repetition(r) if r.min > 0 => collect_folded_clauses(&r.sub, out),
         HirKind::Alternation(parts) => {
             let mut union = vec![];
             for part in parts {
-                let mut own = vec![];
-                folded_clauses(part, &mut own);
-                match own.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
+                let mut branch_clauses = vec![];
+                collect_folded_clauses(part, &mut branch_clauses);
+                match branch_clauses.into_iter().max_by_key(|c| c.iter().map(Vec::len).min()) {
                     Some(clause) => union.extend(clause),
                     None => return,
                 }
             }
-            add(union, out);
+            push_clause(union, out);
         }
         HirKind::Concat(parts) => {
             let mut run = vec![];
@@ -296,12 +302,12 @@ fn folded_clauses(hir: &Hir, out: &mut Clauses) {
                 match folded_literal(part) {
                     Some(text) => run.extend(text),
                     None => {
-                        add(vec![std::mem::take(&mut run)], out);
-                        folded_clauses(part, out);
+                        push_clause(vec![std::mem::take(&mut run)], out);
+                        collect_folded_clauses(part, out);
                     }
                 }
             }
-            add(vec![run], out);
+            push_clause(vec![run], out);
         }
         HirKind::Empty
         | HirKind::Literal(_)
@@ -317,11 +323,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn filters(text: &str) -> Vec<LineFilter> {
-        regex(Regex::new(text, Mode::Search).unwrap(), false)
+        lower_regex(Regex::new(text, Mode::Search).unwrap(), false)
     }
 
     fn lowered(text: &str) -> String {
-        fn show(f: &LineFilter) -> String {
+        fn render(f: &LineFilter) -> String {
             let needles = |n: &[Vec<Needle>]| {
                 n.iter()
                     .map(|c| {
@@ -332,17 +338,17 @@ mod tests {
             };
             match f {
                 LineFilter::Contains(n) => format!("={}", String::from_utf8_lossy(n.bytes())),
-                LineFilter::Any(any) => any.iter().map(show).collect::<Vec<_>>().join(" or "),
+                LineFilter::Any(any) => any.iter().map(render).collect::<Vec<_>>().join(" or "),
                 LineFilter::Matches(r) => format!("~ {}", needles(&r.required)),
                 other => format!("{other:?}"),
             }
         }
-        filters(text).iter().map(show).collect::<Vec<_>>().join(" and ")
+        filters(text).iter().map(render).collect::<Vec<_>>().join(" and ")
     }
 
     #[test]
-    fn literals_are_found_inside_expressions() {
-        for (text, want) in [
+    fn extracts_literals_from_regex() {
+        for (text, expected) in [
             ("error", "=error"),
             (".*error.*", "=error"),
             ("", "="),
@@ -359,14 +365,14 @@ mod tests {
             ("^abc$", "~ abc"),
             (r"took \d{4}ms", "~ took  ms"),
         ] {
-            assert_eq!(lowered(text), want, "{text}");
+            assert_eq!(lowered(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn literals_are_found_without_regard_to_case() {
+    fn extracts_case_folded_literals() {
         let folded = |text: &str| {
-            let LineFilter::Matches(r) = &filters(text)[0] else { panic!("no expression") };
+            let LineFilter::Matches(r) = &filters(text)[0] else { panic!("expected a regex filter") };
             let clause = |c: &Vec<Box<[u8]>>| {
                 c.iter().map(|l| String::from_utf8_lossy(l)).collect::<Vec<_>>().join("|")
             };
@@ -382,31 +388,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_folding_expression_requires_is_in_every_match(
+        fn folded_literals_occur_in_every_match(
             pattern in "(ab|Bc|(ab|cde)|[abB]|1|k?|a+|(s|x)y| ){1,5}",
             line in "[abcdeABCDEksKSſ\u{212a}xyXY1 ]{0,16}",
         ) {
             for f in filters(&format!("(?i){pattern}")) {
                 let LineFilter::Matches(r) = &f else { continue };
                 if f.matches(line.as_bytes()) {
-                    let small = line.to_ascii_lowercase();
+                    let lowercase = line.to_ascii_lowercase();
                     for clause in &r.folded {
-                        let one = clause.iter().any(|l| memchr::memmem::find(small.as_bytes(), l).is_some());
-                        prop_assert!(one, "{clause:?}");
+                        let is_satisfied = clause.iter().any(|l| memchr::memmem::find(lowercase.as_bytes(), l).is_some());
+                        prop_assert!(is_satisfied, "{clause:?}");
                     }
                 }
             }
         }
 
         #[test]
-        fn what_an_expression_requires_is_in_every_match(
+        fn required_literals_occur_in_every_match(
             pattern in "(a|b|ab|[ab]|a\\.|(a|bb)|a+|b*|\\.|(ab|ba)c|\\^|[.]){1,5}",
             line in "[abc.\n]{0,12}",
         ) {
-            let plain = Regex::new(&pattern, Mode::Search).unwrap();
+            let reference = Regex::new(&pattern, Mode::Search).unwrap();
             let lowered = filters(&pattern);
             let matches = lowered.iter().all(|f| f.matches(line.as_bytes()));
-            prop_assert_eq!(plain.is_match(line.as_bytes()), matches);
+            prop_assert_eq!(reference.is_match(line.as_bytes()), matches);
             if matches {
                 for f in &lowered {
                     if let LineFilter::Matches(r) = f {

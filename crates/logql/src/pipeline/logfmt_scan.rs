@@ -1,155 +1,155 @@
-//! Walking over logfmt text, with the errors of the library Loki uses.
+//! A logfmt scanner that reproduces the errors of Loki's logfmt decoder.
 
 /// A scanner over one line.
 pub(crate) struct Scanner<'l> {
     line: &'l [u8],
-    at: usize,
-    /// The last error, in the library's words.
-    error: Option<Problem>,
+    pos: usize,
+    /// The most recent syntax error.
+    error: Option<SyntaxError>,
 }
 
-/// A syntax error with its position, from 1.
+/// A syntax error with its 1-based byte position.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Problem {
+pub(crate) struct SyntaxError {
     position: usize,
-    kind: ProblemKind,
+    kind: SyntaxErrorKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum ProblemKind {
+enum SyntaxErrorKind {
     Unexpected(u8),
     InvalidKey,
     Unterminated,
     InvalidQuoted,
 }
 
-impl std::fmt::Display for Problem {
+impl std::fmt::Display for SyntaxError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "logfmt syntax error at pos {} : ", self.position)?;
         match self.kind {
-            ProblemKind::Unexpected(b) => write!(f, "unexpected '{}'", b as char),
-            ProblemKind::InvalidKey => f.write_str("invalid key"),
-            ProblemKind::Unterminated => f.write_str("unterminated quoted value"),
-            ProblemKind::InvalidQuoted => f.write_str("invalid quoted value"),
+            SyntaxErrorKind::Unexpected(b) => write!(f, "unexpected '{}'", b as char),
+            SyntaxErrorKind::InvalidKey => f.write_str("invalid key"),
+            SyntaxErrorKind::Unterminated => f.write_str("unterminated quoted value"),
+            SyntaxErrorKind::InvalidQuoted => f.write_str("invalid quoted value"),
         }
     }
 }
 
-/// A value: as it stands, or quoted with escapes (quotes cut).
+/// A value without its quotes. `Escaped` values still need unescaping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value<'l> {
     Plain(&'l [u8]),
     Escaped(&'l [u8]),
 }
 
-/// The bytes that end a key or a plain value: `=`, `"`, and all up to the space.
-static ENDS: [bool; 256] = {
-    let mut ends = [false; 256];
+/// The bytes that end a key or an unquoted value: `=`, `"`, and all bytes up to and including 0x20.
+static IS_DELIMITER: [bool; 256] = {
+    let mut table = [false; 256];
     let mut b = 0;
     while b <= b' ' as usize {
-        ends[b] = true;
+        table[b] = true;
         b += 1;
     }
-    ends[b'=' as usize] = true;
-    ends[b'"' as usize] = true;
-    ends
+    table[b'=' as usize] = true;
+    table[b'"' as usize] = true;
+    table
 };
 
-/// Returns the index of the byte that ends the key or plain value around `start`.
+/// Returns the index of the first delimiter at or after `start`, or the line's length.
 #[inline]
-pub(super) fn end_of_word(line: &[u8], start: usize) -> usize {
-    let mut at = start;
-    while at < line.len() && !ENDS[line[at] as usize] {
-        at += 1;
+pub(super) fn token_end(line: &[u8], start: usize) -> usize {
+    let mut pos = start;
+    while pos < line.len() && !IS_DELIMITER[line[pos] as usize] {
+        pos += 1;
     }
-    at
+    pos
 }
 
 impl<'l> Scanner<'l> {
     pub(crate) fn new(line: &'l [u8]) -> Self {
-        Self { line, at: 0, error: None }
+        Self { line, pos: 0, error: None }
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.at >= self.line.len()
+        self.pos >= self.line.len()
     }
 
-    pub(crate) fn error(&self) -> Option<&Problem> {
+    pub(crate) fn error(&self) -> Option<&SyntaxError> {
         self.error.as_ref()
     }
 
-    fn fail(&mut self, kind: ProblemKind) -> Option<(&'l [u8], Value<'l>)> {
-        self.error = Some(Problem { position: self.at + 1, kind });
-        // Go on after the next space, if the caller does.
-        let rest = &self.line[self.at.min(self.line.len())..];
-        self.at += rest.iter().position(|b| *b <= b' ').unwrap_or(rest.len());
+    fn fail(&mut self, kind: SyntaxErrorKind) -> Option<(&'l [u8], Value<'l>)> {
+        self.error = Some(SyntaxError { position: self.pos + 1, kind });
+        // Skip to the next whitespace, so that the caller can resume scanning.
+        let rest = &self.line[self.pos.min(self.line.len())..];
+        self.pos += rest.iter().position(|b| *b <= b' ').unwrap_or(rest.len());
         None
     }
 
-    /// Returns the next key and value; `None` at the end and after an error.
-    pub(crate) fn next(&mut self) -> Option<(&'l [u8], Value<'l>)> {
+    /// Returns the next key and value, or `None` at the end of the line or on a syntax error.
+    pub(crate) fn next_pair(&mut self) -> Option<(&'l [u8], Value<'l>)> {
         let line = self.line;
-        while self.at < line.len() && line[self.at] <= b' ' {
-            self.at += 1;
+        while self.pos < line.len() && line[self.pos] <= b' ' {
+            self.pos += 1;
         }
         if self.is_done() {
             return None;
         }
-        let start = self.at;
-        self.at = end_of_word(line, start);
-        let key = &line[start..self.at];
-        let stop = line.get(self.at).copied();
-        if stop == Some(b'"') {
-            return self.fail(ProblemKind::Unexpected(b'"'));
+        let start = self.pos;
+        self.pos = token_end(line, start);
+        let key = &line[start..self.pos];
+        let delimiter = line.get(self.pos).copied();
+        if delimiter == Some(b'"') {
+            return self.fail(SyntaxErrorKind::Unexpected(b'"'));
         }
-        if !key.is_ascii() && !is_clean(key) {
-            return self.fail(ProblemKind::InvalidKey);
+        if !key.is_ascii() && !is_valid_key(key) {
+            return self.fail(SyntaxErrorKind::InvalidKey);
         }
-        if stop != Some(b'=') {
+        if delimiter != Some(b'=') {
             return Some((key, Value::Plain(b"")));
         }
         if key.is_empty() {
-            return self.fail(ProblemKind::Unexpected(b'='));
+            return self.fail(SyntaxErrorKind::Unexpected(b'='));
         }
-        self.at += 1;
-        match line.get(self.at) {
+        self.pos += 1;
+        match line.get(self.pos) {
             None => Some((key, Value::Plain(b""))),
-            Some(b'"') => self.quoted(key),
+            Some(b'"') => self.scan_quoted(key),
             Some(_) => {
-                let start = self.at;
-                self.at = end_of_word(line, start);
-                match line.get(self.at) {
-                    Some(b @ (b'=' | b'"')) => self.fail(ProblemKind::Unexpected(*b)),
-                    _ => Some((key, Value::Plain(&line[start..self.at]))),
+                let start = self.pos;
+                self.pos = token_end(line, start);
+                match line.get(self.pos) {
+                    Some(b @ (b'=' | b'"')) => self.fail(SyntaxErrorKind::Unexpected(*b)),
+                    _ => Some((key, Value::Plain(&line[start..self.pos]))),
                 }
             }
         }
     }
 
-    fn quoted(&mut self, key: &'l [u8]) -> Option<(&'l [u8], Value<'l>)> {
-        let start = self.at + 1;
+    fn scan_quoted(&mut self, key: &'l [u8]) -> Option<(&'l [u8], Value<'l>)> {
+        let start = self.pos + 1;
         let mut from = start;
         let mut escaped = false;
         loop {
             match memchr::memchr2(b'"', b'\\', &self.line[from.min(self.line.len())..]) {
                 None => {
-                    self.at = self.line.len();
-                    return self.fail(ProblemKind::Unterminated);
+                    self.pos = self.line.len();
+                    return self.fail(SyntaxErrorKind::Unterminated);
                 }
-                Some(at) if self.line[from + at] == b'\\' => {
+                Some(offset) if self.line[from + offset] == b'\\' => {
                     escaped = true;
-                    from += at + 2;
+                    from += offset + 2;
                 }
-                Some(at) => {
-                    let end = from + at;
-                    self.at = end + 1;
+                Some(offset) => {
+                    let end = from + offset;
+                    self.pos = end + 1;
                     let body = &self.line[start..end];
                     if !escaped {
                         return Some((key, Value::Plain(body)));
                     }
                     let mut scratch = Vec::new();
                     if !super::json_scan::unescape(body, &mut scratch) {
-                        return self.fail(ProblemKind::InvalidQuoted);
+                        return self.fail(SyntaxErrorKind::InvalidQuoted);
                     }
                     return Some((key, Value::Escaped(body)));
                 }
@@ -158,8 +158,8 @@ impl<'l> Scanner<'l> {
     }
 }
 
-/// Returns true if a key is UTF-8 and holds no replacement characters.
-fn is_clean(key: &[u8]) -> bool {
+/// Returns `true` if `key` is valid UTF-8 without replacement characters.
+fn is_valid_key(key: &[u8]) -> bool {
     std::str::from_utf8(key).is_ok_and(|k| !k.contains(char::REPLACEMENT_CHARACTER))
 }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut s = Scanner::new(line.as_bytes());
         let (mut out, mut error) = (vec![], None);
         while !s.is_done() {
-            match s.next() {
+            match s.next_pair() {
                 Some((k, Value::Plain(v) | Value::Escaped(v))) => {
                     out.push(format!("{}={}", String::from_utf8_lossy(k), String::from_utf8_lossy(v)));
                 }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_after_errors() {
+    fn resumes_after_syntax_errors() {
         assert_eq!(scan("a=1 b= c").0, ["a=1", "b=", "c="]);
         assert_eq!(
             scan("url=http://h/?a=b&c=d n=5"),
@@ -205,7 +205,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_line_is_walked_to_its_end(line in "[a=\" \\\\ü\n]{0,30}") {
+        fn terminates_on_arbitrary_input(line in "[a=\" \\\\ü\n]{0,30}") {
             let _ = scan(&line);
         }
     }

@@ -1,8 +1,9 @@
-//! The expressions of `json` and `logfmt` stages: `a.b[0]["c"]` and bare keys.
+//! Parses the extraction expressions of `json` and `logfmt` stages: paths such as `a.b[0]["c"]`, and bare
+//! keys.
 
 use std::borrow::Cow;
 
-/// One step into a JSON document.
+/// One step of a JSON path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Key(String),
@@ -12,9 +13,9 @@ pub(crate) enum Step {
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     Dot,
-    Open,
-    Close,
-    Text(String),
+    LeftBracket,
+    RightBracket,
+    String(String),
     Field(String),
     Index(usize),
     End,
@@ -24,9 +25,9 @@ impl Token {
     fn name(&self) -> &'static str {
         match self {
             Token::Dot => "DOT",
-            Token::Open => "LSB",
-            Token::Close => "RSB",
-            Token::Text(_) => "STRING",
+            Token::LeftBracket => "LSB",
+            Token::RightBracket => "RSB",
+            Token::String(_) => "STRING",
             Token::Field(_) => "FIELD",
             Token::Index(_) => "INDEX",
             Token::End => "$end",
@@ -34,14 +35,14 @@ impl Token {
     }
 }
 
-/// Most steps of an expression. Each is a call, and looks at the rest of the line again.
-const STEPS_MAX: usize = 128;
+/// Maximum steps per path. Each step recurses and rescans the remaining value.
+const MAX_STEPS: usize = 128;
 
-/// Reads a JSON expression; the error has Loki's words.
+/// Parses a JSON path expression. Syntax errors match Loki's.
 pub(crate) fn parse_json_path(expression: &str) -> Result<Vec<Step>, String> {
     let steps = parse(expression).map_err(|e| format!("cannot parse expression [{expression}]: {e}"))?;
-    if steps.len() > STEPS_MAX {
-        return Err(format!("a JSON expression has {} steps (limit {STEPS_MAX})", steps.len()));
+    if steps.len() > MAX_STEPS {
+        return Err(format!("JSON expression has {} steps (limit {MAX_STEPS})", steps.len()));
     }
     Ok(steps)
 }
@@ -50,57 +51,57 @@ fn parse(expression: &str) -> Result<Vec<Step>, String> {
     let mut rest = expression;
     let mut steps = vec![];
     let unexpected = |t: &Token, expected: &str| format!("syntax error: unexpected {}{expected}", t.name());
-    match next(&mut rest)? {
+    match next_token(&mut rest)? {
         Token::Field(name) => steps.push(Step::Key(name)),
-        Token::Open => steps.push(bracket(&mut rest)?),
+        Token::LeftBracket => steps.push(parse_subscript(&mut rest)?),
         other => return Err(unexpected(&other, ", expecting LSB or FIELD")),
     }
     loop {
-        match next(&mut rest)? {
+        match next_token(&mut rest)? {
             Token::End => return Ok(steps),
-            Token::Open => steps.push(bracket(&mut rest)?),
-            Token::Dot => match next(&mut rest)? {
+            Token::LeftBracket => steps.push(parse_subscript(&mut rest)?),
+            Token::Dot => match next_token(&mut rest)? {
                 Token::Field(name) => steps.push(Step::Key(name)),
                 other => return Err(unexpected(&other, ", expecting FIELD")),
             },
-            // The expression could end here, and then the parser names nothing that it expects.
+            // Loki lists no expected tokens where the expression may end.
             other => return Err(unexpected(&other, "")),
         }
     }
 }
 
-fn bracket(rest: &mut &str) -> Result<Step, String> {
-    let step = match next(rest)? {
-        Token::Text(name) => Step::Key(name),
+fn parse_subscript(rest: &mut &str) -> Result<Step, String> {
+    let step = match next_token(rest)? {
+        Token::String(name) => Step::Key(name),
         Token::Index(i) => Step::Index(i),
         other => return Err(format!("syntax error: unexpected {}, expecting STRING or INDEX", other.name())),
     };
-    match next(rest)? {
-        Token::Close => Ok(step),
+    match next_token(rest)? {
+        Token::RightBracket => Ok(step),
         other => Err(format!("syntax error: unexpected {}, expecting RSB", other.name())),
     }
 }
 
-fn next(rest: &mut &str) -> Result<Token, String> {
+fn next_token(rest: &mut &str) -> Result<Token, String> {
     *rest = rest.trim_start();
     let text = *rest;
     let Some(c) = text.chars().next() else { return Ok(Token::End) };
     let (token, len) = match c {
         '.' => (Token::Dot, 1),
-        '[' => (Token::Open, 1),
-        ']' => (Token::Close, 1),
+        '[' => (Token::LeftBracket, 1),
+        ']' => (Token::RightBracket, 1),
         '"' => {
             let mut escaped = false;
             let end = text[1..].find(|c| {
-                let ends = c == '"' && !escaped;
+                let is_closing_quote = c == '"' && !escaped;
                 escaped = c == '\\' && !escaped;
-                ends
+                is_closing_quote
             });
             let Some(end) = end else { return Ok(Token::End) };
             let literal = &text[..end + 2];
             let name = skald_gotext::strings::unquote(literal)
                 .unwrap_or_else(|| literal[1..literal.len() - 1].to_owned());
-            (Token::Text(name), end + 2)
+            (Token::String(name), end + 2)
         }
         '0'..='9' => {
             let len = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -116,7 +117,7 @@ fn next(rest: &mut &str) -> Result<Token, String> {
     Ok(token)
 }
 
-/// Reads a logfmt expression: one key, which may stand in quotes; the error has Loki's words.
+/// Parses a logfmt expression: a single, optionally quoted key. Error messages match Loki's.
 pub(crate) fn parse_logfmt_key(expression: &str) -> Result<Cow<'_, str>, String> {
     let text = expression.trim();
     if text.starts_with('"')
@@ -139,15 +140,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
+    fn parses_expressions_with_loki_errors() {
         use Step::*;
         let key = |k: &str| Key(k.into());
         assert_eq!(parse_json_path("a.b[0][\"c-d\"]"), Ok(vec![key("a"), key("b"), Index(0), key("c-d")]));
         assert_eq!(parse_json_path("[0]"), Ok(vec![Index(0)]));
-        let e = |t: &str| parse_json_path(t).unwrap_err();
-        assert_eq!(e(&["a"; 129].join(".")), "a JSON expression has 129 steps (limit 128)");
+        let error = |t: &str| parse_json_path(t).unwrap_err();
+        assert_eq!(error(&["a"; 129].join(".")), "JSON expression has 129 steps (limit 128)");
         assert_eq!(
-            e("b[x]"),
+            error("b[x]"),
             "cannot parse expression [b[x]]: syntax error: unexpected FIELD, expecting STRING or INDEX"
         );
         for (text, reason) in [
@@ -157,10 +158,10 @@ mod tests {
             ("b.", "unexpected $end, expecting FIELD"),
             ("b c", "unexpected FIELD"),
         ] {
-            assert_eq!(e(text), format!("cannot parse expression [{text}]: syntax error: {reason}"));
+            assert_eq!(error(text), format!("cannot parse expression [{text}]: syntax error: {reason}"));
         }
         assert_eq!(
-            e(""),
+            error(""),
             "cannot parse expression []: syntax error: unexpected $end, expecting LSB or FIELD"
         );
         assert_eq!(

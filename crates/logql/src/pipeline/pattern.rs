@@ -2,24 +2,23 @@
 
 use memchr::memmem;
 
-/// A compiled pattern: captures between literals.
+/// A compiled pattern: alternating literals and captures.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     parts: Vec<PatternPart>,
-    /// Names of the captures in order; `_` ones are not stored.
+    /// The capture names in order, excluding `<_>`.
     names: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum PatternPart {
     Literal(Vec<u8>),
-    /// A capture; the number of its name, if it has one.
+    /// A capture with the index of its name; `None` for `<_>`.
     Capture(Option<usize>),
 }
 
-/// Splits a pattern into literals and captures (`None` for `<_>`).
-fn split(text: &str) -> Vec<(Option<String>, Vec<u8>)> {
-    // Each element: a capture's name with its brackets cut, or a literal.
+/// Splits a pattern into captures, `(Some(name), [])`, and literals, `(None, bytes)`.
+fn tokenize(text: &str) -> Vec<(Option<String>, Vec<u8>)> {
     let mut out: Vec<(Option<String>, Vec<u8>)> = Vec::new();
     let mut literal = Vec::new();
     let mut rest = text;
@@ -32,9 +31,9 @@ fn split(text: &str) -> Vec<(Option<String>, Vec<u8>)> {
             rest = &rest[name.len() + 2..];
             continue;
         }
-        let c = rest.chars().next().map_or(1, char::len_utf8);
-        literal.extend_from_slice(&skald_gotext::strings::to_bytes(&rest[..c]));
-        rest = &rest[c..];
+        let char_len = rest.chars().next().map_or(1, char::len_utf8);
+        literal.extend_from_slice(&skald_gotext::strings::to_bytes(&rest[..char_len]));
+        rest = &rest[char_len..];
     }
     if !literal.is_empty() {
         out.push((None, literal));
@@ -42,7 +41,7 @@ fn split(text: &str) -> Vec<(Option<String>, Vec<u8>)> {
     out
 }
 
-/// Returns the name of the capture that `text` begins with.
+/// Returns the name of the capture at the start of `text`, if any.
 fn capture_name(text: &str) -> Option<&str> {
     let body = text.strip_prefix('<')?;
     let len = body.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))?;
@@ -52,7 +51,7 @@ fn capture_name(text: &str) -> Option<&str> {
 
 impl Pattern {
     /// Compiles the pattern of a `pattern` stage.
-    pub(crate) fn parser(text: &str) -> Result<Self, String> {
+    pub(crate) fn for_parser(text: &str) -> Result<Self, String> {
         let pattern = Self::compile(text)?;
         if pattern.names.is_empty() {
             return Err("at least one capture is required".into());
@@ -65,7 +64,7 @@ impl Pattern {
     }
 
     /// Compiles the pattern of a line filter.
-    pub(crate) fn filter(text: &str) -> Result<Self, String> {
+    pub(crate) fn for_line_filter(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self { parts: vec![], names: vec![] });
         }
@@ -77,19 +76,19 @@ impl Pattern {
     }
 
     fn compile(text: &str) -> Result<Self, String> {
-        let pieces = split(text);
-        if pieces.is_empty() {
+        let tokens = tokenize(text);
+        if tokens.is_empty() {
             return Err(
                 "parse error at line 1, col 1: syntax error: unexpected $end, expecting IDENTIFIER or LITERAL".into()
             );
         }
-        for pair in pieces.windows(2) {
+        for pair in tokens.windows(2) {
             if let [(Some(a), _), (Some(b), _)] = pair {
                 return Err(format!("found consecutive capture '<{a}><{b}>': invalid expression"));
             }
         }
         let mut names = vec![];
-        let parts = pieces
+        let parts = tokens
             .into_iter()
             .map(|(capture, literal)| match capture {
                 None => PatternPart::Literal(literal),
@@ -108,12 +107,12 @@ impl Pattern {
         &self.names
     }
 
-    /// Calls `found` with the number and value of each capture, until the line no longer matches or `found` returns
-    /// false.
-    pub(crate) fn captures<'l>(&self, line: &'l [u8], mut found: impl FnMut(usize, &'l [u8]) -> bool) {
+    /// Calls `visit` with the index and value of each named capture, until the line stops matching or `visit`
+    /// returns `false`.
+    pub(crate) fn captures<'l>(&self, line: &'l [u8], mut visit: impl FnMut(usize, &'l [u8]) -> bool) {
         let mut rest = line;
         let mut parts = self.parts.iter().peekable();
-        // The first literal must stand at the beginning.
+        // A leading literal is anchored at the start of the line.
         if let Some(PatternPart::Literal(l)) = parts.peek() {
             match rest.strip_prefix(&l[..]) {
                 Some(after) => rest = after,
@@ -125,16 +124,16 @@ impl Pattern {
             let PatternPart::Capture(name) = part else { continue };
             let value = match parts.next() {
                 Some(PatternPart::Literal(l)) => match memmem::find(rest, l) {
-                    Some(at) => {
-                        let value = &rest[..at];
-                        rest = &rest[at + l.len()..];
+                    Some(offset) => {
+                        let value = &rest[..offset];
+                        rest = &rest[offset + l.len()..];
                         value
                     }
-                    // The capture gets the rest, and nothing is left for the others.
+                    // The literal is missing, so this capture takes the rest of the line.
                     None => {
                         let value = std::mem::take(&mut rest);
                         if let Some(name) = name {
-                            found(*name, value);
+                            visit(*name, value);
                         }
                         return;
                     }
@@ -142,21 +141,21 @@ impl Pattern {
                 _ => std::mem::take(&mut rest),
             };
             if let Some(name) = name
-                && !found(*name, value)
+                && !visit(*name, value)
             {
                 return;
             }
         }
     }
 
-    /// Returns true if the whole line has this form; a capture stands for at least one byte.
+    /// Returns `true` if the entire line matches. Each capture must consume at least one byte.
     pub(crate) fn matches(&self, line: &[u8]) -> bool {
         let mut rest = line;
-        let mut open = false;
+        let mut in_capture = false;
         for (i, part) in self.parts.iter().enumerate() {
             match part {
-                PatternPart::Capture(_) => open = true,
-                PatternPart::Literal(l) if !open => match rest.strip_prefix(&l[..]) {
+                PatternPart::Capture(_) => in_capture = true,
+                PatternPart::Literal(l) if !in_capture => match rest.strip_prefix(&l[..]) {
                     Some(after) => rest = after,
                     None => return false,
                 },
@@ -164,19 +163,19 @@ impl Pattern {
                     if i + 1 == self.parts.len() {
                         return rest.len() > l.len() && rest.ends_with(l);
                     }
-                    // The capture takes at least one byte.
+                    // The capture consumes at least one byte.
                     match rest.get(1..).and_then(|r| memmem::find(r, l)) {
-                        Some(at) => rest = &rest[1 + at + l.len()..],
+                        Some(offset) => rest = &rest[1 + offset + l.len()..],
                         None => return false,
                     }
-                    open = false;
+                    in_capture = false;
                 }
             }
         }
-        if open { !rest.is_empty() } else { rest.is_empty() }
+        if in_capture { !rest.is_empty() } else { rest.is_empty() }
     }
 
-    /// Returns the literals of the pattern, all of which a matching line contains.
+    /// Returns the pattern's literals. A matching line contains all of them.
     pub(crate) fn literals(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().filter_map(|p| if let PatternPart::Literal(l) = p { Some(&l[..]) } else { None })
     }

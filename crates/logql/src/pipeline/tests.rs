@@ -2,11 +2,12 @@ use super::*;
 use crate::ast::Expr;
 use crate::plan::LogQuery;
 
-/// Runs a line through a query and shows the line and the labels, or nothing if it was dropped.
+/// Runs a line through a query and formats the resulting line and labels. Returns `None` if the line is
+/// dropped.
 fn run(query: &str, line: &str, metadata: &[(&str, &str)]) -> Option<String> {
-    let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("a log query") };
+    let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
     let query = LogQuery::compile(&log);
-    assert!(query.invalid.is_none(), "{:?}", query.invalid);
+    assert!(query.deferred_error.is_none(), "{:?}", query.deferred_error);
     if !query.predicate.matches(line.as_bytes()) {
         return None;
     }
@@ -14,13 +15,13 @@ fn run(query: &str, line: &str, metadata: &[(&str, &str)]) -> Option<String> {
     let metadata = Labels::from_pairs(metadata.iter().copied());
     let line = Bytes::from(line.to_owned());
     let mut task = query.pipeline?.task();
-    let p = task.process(1_768_440_000_000_000_000, &line, &stream, metadata.as_ref()).unwrap()?;
-    Some(format!("{} {} {}", String::from_utf8_lossy(&p.line), p.labels.stream, p.labels.parsed))
+    let entry = task.process(1_768_440_000_000_000_000, &line, &stream, metadata.as_ref()).unwrap()?;
+    Some(format!("{} {} {}", String::from_utf8_lossy(&entry.line), entry.labels.stream, entry.labels.parsed))
 }
 
 #[track_caller]
-fn check(query: &str, line: &str, want: &str) {
-    assert_eq!(run(query, line, &[]).as_deref(), Some(want), "{query} over {line}");
+fn check(query: &str, line: &str, expected: &str) {
+    assert_eq!(run(query, line, &[]).as_deref(), Some(expected), "{query} over {line}");
 }
 
 #[test]
@@ -33,7 +34,7 @@ fn json_flattens_and_renames() {
 }
 
 #[test]
-fn keep_limits_what_is_parsed() {
+fn keep_restricts_extracted_labels() {
     check(
         r#"{a="b"} | json | keep x_y | line_format "{{.x_y}}{{.gone}}""#,
         r#"{"gone":"g","x":{"y":"v","z":"w"},"big":1}"#,
@@ -42,15 +43,15 @@ fn keep_limits_what_is_parsed() {
 }
 
 #[test]
-fn a_filter_stops_the_parser() {
-    let pass = run(r#"{a="b"} | json | level="info""#, r#"{"level":"error","x":broken"#, &[]);
-    assert_eq!(pass, None);
-    // Loki's parsers apply later filters on fresh labels, whatever stands between.
+fn pushed_down_filter_stops_parser() {
+    let output = run(r#"{a="b"} | json | level="info""#, r#"{"level":"error","x":broken"#, &[]);
+    assert_eq!(output, None);
+    // Loki's parsers apply later filters to newly extracted labels, regardless of intervening stages.
     assert_eq!(run(r#"{a="b"} | json | drop level="error" | level="""#, r#"{"level":"error"}"#, &[]), None);
 }
 
 #[test]
-fn broken_values_leave_errors() {
+fn unparsable_values_set_error_labels() {
     check(
         r#"{a="b"} | logfmt | d > 1s | drop app, pod"#,
         "d=5",
@@ -65,14 +66,14 @@ fn broken_values_leave_errors() {
 }
 
 #[test]
-fn metadata_and_parsed_labels_do_not_hide_each_other() {
+fn suffixes_parsed_label_on_metadata_collision() {
     let out =
         run(r#"{a="b"} | logfmt | level="m" | keep level, level_extracted"#, "level=p", &[("level", "m")]);
     assert_eq!(out.as_deref(), Some(r#"level=p {} {level_extracted="p"}"#));
 }
 
 #[test]
-fn patterns_and_expressions_capture() {
+fn pattern_and_regexp_extract_captures() {
     check(
         r#"{a="b"} | pattern "<a> [<b>] <_>" | regexp "(?P<n>\\d+)$" | drop app, pod"#,
         "x [y] z 15",
@@ -81,7 +82,7 @@ fn patterns_and_expressions_capture() {
 }
 
 #[test]
-fn labels_are_formatted_from_what_was_there_before() {
+fn label_format_reads_input_labels() {
     check(
         r#"{a="b"} | logfmt | label_format x="{{.y}}", z="{{.x}}", w=y | drop app, pod"#,
         "x=1 y=2",
@@ -90,7 +91,7 @@ fn labels_are_formatted_from_what_was_there_before() {
 }
 
 #[test]
-fn unpack_replaces_the_line() {
+fn unpack_replaces_line() {
     check(
         r#"{a="b"} | unpack |= "inner" | drop app, pod"#,
         r#"{"node":"n1","_entry":"the \"inner\" line","n":5}"#,
@@ -99,7 +100,7 @@ fn unpack_replaces_the_line() {
 }
 
 #[test]
-fn invalid_stages_are_reported_when_they_meet_an_entry() {
+fn defers_invalid_stage_errors() {
     for (query, error) in [
         (
             r#"{a="b"} |~ "(""#,
@@ -118,13 +119,13 @@ fn invalid_stages_are_reported_when_they_meet_an_entry() {
             "parse error : stage '| label_format a=b,a=c' : multiple label name 'a' not allowed in a single format operation",
         ),
     ] {
-        let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("a log query") };
-        assert_eq!(LogQuery::compile(&log).invalid.unwrap().to_string(), error);
+        let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
+        assert_eq!(LogQuery::compile(&log).deferred_error.unwrap().to_string(), error);
     }
 }
 
 #[test]
-fn plain_labels_keep_both_values_of_a_name() {
+fn plain_labels_suffix_colliding_metadata() {
     let mut plain = PlainLabels::default();
     let stream = Labels::from_pairs([("app", "a")]);
     let metadata = Labels::from_pairs([("app", "m")]);
@@ -134,9 +135,9 @@ fn plain_labels_keep_both_values_of_a_name() {
 }
 
 #[test]
-fn probing_for_filters_changes_nothing() {
+fn probing_does_not_change_results() {
     let Expr::Log(log) = crate::parse(r#"{a="b"} | json | n >= 3 | t="x" | drop app, pod"#).unwrap() else {
-        panic!("a log query")
+        panic!("expected a log query")
     };
     let mut task = LogQuery::compile(&log).pipeline.unwrap().task();
     let stream = Labels::from_pairs([("app", "a"), ("pod", "p")]);
@@ -150,8 +151,8 @@ fn probing_for_filters_changes_nothing() {
             _ => format!(r#"{{"t":"x","n":{i}"#),
         };
         let line = Bytes::from(line);
-        if let Some(p) = task.process(0, &line, &stream, LabelsRef::EMPTY).unwrap() {
-            passed.push((i, p.labels.parsed.to_string()));
+        if let Some(entry) = task.process(0, &line, &stream, LabelsRef::EMPTY).unwrap() {
+            passed.push((i, entry.labels.parsed.to_string()));
         }
     }
     for (i, labels) in &passed {
@@ -170,24 +171,24 @@ fn probing_for_filters_changes_nothing() {
     assert_eq!(passed.iter().filter(|(i, _)| i % 5 == 4).count(), 400);
 }
 
-/// Runs a line through the pipeline of a query, with small bounds.
+/// Runs a line through a query's pipeline with low per-entry limits.
 fn run_bounded(query: &str, line: &str) -> Result<Option<ProcessedEntry>, Error> {
-    let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("a log query") };
+    let Expr::Log(log) = crate::parse(query).unwrap() else { panic!("expected a log query") };
     let mut task = LogQuery::compile(&log).pipeline.unwrap().task();
     let bounds = QueryBounds { entry_bytes: 100_000, entry_steps: 10_000, ..QueryBounds::default() };
-    task.hold_to(bounds, &Cancellation::default());
+    task.set_bounds(bounds, &Cancellation::default());
     task.process(0, &Bytes::from(line.to_owned()), &Labels::empty(), LabelsRef::EMPTY)
 }
 
 #[test]
-fn what_the_stages_make_of_an_entry_is_bounded_for_all_of_them_together() {
-    let twice = |stage: &str| format!(r#"{{a="b"}} | {}"#, [stage; 30].join(" | "));
+fn stages_share_per_entry_budget() {
+    let repeated = |stage: &str| format!(r#"{{a="b"}} | {}"#, [stage; 30].join(" | "));
     let big = "x".repeat(10_000);
     let paths: Vec<String> = (0..30).map(|i| format!(r#"a{i}="k""#)).collect();
     for (query, line, setting) in [
-        (twice(r#"line_format "{{ __line__ }}{{ __line__ }}""#), "x", "querier.query_entry_bytes"),
-        (twice(r#"label_format l="{{ .l }}{{ .l }}x""#), "x", "querier.query_entry_bytes"),
-        (twice(r#"line_format "{{ range 900 }}{{ end }}""#), "x", "querier.query_entry_steps"),
+        (repeated(r#"line_format "{{ __line__ }}{{ __line__ }}""#), "x", "querier.query_entry_bytes"),
+        (repeated(r#"label_format l="{{ .l }}{{ .l }}x""#), "x", "querier.query_entry_bytes"),
+        (repeated(r#"line_format "{{ range 900 }}{{ end }}""#), "x", "querier.query_entry_steps"),
         (
             format!(r#"{{a="b"}} | json {}"#, paths.join(",")),
             &format!(r#"{{"k":"{big}"}}"#),
@@ -204,15 +205,15 @@ fn what_the_stages_make_of_an_entry_is_bounded_for_all_of_them_together() {
         assert!(error.message.contains(setting), "{error}");
     }
     let copies = r#"{a="b"} | line_format "{{ __line__ }}{{ __line__ }}" | label_format l="{{ __line__ }}""#;
-    assert!(run_bounded(copies, &"x".repeat(1 << 20)).is_ok(), "long lines have more room");
+    assert!(run_bounded(copies, &"x".repeat(1 << 20)).is_ok(), "budget scales with line length");
 }
 
 #[test]
-fn a_task_ends_when_nobody_waits_for_it() {
-    let Expr::Log(log) = crate::parse(r#"{a="b"} | json"#).unwrap() else { panic!("a log query") };
+fn cancellation_aborts_task() {
+    let Expr::Log(log) = crate::parse(r#"{a="b"} | json"#).unwrap() else { panic!("expected a log query") };
     let mut task = LogQuery::compile(&log).pipeline.unwrap().task();
     let cancellation = Cancellation::default();
-    task.hold_to(QueryBounds::default(), &cancellation);
+    task.set_bounds(QueryBounds::default(), &cancellation);
     assert!(task.accepts(0, b"{}", &Labels::empty(), LabelsRef::EMPTY).unwrap());
     cancellation.cancel();
     let error = task.accepts(0, b"{}", &Labels::empty(), LabelsRef::EMPTY).unwrap_err();
@@ -220,31 +221,31 @@ fn a_task_ends_when_nobody_waits_for_it() {
 }
 
 #[test]
-fn line_filters_see_the_colors_that_decolorize_removes() {
+fn line_filters_run_before_decolorize() {
     let red = "\u{1b}[31mred\u{1b}[0m";
     assert_eq!(run(r#"{a="b"} | decolorize | drop app, pod |= "31mred""#, red, &[]).unwrap(), "red {} {}");
     assert_eq!(run(r#"{a="b"} | decolorize |~ "^red$""#, red, &[]), None);
-    // A stage that makes a new line is no place to go before.
-    let shown = r#"{a="b"} | drop app, pod | line_format "{{ __line__ }}!" | decolorize |= "0m!""#;
-    assert_eq!(run(shown, red, &[]).unwrap(), "red! {} {}");
+    // Line filters are never moved ahead of a stage that rewrites the line.
+    let query = r#"{a="b"} | drop app, pod | line_format "{{ __line__ }}!" | decolorize |= "0m!""#;
+    assert_eq!(run(query, red, &[]).unwrap(), "red! {} {}");
     assert_eq!(run(r#"{a="b"} | decolorize | line_format "<{{ __line__ }}>" |= "31m""#, red, &[]), None);
 }
 
 #[test]
-fn templates_see_errors_only_of_entries_with_labels_of_their_own() {
-    let shown = |query: &str, line: &str, metadata: &[(&str, &str)]| {
-        let shown =
+fn hides_errors_from_templates_on_untouched_entries() {
+    let render_error = |query: &str, line: &str, metadata: &[(&str, &str)]| {
+        let output =
             run(&format!(r#"{{a="b"}} {query} | line_format "<{{{{ .__error__ }}}}>""#), line, metadata);
-        shown.unwrap().split(' ').next().unwrap().to_owned()
+        output.unwrap().split(' ').next().unwrap().to_owned()
     };
-    assert_eq!(shown("| json", "no json", &[]), "<>");
-    assert_eq!(shown("| json", r#"{"a":"b","c"#, &[]), "<JSONParserErr>");
-    assert_eq!(shown("| json", "no json", &[("trace", "t")]), "<JSONParserErr>");
-    assert_eq!(shown(r#"| json | __error__!="""#, "no json", &[]), "<JSONParserErr>");
+    assert_eq!(render_error("| json", "no json", &[]), "<>");
+    assert_eq!(render_error("| json", r#"{"a":"b","c"#, &[]), "<JSONParserErr>");
+    assert_eq!(render_error("| json", "no json", &[("trace", "t")]), "<JSONParserErr>");
+    assert_eq!(render_error(r#"| json | __error__!="""#, "no json", &[]), "<JSONParserErr>");
 }
 
 #[test]
-fn extracted_labels_do_not_hide_metadata() {
+fn json_paths_do_not_shadow_metadata() {
     let line = r#"{"trace":"t2"}"#;
     for query in
         [r#"{a="b"} | json trace"#, r#"{a="b"} | json trace="trace""#, r#"{a="b"} | logfmt | json trace"#]
@@ -255,7 +256,7 @@ fn extracted_labels_do_not_hide_metadata() {
 }
 
 #[test]
-fn patterns_capture_space_as_it_is() {
+fn pattern_captures_preserve_whitespace() {
     check(
         "{a=\"b\"} | pattern \"<a>:<b>\" | drop app, pod",
         " x\t: y\n z ",

@@ -1,9 +1,9 @@
-//! Entries as nobody should write them.
+//! Generator of malformed and adversarial log entries.
 
 use bytes::Bytes;
 use skald_model::Labels;
 
-use super::{Choices, Entry};
+use super::{Entry, Rng};
 
 const LINES: &[&[u8]] = &[
     b"",
@@ -36,44 +36,44 @@ const LINES: &[&[u8]] = &[
     b"%s %d %999999d $1 ${a} {{.}} <_> (",
 ];
 
-/// Makes some entries of a few streams, most of them in order of time.
-pub(super) fn all(choices: &mut Choices) -> Vec<Entry> {
+/// Generates up to 39 entries in three streams, mostly in timestamp order.
+pub(super) fn generate(rng: &mut Rng) -> Vec<Entry> {
     let streams = [
         Labels::from_pairs([("app", "a")]),
         Labels::from_pairs([("app", "b"), ("level", "x"), ("n", "12")]),
         Labels::from_pairs([("app", "a"), ("a", "{{.b}}"), ("b_extracted", "é\"\\")]),
     ];
     let metadata = [Labels::empty(), Labels::from_pairs([("trace", "1"), ("a", "m"), ("level", "")])];
-    (0..choices.below(40))
+    (0..rng.below(40))
         .map(|i| {
-            let time = match choices.below(20) {
+            let timestamp = match rng.below(20) {
                 0 => i64::MIN,
                 1 => i64::MAX,
                 _ => i as i64 * 500_000_000,
             };
-            (streams[choices.below(3)].clone(), time, line(choices), metadata[choices.below(2)].clone())
+            (streams[rng.below(3)].clone(), timestamp, line(rng), metadata[rng.below(2)].clone())
         })
         .collect()
 }
 
-fn line(choices: &mut Choices) -> Bytes {
-    let large = 1 + choices.below(20_000);
-    match choices.below(30) {
-        0 => vec![b'x'; large].into(),
-        1 => format!("{}1{}", r#"{"a":"#.repeat(large), "}".repeat(large)).into(),
-        2 => format!(r#"{{"a":{}}}"#, "[".repeat(large)).into(),
-        3 => (0..large / 10).fold(String::new(), |line, i| format!("{line}k{i}=v{i} ")).into(),
+fn line(rng: &mut Rng) -> Bytes {
+    let size = 1 + rng.below(20_000);
+    match rng.below(30) {
+        0 => vec![b'x'; size].into(),
+        1 => format!("{}1{}", r#"{"a":"#.repeat(size), "}".repeat(size)).into(),
+        2 => format!(r#"{{"a":{}}}"#, "[".repeat(size)).into(),
+        3 => (0..size / 10).fold(String::new(), |line, i| format!("{line}k{i}=v{i} ")).into(),
         4 => {
-            let pairs: Vec<String> = (0..large / 10).map(|i| format!(r#""k{i}":"{i}""#)).collect();
+            let pairs: Vec<String> = (0..size / 10).map(|i| format!(r#""k{i}":"{i}""#)).collect();
             format!("{{{}}}", pairs.join(",")).into()
         }
         5 => {
-            // Names of labels repeat those of the objects around them.
-            let key = "long".repeat(large / 100);
+            // Flattening repeats the keys of all enclosing objects in every label name.
+            let key = "long".repeat(size / 100);
             let pairs: Vec<String> = (0..100).map(|i| format!(r#""k{i}":1"#)).collect();
             format!("{}{{{}}}{}", format!(r#"{{"{key}":"#).repeat(50), pairs.join(","), "}".repeat(50)).into()
         }
-        6 => [choices.pick(LINES), &vec![b' '; large], choices.pick(LINES)].concat().into(),
-        _ => Bytes::from_static(choices.pick(LINES)),
+        6 => [rng.choose(LINES), &vec![b' '; size], rng.choose(LINES)].concat().into(),
+        _ => Bytes::from_static(rng.choose(LINES)),
     }
 }

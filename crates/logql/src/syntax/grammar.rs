@@ -1,4 +1,4 @@
-//! The grammar of LogQL: tokens in the order in which errors list them, and productions.
+//! The LogQL grammar: terminals, operator precedence and productions.
 
 use std::sync::LazyLock;
 
@@ -10,14 +10,14 @@ use crate::functions::{RANGE_FUNCTIONS, VECTOR_FUNCTIONS};
 /// A terminal.
 pub(crate) type Token = Symbol;
 
-/// The construct that a production builds of its parts; see `super::build`.
+/// The action to run when a production is reduced; see `super::build`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Construct {
-    /// The first part that carries anything.
+pub(crate) enum SemanticAction {
+    /// Passes the value of a child through unchanged.
     Pass,
-    /// A new list, or a list with one more item.
+    /// Starts a list or appends an item to it.
     List,
-    Nothing,
+    Empty,
     LogQuery,
     TrailingRange,
     Selector,
@@ -38,7 +38,7 @@ pub(crate) enum Construct {
     LabelFormats,
     LabelFormat,
     Decolorize,
-    Pick,
+    NameOrMatcher,
     Drop,
     Keep,
     Unwrap,
@@ -55,9 +55,9 @@ pub(crate) enum Construct {
     Offset,
 }
 
-/// Words that are tokens only where they are called, and their names in errors. The aggregations of
-/// [`crate::functions`] belong to them too.
-const CALLED: &[(&str, &str)] = &[
+/// Contextual keywords with their token names. Like the aggregations in [`crate::functions`], they are
+/// keywords only in call position.
+const FUNCTION_TOKENS: &[(&str, &str)] = &[
     ("bytes", "BYTES_CONV"),
     ("duration", "DURATION_CONV"),
     ("duration_seconds", "DURATION_SECONDS_CONV"),
@@ -66,14 +66,15 @@ const CALLED: &[(&str, &str)] = &[
     ("ip", "ip"),
 ];
 
-/// Returns the aggregations: the nonterminal that each belongs to, its name, and its token.
+/// Returns the nonterminal, function name and token name of every aggregation.
 fn aggregations() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let range = RANGE_FUNCTIONS.iter().map(|f| ("RangeOp", f.name, f.token));
     range.chain(VECTOR_FUNCTIONS.iter().map(|f| ("VectorOp", f.name, f.token)))
 }
 
-/// All tokens in the order of Loki's error texts; words in lower case that are not called are keywords. Aggregations
-/// that Loki does not have follow them.
+/// All terminals, in the order in which Loki's syntax errors list them. Lowercase names are keywords, unless
+/// they are in [`FUNCTION_TOKENS`]. Aggregations that Loki does not have are appended when the grammar is
+/// built.
 const TOKENS: &str = "$end IDENTIFIER STRING NUMBER FUNCTION_FLAG DURATION RANGE BYTES \
     = =~ !~ !> { } [ ] , . |~ |= |> ( ) by without COUNT_OVER_TIME RATE RATE_COUNTER SUM SORT SORT_DESC AVG MAX MIN \
     COUNT STDDEV STDVAR BOTTOMK TOPK APPROX_TOPK BYTES_OVER_TIME BYTES_RATE bool json regexp logfmt | line_format \
@@ -82,13 +83,14 @@ const TOKENS: &str = "$end IDENTIFIER STRING NUMBER FUNCTION_FLAG DURATION RANGE
     ABSENT_OVER_TIME VECTOR LABEL_REPLACE unpack offset pattern ip on ignoring group_left group_right decolorize \
     drop keep or and unless == != < <= > >= + - * / % ^";
 
-/// Operators, the loosest first; the last one is right associative.
+/// Operators from lowest to highest precedence. Only the last level is right-associative.
 const PRECEDENCE: &[&str] = &["or", "and unless", "== != < <= > >=", "+ -", "* / %", "^"];
 
-use Construct::*;
+use SemanticAction::*;
 
-/// Left side, right side, and the construct that is built. `X?` is short for two productions, with and without `X`.
-const PRODUCTIONS: &[(&str, &str, Construct)] = &[
+/// Left-hand side, right-hand side and semantic action. `X?` expands to two productions, with and without
+/// `X`.
+const PRODUCTIONS: &[(&str, &str, SemanticAction)] = &[
     ("Query", "Expr", Pass),
     ("Expr", "Log", LogQuery),
     ("Expr", "Metric", Pass),
@@ -99,10 +101,10 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("Metric", "VectorAggregation", Pass),
     ("Metric", "Binary", Pass),
     ("Metric", "Literal", Pass),
-    ("Metric", "Replaced", Pass),
+    ("Metric", "LabelReplace", Pass),
     ("Metric", "Vector", Pass),
     ("Metric", "( Metric )", Pass),
-    // Ranges of entries. The range may come before or after the pipeline.
+    // Log ranges. The range may come before or after the pipeline.
     ("LogRange", "Selector RANGE Offset?", LogRange),
     ("LogRange", "( Selector ) RANGE Offset?", LogRange),
     ("LogRange", "Selector RANGE Offset? Unwrap", LogRange),
@@ -133,7 +135,7 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("VectorAggregation", "VectorOp ( NUMBER , Metric )", VectorAggregation),
     ("VectorAggregation", "VectorOp ( NUMBER , Metric ) Grouping", VectorAggregation),
     ("VectorAggregation", "VectorOp Grouping ( NUMBER , Metric )", VectorAggregation),
-    ("Replaced", "LABEL_REPLACE ( Metric , STRING , STRING , STRING , STRING )", LabelReplace),
+    ("LabelReplace", "LABEL_REPLACE ( Metric , STRING , STRING , STRING , STRING )", LabelReplace),
     ("Selector", "{ Matchers }", Selector),
     ("Selector", "{ }", Selector),
     ("Matchers", "Matcher", List),
@@ -151,9 +153,9 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("Stage", "| line_format STRING", LineFormat),
     ("Stage", "| decolorize", Decolorize),
     ("Stage", "| label_format LabelFormats", LabelFormats),
-    ("Stage", "| drop Picks", Drop),
-    ("Stage", "| keep Picks", Keep),
-    // Line filters side by side belong together before anything else, so that `or` continues the last one.
+    ("Stage", "| drop NamesOrMatchers", Drop),
+    ("Stage", "| keep NamesOrMatchers", Keep),
+    // Adjacent line filters are grouped first, so that `or` extends the last one.
     ("LineFilters", "LineFilter", List),
     ("LineFilters", "LineFilters LineFilter", List),
     ("LineFilter", "LineOp LineOperand", LineFilter),
@@ -204,10 +206,10 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("LabelFormats", "LabelFormats , LabelFormat", List),
     ("LabelFormat", "IDENTIFIER = IDENTIFIER", LabelFormat),
     ("LabelFormat", "IDENTIFIER = STRING", LabelFormat),
-    ("Picks", "Pick", List),
-    ("Picks", "Picks , Pick", List),
-    ("Pick", "IDENTIFIER", Pick),
-    ("Pick", "Matcher", Pick),
+    ("NamesOrMatchers", "NameOrMatcher", List),
+    ("NamesOrMatchers", "NamesOrMatchers , NameOrMatcher", List),
+    ("NameOrMatcher", "IDENTIFIER", NameOrMatcher),
+    ("NameOrMatcher", "Matcher", NameOrMatcher),
     ("Binary", "Expr or Modifier Expr", Binary),
     ("Binary", "Expr and Modifier Expr", Binary),
     ("Binary", "Expr unless Modifier Expr", Binary),
@@ -223,7 +225,7 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("Binary", "Expr >= Modifier Expr", Binary),
     ("Binary", "Expr < Modifier Expr", Binary),
     ("Binary", "Expr <= Modifier Expr", Binary),
-    ("Bool", "", Nothing),
+    ("Bool", "", Empty),
     ("Bool", "bool", Modifier),
     ("OnOrIgnoring", "Bool ignoring ( Labels )", Modifier),
     ("OnOrIgnoring", "Bool ignoring ( )", Modifier),
@@ -249,17 +251,17 @@ const PRODUCTIONS: &[(&str, &str, Construct)] = &[
     ("Grouping", "without ( )", Grouping),
 ];
 
-/// The productions that Loki does not have: a range at the end of a log query.
-const EXTENSIONS: &[(&str, &str, Construct)] =
+/// Skald's extensions to Loki's grammar: a trailing range on a log query.
+const EXTENSIONS: &[(&str, &str, SemanticAction)] =
     &[("Query", "Selector RANGE", TrailingRange), ("Query", "Selector Pipeline RANGE", TrailingRange)];
 
-/// The grammar with its tables.
+/// A grammar with its parse tables.
 pub(crate) struct Grammar {
     names: Vec<&'static str>,
     index: FxHashMap<&'static str, Symbol>,
     functions: FxHashMap<&'static str, Token>,
     pub(crate) rules: Vec<Production>,
-    pub(crate) constructs: Vec<Construct>,
+    pub(crate) actions: Vec<SemanticAction>,
     pub(crate) tables: Tables,
 }
 
@@ -270,13 +272,13 @@ impl Grammar {
         &GRAMMAR
     }
 
-    /// Returns Loki's grammar with Skald's additions.
+    /// Returns Loki's grammar with Skald's extensions.
     pub(crate) fn extended() -> &'static Grammar {
         static GRAMMAR: LazyLock<Grammar> = LazyLock::new(|| Grammar::build(EXTENSIONS));
         &GRAMMAR
     }
 
-    fn build(extensions: &[(&'static str, &'static str, Construct)]) -> Self {
+    fn build(extensions: &[(&'static str, &'static str, SemanticAction)]) -> Self {
         let mut rules = [PRODUCTIONS, extensions].concat();
         let mut names: Vec<&'static str> = TOKENS.split_whitespace().collect();
         for (nonterminal, _, token) in aggregations() {
@@ -285,65 +287,68 @@ impl Grammar {
                 names.push(token);
             }
         }
-        let tokens = names.len();
+        let token_count = names.len();
         names.push("Start");
-        for (left, _, _) in &rules {
-            if !names.contains(left) {
-                names.push(left);
+        for (lhs, _, _) in &rules {
+            if !names.contains(lhs) {
+                names.push(lhs);
             }
         }
         let index: FxHashMap<&'static str, Symbol> =
             names.iter().enumerate().map(|(i, n)| (*n, i as Symbol)).collect();
-        let mut precedence = vec![None; tokens];
+        let mut precedence = vec![None; token_count];
         for (level, operators) in PRECEDENCE.iter().enumerate() {
-            let right = level + 1 == PRECEDENCE.len();
+            let is_right_associative = level + 1 == PRECEDENCE.len();
             for operator in operators.split_whitespace() {
-                precedence[index[operator] as usize] = Some(Precedence { level: level as u8, right });
+                precedence[index[operator] as usize] =
+                    Some(Precedence { level: level as u8, is_right_associative });
             }
         }
-        let mut built =
-            vec![Production { left: index["Start"], right: vec![index["Query"]], precedence: None }];
-        let mut constructs = vec![Construct::Pass];
-        for (left, right, construct) in &rules {
-            let variants: &[bool] = if right.contains('?') { &[false, true] } else { &[true] };
-            for optional in variants {
-                let parts = right.split_whitespace().filter(|p| *optional || !p.ends_with('?'));
-                let right: Vec<Symbol> = parts.map(|p| index[p.trim_end_matches('?')]).collect();
-                let last = right.iter().rev().find(|s| (**s as usize) < tokens);
-                let precedence = last.and_then(|s| precedence[*s as usize]);
-                built.push(Production { left: index[left], right, precedence });
-                constructs.push(*construct);
+        let mut productions =
+            vec![Production { lhs: index["Start"], rhs: vec![index["Query"]], precedence: None }];
+        let mut actions = vec![SemanticAction::Pass];
+        for (lhs, rhs, action) in &rules {
+            let variants: &[bool] = if rhs.contains('?') { &[false, true] } else { &[true] };
+            for include_optional in variants {
+                let symbols = rhs.split_whitespace().filter(|p| *include_optional || !p.ends_with('?'));
+                let rhs: Vec<Symbol> = symbols.map(|p| index[p.trim_end_matches('?')]).collect();
+                let last_terminal = rhs.iter().rev().find(|s| (**s as usize) < token_count);
+                let precedence = last_terminal.and_then(|s| precedence[*s as usize]);
+                productions.push(Production { lhs: index[lhs], rhs, precedence });
+                actions.push(*action);
             }
         }
-        let tables = Tables::build(&built, tokens, names.len(), &precedence);
-        let called = aggregations().map(|(_, word, token)| (word, token)).chain(CALLED.iter().copied());
-        let functions = called.map(|(word, token)| (word, index[token])).collect();
-        Self { names, index, functions, rules: built, constructs, tables }
+        let tables = Tables::build(&productions, token_count, names.len(), &precedence);
+        let function_tokens =
+            aggregations().map(|(_, word, token)| (word, token)).chain(FUNCTION_TOKENS.iter().copied());
+        let functions = function_tokens.map(|(word, token)| (word, index[token])).collect();
+        Self { names, index, functions, rules: productions, actions, tables }
     }
 
-    /// Returns the token that errors call `name`.
+    /// Returns the token named `name`. Panics if there is none.
     pub(crate) fn token(&self, name: &str) -> Token {
         self.index[name]
     }
 
-    /// Returns the operator or sign written `text`.
-    pub(crate) fn find(&self, text: &str) -> Option<Token> {
-        let sign = !text.is_empty() && text.bytes().all(|b| b.is_ascii_punctuation()) && text != "$end";
-        self.index.get(text).copied().filter(|_| sign)
+    /// Looks up an operator or delimiter token.
+    pub(crate) fn punctuation(&self, text: &str) -> Option<Token> {
+        let is_punctuation =
+            !text.is_empty() && text.bytes().all(|b| b.is_ascii_punctuation()) && text != "$end";
+        self.index.get(text).copied().filter(|_| is_punctuation)
     }
 
-    /// Returns the function called `word`, in lower case.
+    /// Looks up a function token by its lowercase name.
     pub(crate) fn function(&self, word: &str) -> Option<Token> {
         self.functions.get(word).copied()
     }
 
-    /// Returns the keyword `word`, in lower case.
+    /// Looks up a keyword token by its lowercase name.
     pub(crate) fn keyword(&self, word: &str) -> Option<Token> {
         let is_word = word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
         self.index.get(word).copied().filter(|_| is_word)
     }
 
-    /// Returns the name of a symbol in errors.
+    /// Returns the name of a symbol, as shown in syntax errors.
     pub(crate) fn name(&self, symbol: Symbol) -> &'static str {
         self.names[symbol as usize]
     }

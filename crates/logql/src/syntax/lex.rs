@@ -1,7 +1,7 @@
-//! The lexer: Go's `text/scanner` with LogQL's tokens on top, positions included.
+//! The LogQL lexer. It reproduces Go's `text/scanner`, including source positions, and adds LogQL's tokens.
 //!
-//! A token that is read on past the scanner (durations, byte sizes, ranges, operators of several characters) reports
-//! line 0, as in Loki, whose error texts show the line.
+//! Tokens that extend past what Go's scanner consumes (durations, byte sizes, ranges and multi-character
+//! operators) report line 0. Loki does the same, and the line number appears in its error messages.
 
 use skald_gotext::strings::unquote;
 
@@ -9,7 +9,7 @@ use super::grammar::{Grammar, Token};
 use crate::error::ParseError;
 use crate::units;
 
-/// A token with its place and value.
+/// A token with its source position and value.
 #[derive(Clone, Debug)]
 pub(crate) struct Lexeme<'a> {
     pub token: Token,
@@ -23,25 +23,25 @@ pub(crate) struct Lexeme<'a> {
 pub(crate) enum Value<'a> {
     /// The text of an identifier, number, flag or operator.
     Text(&'a str),
-    /// An unquoted string.
+    /// A string literal, unquoted and unescaped.
     String(String),
-    /// Nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
     /// A byte size.
     Bytes(u64),
 }
 
-/// Reads tokens from a text.
+/// Splits a query into tokens.
 pub(crate) struct Lexer<'a> {
     grammar: &'a Grammar,
     source: &'a str,
-    at: usize,
+    offset: usize,
     line: usize,
-    /// Characters read on this line.
+    /// The number of characters consumed on the current line.
     column: usize,
 }
 
-/// The kind of a token as Go's scanner tells it.
+/// The token classes of Go's scanner.
 enum TokenKind {
     End,
     Identifier,
@@ -52,40 +52,40 @@ enum TokenKind {
 
 impl<'a> Lexer<'a> {
     pub(crate) fn new(grammar: &'a Grammar, source: &'a str) -> Self {
-        Self { grammar, source, at: 0, line: 1, column: 0 }
+        Self { grammar, source, offset: 0, line: 1, column: 0 }
     }
 
-    /// Returns the next token; the end of the text is a token too.
-    pub(crate) fn next(&mut self) -> Result<Lexeme<'a>, ParseError> {
+    /// Returns the next token, or `$end` at the end of the input.
+    pub(crate) fn next_lexeme(&mut self) -> Result<Lexeme<'a>, ParseError> {
         loop {
             self.skip_space_and_comments()?;
             let (line, column) = if self.source.is_empty() { (0, 0) } else { (self.line, self.column + 1) };
-            let start = self.at;
+            let start = self.offset;
             let scanned = self.scan().map_err(|m| ParseError::at(m, line, column))?;
-            let text = &self.source[start..self.at];
-            let done = |token: &str, line: usize, value: Value<'a>| {
+            let text = &self.source[start..self.offset];
+            let emit = |token: &str, line: usize, value: Value<'a>| {
                 Ok(Lexeme { token: self.grammar.token(token), line, column, value })
             };
             match scanned {
-                TokenKind::End => return done("$end", line, Value::Text("")),
+                TokenKind::End => return emit("$end", line, Value::Text("")),
                 TokenKind::String => {
                     let value =
                         unquote(text).ok_or_else(|| ParseError::at("invalid syntax", line, column))?;
-                    return done("STRING", line, Value::String(value));
+                    return emit("STRING", line, Value::String(value));
                 }
                 TokenKind::Number => {
-                    if let Some((len, nanos)) = self.duration_after(text) {
+                    if let Some((len, nanos)) = self.peek_duration(text) {
                         self.advance(len);
                         return Ok(self.lexeme("DURATION", 0, column, Value::Duration(nanos)));
                     }
-                    if let Some((len, bytes)) = self.bytes_after(text) {
+                    if let Some((len, bytes)) = self.peek_byte_size(text) {
                         self.advance(len);
                         return Ok(self.lexeme("BYTES", 0, column, Value::Bytes(bytes)));
                     }
-                    return done("NUMBER", line, Value::Text(text));
+                    return emit("NUMBER", line, Value::Text(text));
                 }
                 TokenKind::Identifier => {
-                    let token = self.word(text);
+                    let token = self.classify_word(text);
                     return Ok(Lexeme { token, line, column, value: Value::Text(text) });
                 }
                 TokenKind::Other => {}
@@ -96,15 +96,14 @@ impl<'a> Lexer<'a> {
                     self.advance(len);
                     continue;
                 }
-                "[" => return self.range(column),
+                "[" => return self.scan_range(column),
                 "-" => {
-                    if let Some(flag) =
-                        ["--strict", "--keep-empty"].into_iter().find(|f| self.flag_follows(f))
+                    if let Some(flag) = ["--strict", "--keep-empty"].into_iter().find(|f| self.is_at_flag(f))
                     {
                         self.advance(flag.len() - 1);
                         return Ok(self.lexeme("FUNCTION_FLAG", 0, column, Value::Text(flag)));
                     }
-                    if let Some((len, nanos)) = self.duration_after(text) {
+                    if let Some((len, nanos)) = self.peek_duration(text) {
                         self.advance(len);
                         return Ok(self.lexeme("DURATION", 0, column, Value::Duration(nanos)));
                     }
@@ -112,15 +111,15 @@ impl<'a> Lexer<'a> {
                 _ => {}
             }
             if let Some(next) = self.rest().chars().next() {
-                let end = self.at + next.len_utf8();
-                let longer = &self.source[start..end];
-                if longer.len() == 2 && self.grammar.find(longer).is_some() {
+                let end = self.offset + next.len_utf8();
+                let two_chars = &self.source[start..end];
+                if two_chars.len() == 2 && self.grammar.punctuation(two_chars).is_some() {
                     self.advance(next.len_utf8());
-                    return Ok(self.lexeme(longer, 0, column, Value::Text(longer)));
+                    return Ok(self.lexeme(two_chars, 0, column, Value::Text(two_chars)));
                 }
             }
-            // Characters that LogQL has no use for count as identifiers.
-            let token = self.grammar.find(text).unwrap_or_else(|| self.grammar.token("IDENTIFIER"));
+            // As in Loki, unrecognized characters are identifiers.
+            let token = self.grammar.punctuation(text).unwrap_or_else(|| self.grammar.token("IDENTIFIER"));
             return Ok(Lexeme { token, line, column, value: Value::Text(text) });
         }
     }
@@ -130,7 +129,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn rest(&self) -> &'a str {
-        &self.source[self.at..]
+        &self.source[self.offset..]
     }
 
     fn peek(&self) -> Option<char> {
@@ -139,7 +138,7 @@ impl<'a> Lexer<'a> {
 
     fn bump(&mut self) -> Option<char> {
         let c = self.peek()?;
-        self.at += c.len_utf8();
+        self.offset += c.len_utf8();
         if c == '\n' {
             self.line += 1;
             self.column = 0;
@@ -149,18 +148,18 @@ impl<'a> Lexer<'a> {
         Some(c)
     }
 
-    /// Reads `len` bytes.
+    /// Consumes `len` bytes.
     fn advance(&mut self, len: usize) {
-        let end = self.at + len;
-        while self.at < end && self.bump().is_some() {}
+        let end = self.offset + len;
+        while self.offset < end && self.bump().is_some() {}
     }
 
     fn skip_while(&mut self, accept: impl Fn(char) -> bool) -> usize {
-        let start = self.at;
+        let start = self.offset;
         while self.peek().is_some_and(&accept) {
             self.bump();
         }
-        self.at - start
+        self.offset - start
     }
 
     fn skip_space_and_comments(&mut self) -> Result<(), ParseError> {
@@ -187,12 +186,12 @@ impl<'a> Lexer<'a> {
                 self.skip_while(|c| c == '_' || c.is_alphanumeric());
                 Ok(TokenKind::Identifier)
             }
-            '0'..='9' => self.number().map(|()| TokenKind::Number),
+            '0'..='9' => self.scan_number().map(|()| TokenKind::Number),
             '.' if self.rest()[1..].starts_with(|c: char| c.is_ascii_digit()) => {
-                self.number().map(|()| TokenKind::Number)
+                self.scan_number().map(|()| TokenKind::Number)
             }
-            '"' => self.quoted('"').map(|_| TokenKind::String),
-            '\'' => match self.quoted('\'')? {
+            '"' => self.scan_quoted('"').map(|_| TokenKind::String),
+            '\'' => match self.scan_quoted('\'')? {
                 1 => Ok(TokenKind::Other),
                 _ => Err("invalid char literal".into()),
             },
@@ -209,8 +208,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads a string or character literal and returns the number of characters in it.
-    fn quoted(&mut self, quote: char) -> Result<usize, String> {
+    /// Scans a string or character literal and returns its length in characters.
+    fn scan_quoted(&mut self, quote: char) -> Result<usize, String> {
         self.bump();
         let mut count = 0;
         loop {
@@ -250,9 +249,9 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads a number in Go's syntax, with the errors of Go's scanner.
-    fn number(&mut self) -> Result<(), String> {
-        let start = self.at;
+    /// Scans a Go number literal, with the error messages of Go's scanner.
+    fn scan_number(&mut self) -> Result<(), String> {
+        let start = self.offset;
         let mut base = 10;
         let mut name = "decimal literal";
         let mut has_digits = false;
@@ -269,23 +268,24 @@ impl<'a> Lexer<'a> {
             }
         }
         let prefixed = base != 10 && !has_digits;
-        let digit = |c: char| if base == 16 { c.is_ascii_hexdigit() } else { c.is_ascii_digit() } || c == '_';
-        let whole = self.at;
-        self.skip_while(digit);
-        let mut invalid = self.source[whole..self.at]
+        let is_digit =
+            |c: char| if base == 16 { c.is_ascii_hexdigit() } else { c.is_ascii_digit() } || c == '_';
+        let integer_start = self.offset;
+        self.skip_while(is_digit);
+        let mut invalid = self.source[integer_start..self.offset]
             .chars()
             .find(|c| base < 10 && c.to_digit(base).is_none() && *c != '_');
-        has_digits |= self.source[whole..self.at].contains(|c| c != '_');
-        let mut float = false;
+        has_digits |= self.source[integer_start..self.offset].contains(|c| c != '_');
+        let mut is_float = false;
         if self.peek() == Some('.') {
             self.bump();
-            float = true;
+            is_float = true;
             if prefixed && base != 16 {
                 return Err(format!("invalid radix point in {name}"));
             }
-            let fraction = self.at;
-            self.skip_while(digit);
-            has_digits |= self.source[fraction..self.at].contains(|c| c != '_');
+            let fraction_start = self.offset;
+            self.skip_while(is_digit);
+            has_digits |= self.source[fraction_start..self.offset].contains(|c| c != '_');
         }
         if !has_digits {
             return Err(format!("{name} has no digits"));
@@ -299,7 +299,7 @@ impl<'a> Lexer<'a> {
             }
             Some('e' | 'E' | 'p' | 'P') => {
                 self.bump();
-                float = true;
+                is_float = true;
                 if matches!(self.peek(), Some('+' | '-')) {
                     self.bump();
                 }
@@ -307,60 +307,61 @@ impl<'a> Lexer<'a> {
                     return Err("exponent has no digits".into());
                 }
             }
-            _ if base == 16 && float => return Err("hexadecimal mantissa requires a 'p' exponent".into()),
+            _ if base == 16 && is_float => return Err("hexadecimal mantissa requires a 'p' exponent".into()),
             _ => {}
         }
-        if float {
+        if is_float {
             invalid = None;
         }
         if let Some(c) = invalid {
             return Err(format!("invalid digit '{c}' in {name}"));
         }
-        let text = &self.source[start..self.at];
+        let text = &self.source[start..self.offset];
         if text.contains("__") || text.ends_with('_') || text.contains("_.") || text.contains("._") {
             return Err("'_' must separate successive digits".into());
         }
         Ok(())
     }
 
-    /// Returns the duration that begins with `number`, and the length of its rest.
-    fn duration_after(&self, number: &str) -> Option<(usize, i64)> {
+    /// Tries to extend `number` to a duration. Returns the suffix length in bytes and the duration in
+    /// nanoseconds.
+    fn peek_duration(&self, number: &str) -> Option<(usize, i64)> {
         let rest = self.rest();
-        let part = |c: char| {
+        let is_suffix_char = |c: char| {
             c.is_numeric() || matches!(c, 'n' | 'u' | 'µ' | 'm' | 's' | 'h' | 'd' | 'w' | 'y' | '.')
         };
-        let len = rest.find(|c: char| !part(c)).unwrap_or(rest.len());
+        let len = rest.find(|c: char| !is_suffix_char(c)).unwrap_or(rest.len());
         if len == 0 {
             return None;
         }
         let text = format!("{number}{}", &rest[..len]);
-        // Prometheus' units count first, then Go's.
+        // Try the Prometheus duration format first, then Go's.
         let nanos = units::parse_prometheus_duration(&text).or_else(|_| units::parse_go_duration(&text));
         nanos.ok().map(|nanos| (len, nanos))
     }
 
-    /// Returns the byte size that begins with `number`, and the length of its rest.
-    fn bytes_after(&self, number: &str) -> Option<(usize, u64)> {
+    /// Tries to extend `number` to a byte size. Returns the suffix length and the parsed size.
+    fn peek_byte_size(&self, number: &str) -> Option<(usize, u64)> {
         let rest = self.rest();
-        let part = |c: char| {
+        let is_suffix_char = |c: char| {
             c.is_numeric()
                 || matches!(c, 'B' | 'i' | 'k' | 'K' | 'M' | 'g' | 'G' | 't' | 'T' | 'p' | 'P' | '.')
         };
-        let len = rest.find(|c: char| !part(c)).unwrap_or(rest.len());
+        let len = rest.find(|c: char| !is_suffix_char(c)).unwrap_or(rest.len());
         if len == 0 {
             return None;
         }
         units::parse_bytes(&format!("{number}{}", &rest[..len])).ok().map(|bytes| (len, bytes))
     }
 
-    fn flag_follows(&self, flag: &str) -> bool {
+    fn is_at_flag(&self, flag: &str) -> bool {
         let rest = self.rest();
         let len = rest.find(|c: char| !c.is_alphabetic() && c != '-').unwrap_or(rest.len());
         rest[..len] == flag[1..]
     }
 
-    /// Reads a range such as `[5m]`, behind its bracket.
-    fn range(&mut self, column: usize) -> Result<Lexeme<'a>, ParseError> {
+    /// Scans a range such as `[5m]`. The opening bracket has already been consumed.
+    fn scan_range(&mut self, column: usize) -> Result<Lexeme<'a>, ParseError> {
         let Some(len) = self.rest().find(']') else {
             self.advance(self.rest().len());
             return Err(ParseError::at("missing closing ']' in duration", 0, column));
@@ -371,17 +372,18 @@ impl<'a> Lexer<'a> {
         Ok(self.lexeme("RANGE", 0, column, Value::Duration(nanos)))
     }
 
-    /// Returns the token of a word: a function if it is called, else a keyword, else an identifier.
-    fn word(&self, text: &str) -> Token {
+    /// Classifies a word as a function, keyword or identifier. Function names are reserved only in call
+    /// position.
+    fn classify_word(&self, text: &str) -> Token {
         let lower = text.to_lowercase();
         if let Some(token) = self.grammar.function(&lower) {
-            return if self.is_called() { token } else { self.grammar.token("IDENTIFIER") };
+            return if self.is_call_position() { token } else { self.grammar.token("IDENTIFIER") };
         }
         self.grammar.keyword(&lower).unwrap_or_else(|| self.grammar.token("IDENTIFIER"))
     }
 
-    /// Returns true if `(`, `by (` or `without (` follows.
-    fn is_called(&self) -> bool {
+    /// Returns `true` if `(`, `by (` or `without (` follows.
+    fn is_call_position(&self) -> bool {
         let rest = self.rest().trim_start();
         if rest.starts_with('(') {
             return true;

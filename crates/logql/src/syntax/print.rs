@@ -1,4 +1,4 @@
-//! The tree as text: Loki's `format_query`, and a canonical form that loses nothing.
+//! AST printers: Loki's pretty and single-line formats, and a lossless canonical form.
 
 use std::fmt::{self, Write as _};
 
@@ -9,28 +9,29 @@ use crate::units::{
     format_bytes, format_float, format_float_short, format_go_duration, format_prometheus_duration,
 };
 
-/// Formats a query as Loki does: on one line up to 100 characters, else broken and indented.
+/// Pretty-prints a query as Loki's `format_query` endpoint does. Expressions longer than 100 bytes are
+/// wrapped and indented.
 pub fn format_query(expr: &Expr) -> String {
-    let printer = Printer { exact: false, is_one_line: false };
+    let printer = Printer { lossless: false, is_one_line: false };
     match expr {
         Expr::Log(log) => printer.pretty_log(log, 0),
-        Expr::Metric(metric) => printer.pretty(metric, 0),
+        Expr::Metric(metric) => printer.pretty_metric(metric, 0),
     }
 }
 
-/// Returns a query on one line, as Loki shows it.
-pub fn one_line(expr: &Expr) -> String {
-    let printer = Printer { exact: false, is_one_line: true };
+/// Formats a query on a single line, as Loki displays it.
+pub fn format_one_line(expr: &Expr) -> String {
+    let printer = Printer { lossless: false, is_one_line: true };
     match expr {
         Expr::Log(log) => printer.log(log),
         Expr::Metric(metric) => printer.metric(metric),
     }
 }
 
-/// Returns the one text that all queries with the same tree have. Unlike that of [`format_query`] it is not rounded, so
-/// that parsing it gives the same tree. Caches use it as a key.
+/// Returns the canonical form of a query, which is used as a cache key. Queries with equal ASTs have the same
+/// canonical form. Unlike [`format_query`], it does not round values, so parsing it yields the same AST.
 pub fn canonical(expr: &Expr) -> String {
-    let printer = Printer { exact: true, is_one_line: false };
+    let printer = Printer { lossless: true, is_one_line: false };
     match expr {
         Expr::Log(log) => printer.log(log),
         Expr::Metric(metric) => printer.metric(metric),
@@ -38,22 +39,22 @@ pub fn canonical(expr: &Expr) -> String {
 }
 
 impl fmt::Display for Stage {
-    /// Writes the stage as Loki shows it in errors.
+    /// Formats the stage as it appears in Loki's error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Printer { exact: false, is_one_line: false }.stage(self))
+        f.write_str(&Printer { lossless: false, is_one_line: false }.stage(self))
     }
 }
 
 #[derive(Clone, Copy)]
 struct Printer {
-    /// Byte sizes and durations are written in full instead of rounded.
-    exact: bool,
-    /// Where `group_left` could stand, a second space does, as in the queries of Loki's rules.
+    /// Whether to print byte sizes and literals so that they round-trip.
+    lossless: bool,
+    /// Whether to print an extra space in place of an absent group modifier, as Loki does for rule queries.
     is_one_line: bool,
 }
 
-/// Lines longer than this are broken.
-const MAX_LINE: usize = 100;
+/// Expressions longer than this many bytes are wrapped.
+const MAX_LINE_WIDTH: usize = 100;
 
 fn indent(level: usize) -> String {
     "  ".repeat(level)
@@ -106,19 +107,19 @@ impl Printer {
                 format!("| label_format {}", list.join(","))
             }
             Stage::Decolorize => "| decolorize".into(),
-            Stage::Drop(list) => format!("| drop {}", picks(list)),
-            Stage::Keep(list) => format!("| keep {}", picks(list)),
+            Stage::Drop(list) => format!("| drop {}", names_or_matchers(list)),
+            Stage::Keep(list) => format!("| keep {}", names_or_matchers(list)),
         }
     }
 
     fn label_filter(self, filter: &LabelFilter) -> String {
         match filter {
-            LabelFilter::Text(m) => matcher(m),
+            LabelFilter::Matcher(m) => matcher(m),
             LabelFilter::Number(name, op, v) => format!("{name}{}{}", op.as_str(), format_float(*v)),
             LabelFilter::Duration(name, op, v) => format!("{name}{}{}", op.as_str(), format_go_duration(*v)),
-            LabelFilter::Bytes(name, op, v) if self.exact => format!("{name}{}{v}B", op.as_str()),
+            LabelFilter::Bytes(name, op, v) if self.lossless => format!("{name}{}{v}B", op.as_str()),
             LabelFilter::Bytes(name, op, v) => format!("{name}{}{}", op.as_str(), format_bytes(*v)),
-            LabelFilter::Ip { name, negative, pattern } => {
+            LabelFilter::Ip { name, negated: negative, pattern } => {
                 format!("{name}{}ip({})", if *negative { "!=" } else { "=" }, quote(pattern))
             }
             LabelFilter::And(a, b) => format!("( {} , {} )", self.label_filter(a), self.label_filter(b)),
@@ -171,7 +172,7 @@ impl Printer {
                 if let Some(p) = v.parameter {
                     let _ = write!(out, "{p},");
                 }
-                let _ = write!(out, "{})", self.metric(&v.of));
+                let _ = write!(out, "{})", self.metric(&v.inner));
                 out
             }
             MetricExpr::Binary(b) => {
@@ -181,11 +182,11 @@ impl Printer {
                 let gap = if has_gap { " " } else { "" };
                 format!("({} {}{gap} {})", self.metric(&b.left), operator(b), self.metric(&b.right))
             }
-            // "-0" alone would be read as a duration.
+            // A bare "-0" would be lexed as a duration.
             MetricExpr::Literal(v) if *v == 0.0 && v.is_sign_negative() => "-0.0".into(),
-            // No literal stands for these, but they can be computed.
-            MetricExpr::Literal(v) if self.exact && v.is_nan() => "(0 / 0)".into(),
-            MetricExpr::Literal(v) if self.exact && v.is_infinite() => {
+            // NaN and infinities have no literal syntax, so print expressions that constant-fold to them.
+            MetricExpr::Literal(v) if self.lossless && v.is_nan() => "(0 / 0)".into(),
+            MetricExpr::Literal(v) if self.lossless && v.is_infinite() => {
                 if *v > 0.0 {
                     "(2 ^ 1024)".into()
                 } else {
@@ -195,20 +196,20 @@ impl Printer {
             MetricExpr::Literal(v) => format_float_short(*v),
             MetricExpr::LabelReplace(r) => format!(
                 "label_replace({},{},{},{},{})",
-                self.metric(&r.of),
+                self.metric(&r.inner),
                 quote(&r.destination),
                 quote(&r.replacement),
                 quote(&r.source),
-                quote(&r.expression)
+                quote(&r.pattern)
             ),
-            MetricExpr::VectorOf(v) if self.exact => format!("vector({})", format_float_short(*v)),
-            MetricExpr::VectorOf(v) => format!("vector({v:.6})"),
+            MetricExpr::VectorLiteral(v) if self.lossless => format!("vector({})", format_float_short(*v)),
+            MetricExpr::VectorLiteral(v) => format!("vector({v:.6})"),
         }
     }
 
     fn pretty_log(self, log: &LogExpr, level: usize) -> String {
         let flat = self.log(log);
-        if flat.len() <= MAX_LINE || log.stages.is_empty() {
+        if flat.len() <= MAX_LINE_WIDTH || log.stages.is_empty() {
             return indent(level) + &flat;
         }
         let mut out = indent(level) + &selector(&log.selector);
@@ -221,10 +222,10 @@ impl Printer {
         out
     }
 
-    fn pretty(self, expr: &MetricExpr, level: usize) -> String {
+    fn pretty_metric(self, expr: &MetricExpr, level: usize) -> String {
         let flat = self.metric(expr);
         let margin = indent(level);
-        if flat.len() <= MAX_LINE {
+        if flat.len() <= MAX_LINE_WIDTH {
             return margin + &flat;
         }
         let inner = indent(level + 1);
@@ -252,22 +253,25 @@ impl Printer {
                 if let Some(p) = v.parameter {
                     let _ = writeln!(out, "{inner}{p},");
                 }
-                let _ = write!(out, "{}\n{margin})", self.pretty(&v.of, level + 1));
+                let _ = write!(out, "{}\n{margin})", self.pretty_metric(&v.inner, level + 1));
                 out
             }
             MetricExpr::Binary(b) => format!(
                 "{}\n{margin}{}\n{}",
-                self.pretty(&b.left, level + 1),
+                self.pretty_metric(&b.left, level + 1),
                 operator(b),
-                self.pretty(&b.right, level + 1)
+                self.pretty_metric(&b.right, level + 1)
             ),
             MetricExpr::LabelReplace(r) => {
-                let arguments = [&r.destination, &r.replacement, &r.source, &r.expression]
+                let arguments = [&r.destination, &r.replacement, &r.source, &r.pattern]
                     .map(|a| format!(",\n{inner}{}", quote(a)))
                     .concat();
-                format!("{margin}label_replace(\n{}{arguments}\n{margin})", self.pretty(&r.of, level + 1))
+                format!(
+                    "{margin}label_replace(\n{}{arguments}\n{margin})",
+                    self.pretty_metric(&r.inner, level + 1)
+                )
             }
-            MetricExpr::Literal(_) | MetricExpr::VectorOf(_) => margin + &flat,
+            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => margin + &flat,
         }
     }
 }
@@ -294,7 +298,7 @@ fn line_filter(filter: &LineFilter) -> String {
         .iter()
         .map(|a| match a {
             LineOperand::Text(text) => quote(text),
-            LineOperand::Expression(regex) => quote(regex.pattern()),
+            LineOperand::Regex(regex) => quote(regex.pattern()),
             LineOperand::Ip(pattern) => format!("ip({})", quote(pattern)),
         })
         .collect();
@@ -306,12 +310,12 @@ fn extractions(list: &[Extraction]) -> String {
     list.join(",")
 }
 
-fn picks(list: &[LabelPick]) -> String {
+fn names_or_matchers(list: &[NameOrMatcher]) -> String {
     let list: Vec<String> = list
         .iter()
         .map(|p| match p {
-            LabelPick::Name(name) => name.clone(),
-            LabelPick::Matcher(m) => matcher(m),
+            NameOrMatcher::Name(name) => name.clone(),
+            NameOrMatcher::Matcher(m) => matcher(m),
         })
         .collect();
     list.join(",")
@@ -325,7 +329,7 @@ fn pretty_grouping(g: &Grouping) -> String {
     format!(" {} ({})", if g.without { "without" } else { "by" }, g.labels.join(", "))
 }
 
-/// Returns the operator of a binary operation with its modifiers.
+/// Formats a binary operator with its modifiers.
 fn operator(b: &Binary) -> String {
     let mut out = String::from(b.op.as_str());
     if b.returns_bool {

@@ -2,62 +2,71 @@ use super::*;
 use crate::ast::*;
 
 #[track_caller]
-fn formats(query: &str, formatted: &str) {
+fn assert_formats(query: &str, formatted: &str) {
     let expr = parse_with(query, ParseOptions { loki_strict: true }).unwrap();
     assert_eq!(format_query(&expr), formatted);
 }
 
 #[track_caller]
-fn fails(query: &str, error: &str) {
-    let got = parse_with(query, ParseOptions { loki_strict: true }).unwrap_err();
-    assert_eq!(got.to_string(), error, "{query}");
+fn assert_parse_error(query: &str, error: &str) {
+    let actual = parse_with(query, ParseOptions { loki_strict: true }).unwrap_err();
+    assert_eq!(actual.to_string(), error, "{query}");
 }
 
 #[test]
 fn label_filters_nest_by_precedence() {
-    formats(
+    assert_formats(
         r#"{app="a"} | json | a="x" and b>5 or c=250ms"#,
         r#"{app="a"} | json | ( ( a="x" , b>5 ) or c==250ms )"#,
     );
-    formats(r#"{app="a"} | a="x" b="y", c="z""#, r#"{app="a"} | ( a="x" , ( b="y" , c="z" ) )"#);
+    assert_formats(r#"{app="a"} | a="x" b="y", c="z""#, r#"{app="a"} | ( a="x" , ( b="y" , c="z" ) )"#);
 }
 
 #[test]
-fn operators_bind_as_in_promql() {
-    formats("2 ^ 3 ^ 2", "512");
-    formats("10 - 3 - 2", "5");
-    formats(
+fn operator_precedence_matches_promql() {
+    assert_formats("2 ^ 3 ^ 2", "512");
+    assert_formats("10 - 3 - 2", "5");
+    assert_formats(
         r#"rate({a="b"}[5m]) + rate({a="c"}[5m]) * 2"#,
         r#"(rate({a="b"}[5m]) + (rate({a="c"}[5m]) * 2))"#,
     );
-    formats(
+    assert_formats(
         r#"rate({a="b"}[5m]) / on (x,y) group_left (z) rate({a="c"}[5m])"#,
         r#"(rate({a="b"}[5m]) / on (x,y) group_left (z) rate({a="c"}[5m]))"#,
     );
 }
 
 #[test]
-fn errors_name_the_place() {
-    fails("", "parse error : syntax error: unexpected $end");
-    fails("{app='a'}", "parse error at line 1, col 6: syntax error: unexpected IDENTIFIER, expecting STRING");
-    fails("{app='abc'}", "parse error at line 1, col 6: invalid char literal");
-    fails(r#"{app="\q"}"#, "parse error at line 1, col 6: invalid char escape");
-    fails("08", "parse error at line 1, col 1: invalid digit '8' in octal literal");
-    fails(r#"rate({a="b"}[5m"#, "parse error at line 0, col 13: missing closing ']' in duration");
-    fails(r#"topk by (a) ({a="b"})"#, "parse error at line 1, col 21: syntax error: unexpected )");
+fn errors_report_position() {
+    assert_parse_error("", "parse error : syntax error: unexpected $end");
+    assert_parse_error(
+        "{app='a'}",
+        "parse error at line 1, col 6: syntax error: unexpected IDENTIFIER, expecting STRING",
+    );
+    assert_parse_error("{app='abc'}", "parse error at line 1, col 6: invalid char literal");
+    assert_parse_error(r#"{app="\q"}"#, "parse error at line 1, col 6: invalid char escape");
+    assert_parse_error("08", "parse error at line 1, col 1: invalid digit '8' in octal literal");
+    assert_parse_error(
+        r#"rate({a="b"}[5m"#,
+        "parse error at line 0, col 13: missing closing ']' in duration",
+    );
+    assert_parse_error(
+        r#"topk by (a) ({a="b"})"#,
+        "parse error at line 1, col 21: syntax error: unexpected )",
+    );
 }
 
 #[test]
-fn beyond_loki_only_when_not_strict() {
-    let Expr::Log(log) = parse(r#"{} |= "x" [5m]"#).unwrap() else { panic!("a log query") };
+fn strict_mode_rejects_extensions() {
+    let Expr::Log(log) = parse(r#"{} |= "x" [5m]"#).unwrap() else { panic!("expected a log query") };
     assert_eq!(log.range, Some(300_000_000_000));
     assert!(log.selector.matchers.is_empty());
-    fails(r#"{a="b"} [5m]"#, "parse error at line 0, col 9: syntax error: unexpected RANGE");
+    assert_parse_error(r#"{a="b"} [5m]"#, "parse error at line 0, col 9: syntax error: unexpected RANGE");
     assert!(parse(r#"rate({a=~".*"}[5m])"#).is_ok());
 }
 
 #[test]
-fn selectors_are_matchers_only() {
+fn parse_selector_accepts_only_matchers() {
     let strict = ParseOptions { loki_strict: true };
     assert_eq!(parse_selector(r#"{a="b"}"#, strict, false).unwrap().matchers.len(), 1);
     let e = parse_selector(r#"{a="b"} |= "x""#, strict, false).unwrap_err();
@@ -67,9 +76,9 @@ fn selectors_are_matchers_only() {
 }
 
 #[test]
-fn deep_and_long_queries_are_refused_or_linear() {
+fn handles_deep_and_long_queries() {
     let deep = "(".repeat(60_000) + "1" + &")".repeat(60_000);
-    assert!(parse(&deep).is_ok(), "parentheses make no tree");
+    assert!(parse(&deep).is_ok(), "parentheses do not add AST depth");
     let chain = vec![r#"rate({a="b"}[5m])"#; 5000].join("+");
     assert!(parse(&chain).unwrap_err().to_string().contains("nested too deeply"));
     let sums = "sum(".repeat(10_000) + r#"rate({a="b"}[5m])"# + &")".repeat(10_000);
@@ -84,7 +93,7 @@ mod properties {
     use super::*;
     use proptest::prelude::*;
 
-    fn text() -> impl Strategy<Value = String> {
+    fn string_literal() -> impl Strategy<Value = String> {
         prop_oneof![
             "[a-z .*]{0,6}".prop_map(|t| skald_gotext::strings::quote(&t)),
             "[a-z\\\\\"\n\t\u{e9}\u{200b}\u{7f}]{0,5}".prop_map(|t| skald_gotext::strings::quote(&t)),
@@ -112,7 +121,7 @@ mod properties {
         ]);
         let leaf = prop_oneof![
             (name(), op, quantity).prop_map(|(n, op, q)| format!("{n} {op} {q}")),
-            (name(), text()).prop_map(|(n, t)| format!("{n}={t}")),
+            (name(), string_literal()).prop_map(|(n, t)| format!("{n}={t}")),
             name().prop_map(|n| format!("{n}=~\"x.*\"")),
             name().prop_map(|n| format!("{n}!=ip(\"10.0.0.0/8\")")),
         ];
@@ -142,13 +151,15 @@ mod properties {
             "|= ip(\"::1\") or \"x\"",
         ]);
         prop_oneof![
-            (line, text(), prop::collection::vec(text(), 0..2)).prop_map(|(op, t, more)| {
-                let more: String = more.iter().map(|m| format!(" or {m}")).collect();
-                format!("{op} {t}{more}")
-            }),
+            (line, string_literal(), prop::collection::vec(string_literal(), 0..2)).prop_map(
+                |(op, t, alternatives)| {
+                    let alternatives: String = alternatives.iter().map(|m| format!(" or {m}")).collect();
+                    format!("{op} {t}{alternatives}")
+                }
+            ),
             fixed.prop_map(String::from),
             label_filter().prop_map(|f| format!("| {f}")),
-            text().prop_map(|t| format!("| line_format {t}")),
+            string_literal().prop_map(|t| format!("| line_format {t}")),
         ]
     }
 
@@ -185,7 +196,7 @@ mod properties {
                 "* ignoring ()",
             ]);
             let set = prop::sample::select(vec!["and", "or", "unless on (a)"]);
-            let around = prop::sample::select(vec![
+            let wrapper = prop::sample::select(vec![
                 "sum by (a,b) (",
                 "topk(5, ",
                 "sort(",
@@ -195,7 +206,7 @@ mod properties {
             prop_oneof![
                 (inner.clone(), op, inner.clone()).prop_map(|(a, op, b)| format!("{a} {op} {b}")),
                 (inner.clone(), set, inner.clone()).prop_map(|(a, op, b)| format!("sum({a}) {op} sum({b})")),
-                (around, inner).prop_map(|(f, a)| match f {
+                (wrapper, inner).prop_map(|(f, a)| match f {
                     "label_replace(" => format!("label_replace({a}, \"a\", \"$1\", \"b\", \"(.*)\")"),
                     f => format!("{f}{a})"),
                 }),
@@ -205,33 +216,34 @@ mod properties {
 
     proptest! {
         #[test]
-        fn printing_and_parsing_again_gives_the_same_tree(query in prop_oneof![log(), metric()]) {
+        fn canonical_form_round_trips(query in prop_oneof![log(), metric()]) {
             let expr = match parse(&query) {
                 Ok(expr) => expr,
-                // `or` after a line filter, set operations on numbers and the like; most of the queries are good.
+                // A few generated queries are invalid, such as `or` after a line filter or set operations on
+                // scalars.
                 Err(e) => return Err(TestCaseError::reject(e.to_string())),
             };
             let printed = canonical(&expr);
-            let again = parse(&printed).map_err(|e| TestCaseError::fail(format!("{query}\n{printed}\n{e}")))?;
-            // Shown, because a number that is none does not equal itself.
-            prop_assert_eq!(format!("{again:?}"), format!("{expr:?}"), "{} printed as {}", query, printed);
-            prop_assert_eq!(canonical(&again), printed);
-            // What is shown to users is a query too, if not always the same one.
-            let shown = format_query(&expr);
-            let is_number = !shown.contains("NaN") && !shown.contains("Inf");
-            prop_assert!(!is_number || parse(&shown).is_ok(), "{} shown as {}", query, shown);
+            let reparsed = parse(&printed).map_err(|e| TestCaseError::fail(format!("{query}\n{printed}\n{e}")))?;
+            // Compare the debug output, because NaN != NaN.
+            prop_assert_eq!(format!("{reparsed:?}"), format!("{expr:?}"), "{} printed as {}", query, printed);
+            prop_assert_eq!(canonical(&reparsed), printed);
+            // The pretty-printed form must also parse, although not necessarily to the same AST.
+            let formatted = format_query(&expr);
+            let is_finite = !formatted.contains("NaN") && !formatted.contains("Inf");
+            prop_assert!(!is_finite || parse(&formatted).is_ok(), "{} formatted as {}", query, formatted);
         }
 
         #[test]
-        fn any_words_are_parsed_without_panic(
-            words in prop::collection::vec(prop::sample::select(vec![
+        fn parser_never_panics(
+            tokens in prop::collection::vec(prop::sample::select(vec![
                 "{", "}", "a", "=", "=~", "\"x\"", "`", "'", ",", "|", "|=", "or", "and", "(", ")", "[5m]", "[", "rate", "sum", "by",
                 "json", "logfmt", "--strict", "unwrap", "5", "5m", "1MB", "-", "0x", "08", "1e", ".", "offset", "topk", "#", "\n", "ü",
                 "label_replace", "on", "bool", "/*", "//", "\\", "ip", "vector", "\u{0}",
             ]), 0..25),
-            glue in prop::sample::select(vec!["", " "]),
+            separator in prop::sample::select(vec!["", " "]),
         ) {
-            let query = words.join(glue);
+            let query = tokens.join(separator);
             for loki_strict in [false, true] {
                 if let Ok(expr) = parse_with(&query, ParseOptions { loki_strict }) {
                     let _ = (canonical(&expr), format_query(&expr));

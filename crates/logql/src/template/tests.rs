@@ -2,16 +2,16 @@ use super::*;
 use skald_gotext::Budget;
 use skald_model::{Labels, LabelsRef};
 
-const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::DEPTH_MAX, bytes: 16 << 20 };
+const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::MAX_DEPTH, bytes: 16 << 20 };
 
-fn run(text: &str) -> Result<String, String> {
-    run_within(text, BUDGET)
+fn render(text: &str) -> Result<String, String> {
+    render_with_budget(text, BUDGET)
 }
 
-fn run_within(text: &str, budget: Budget) -> Result<String, String> {
+fn render_with_budget(text: &str, budget: Budget) -> Result<String, String> {
     let template = parse("line", text)?;
     let mut labels = EntryState::default();
-    labels.begin(&Labels::from_pairs([("a", "x"), ("n", "12")]), LabelsRef::EMPTY);
+    labels.start_entry(&Labels::from_pairs([("a", "x"), ("n", "12")]), LabelsRef::EMPTY);
     let mut out = vec![];
     let cancellation = Cancellation::default();
     let timestamp = 1_768_449_663_427_968_236;
@@ -21,8 +21,8 @@ fn run_within(text: &str, budget: Budget) -> Result<String, String> {
 }
 
 #[test]
-fn functions_of_loki() {
-    for (text, want) in [
+fn renders_loki_functions() {
+    for (text, expected) in [
         (r#"{{.a}}-{{ .nosuch }}-{{ . }}"#, "x--map[a:x n:12]"),
         (r#"{{ __line__ | upper }} {{ __timestamp__ | unixEpochMillis }}"#, "THE LINE 1768449663427"),
         (r#"{{ __timestamp__ | date "2006-01-02" }}"#, "2026-01-15"),
@@ -37,24 +37,24 @@ fn functions_of_loki() {
             "1784111400",
         ),
     ] {
-        assert_eq!(run(text).as_deref(), Ok(want), "{text}");
+        assert_eq!(render(text).as_deref(), Ok(expected), "{text}");
     }
 }
 
 #[test]
-fn an_expression_counts_as_the_work_that_it_is() {
+fn regex_functions_are_charged_to_budget() {
     let budget = Budget { steps: 50_000, ..BUDGET };
     let text = r#"{{ range 9999 }}{{ $x := count "\\pL{20}" "" }}{{ end }}"#;
-    let error = run_within(text, budget).unwrap_err();
+    let error = render_with_budget(text, budget).unwrap_err();
     assert!(error.contains("steps"), "{error}");
     let error =
-        run(r#"{{ regexReplaceAll ".*" (repeat 999999 "x") "$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0" }}"#);
+        render(r#"{{ regexReplaceAll ".*" (repeat 999999 "x") "$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0" }}"#);
     assert!(error.unwrap_err().contains("bytes"));
 }
 
-/// Labels and templates quote in the same way, though their crates do not know each other.
+/// `skald_model` and `skald_gotext` implement Go quoting independently and must agree.
 #[test]
-fn texts_are_quoted_as_in_labels() {
+fn string_quoting_matches_label_quoting() {
     for c in '\0'..='\u{ffff}' {
         let text = c.to_string();
         let mut label = String::new();

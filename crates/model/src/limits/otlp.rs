@@ -1,53 +1,53 @@
-//! `otlp_config`: the attributes of OpenTelemetry that become labels or structured metadata.
+//! `otlp_config`: maps OpenTelemetry attributes to labels or structured metadata.
 
 use serde::{Deserialize, Serialize};
 
-/// The actions for all attributes.
+/// Mapping rules for OTLP resource, scope and log attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OtlpConfig {
-    /// Attributes of resources.
+    /// Rules for resource attributes.
     pub resource_attributes: ResourceAttributes,
-    /// Attributes of scopes, which can't become labels.
+    /// Rules for scope attributes, which cannot become labels.
     pub scope_attributes: Vec<AttributeRule>,
-    /// Attributes of records.
+    /// Rules for log record attributes.
     pub log_attributes: Vec<AttributeRule>,
-    /// Makes the text of a record's severity the label `severity_text`.
+    /// Stores a record's severity text as the label `severity_text`.
     pub severity_text_as_label: bool,
 }
 
-/// The actions for the attributes of resources.
+/// Mapping rules for resource attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResourceAttributes {
-    /// Leaves out the default, by which some attributes become labels.
+    /// Disables the default list of attributes that become labels.
     pub ignore_defaults: bool,
-    /// The first item that names an attribute decides, before the default.
+    /// The first matching rule applies. These rules take precedence over the defaults.
     pub attributes_config: Vec<AttributeRule>,
 }
 
-/// The action for some attributes.
+/// Applies an action to matching attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AttributeRule {
-    /// The action.
+    /// The action to apply.
     pub action: OtlpAction,
-    /// Their names.
+    /// Attribute names to match exactly.
     #[serde(default)]
     pub attributes: Vec<String>,
-    /// A regular expression for whole names, beside or instead of `attributes`.
+    /// An anchored regular expression for attribute names, in addition to or instead of `attributes`.
     #[serde(default)]
     pub regex: String,
 }
 
-/// The action for an attribute.
+/// How an attribute is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OtlpAction {
-    /// It becomes a label of the stream.
+    /// Store it as a stream label.
     IndexLabel,
-    /// It becomes structured metadata of the entry.
+    /// Store it as structured metadata.
     StructuredMetadata,
-    /// It is left out.
+    /// Discard it.
     Drop,
 }

@@ -1,28 +1,30 @@
-//! The limits that are more than a number.
+//! Structured limit settings: rate strategy, stream sharding, policies and blocked queries.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The way in which distributors share `ingestion_rate_mb`.
+/// How `ingestion_rate_mb` is divided among distributors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RateStrategy {
-    /// Each distributor grants the whole rate.
+    /// Each distributor allows the full rate.
     Local,
-    /// Each distributor grants its share: the rate divided by the number of live distributors. The burst is each one's.
+    /// Each distributor allows the rate divided by the number of live distributors. The burst size is not
+    /// divided.
     #[default]
     Global,
 }
 
-/// `shard_streams`: streams that come too fast are divided into several with the label `__stream_shard__`.
+/// `shard_streams`: splits high-rate streams into shards with the label `__stream_shard__`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ShardStreams {
-    /// Divides streams. Loki does so by default. Here one fast stream is written and searched as well as several are,
-    /// and the label changes what users see, so only a stream that has to be spread over ingesters needs this.
+    /// Enables sharding. Off by default, unlike in Loki: Skald writes and searches one high-rate stream as
+    /// efficiently as several, and the extra label is visible to users. Needed only to spread a stream across
+    /// ingesters.
     pub enabled: bool,
-    /// Logs each division.
+    /// Logs each sharding decision.
     pub logging_enabled: bool,
-    /// Bytes per second that each of the new streams is meant to have.
+    /// Target rate per shard, in bytes per second.
     pub desired_rate: u64,
 }
 
@@ -32,34 +34,34 @@ impl Default for ShardStreams {
     }
 }
 
-/// Streams that belong to a policy.
+/// Assigns streams to a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicySelector {
-    /// Selects the streams, in LogQL.
+    /// A LogQL stream selector.
     pub selector: String,
-    /// Of the policies that match a stream the one with the highest priority counts.
+    /// If several policies match a stream, the highest priority wins.
     #[serde(default)]
     pub priority: i64,
 }
 
-/// An item of `blocked_queries`. The first one whose pattern or hash matches a query decides.
+/// A `blocked_queries` rule. The first rule whose pattern or hash matches a query applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BlockedQuery {
-    /// The text of the query, or a regular expression that matches in it.
+    /// The exact query string, or an unanchored regular expression.
     pub pattern: String,
-    /// `pattern` is a regular expression.
+    /// Whether `pattern` is a regular expression.
     pub regex: bool,
-    /// The 32-bit FNV-1 hash of the query's text; 0 is none.
+    /// The 32-bit FNV-1 hash of the query string. 0 means unset.
     pub hash: u32,
-    /// The kinds of queries that are refused: `metric`, `filter`, `limited`. None means all.
-    #[serde(deserialize_with = "list")]
+    /// The query types to block: `metric`, `filter` or `limited`. Empty means all.
+    #[serde(deserialize_with = "deserialize_list")]
     pub types: Vec<String>,
 }
 
-/// Reads a list, or a text with commas.
-fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+/// Deserializes a list or a comma-separated string.
+fn deserialize_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum List {

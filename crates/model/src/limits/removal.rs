@@ -1,29 +1,29 @@
-//! The limits that decide which entries expire, and whether delete requests count.
+//! Retention and deletion settings.
 
 use serde::{Deserialize, Serialize};
 
-/// An item of `retention_stream`: streams whose entries have a retention period of their own.
+/// A `retention_stream` rule, which overrides the retention period for matching streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StreamRetention {
-    /// Selects the streams, in LogQL.
+    /// A LogQL stream selector.
     pub selector: String,
-    /// Of the items that match a stream the one with the highest priority counts; of several such the shortest period.
+    /// If several rules match a stream, the highest priority wins. Ties go to the shortest period.
     #[serde(default)]
     pub priority: i64,
-    /// Entries expire this long after their time, nanoseconds; a day at least.
+    /// Age at which entries expire, in nanoseconds. At least 24 hours.
     pub period: i64,
 }
 
-/// `deletion_mode`: the effect of delete requests.
+/// `deletion_mode`: how delete requests are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeletionMode {
-    /// New requests are refused, and earlier ones have no effect.
+    /// New requests are rejected, and existing ones have no effect.
     Disabled,
-    /// Queries leave out the entries that a request names, but these stay stored.
+    /// Queries filter out matching entries, but the entries remain in storage.
     FilterOnly,
-    /// Queries leave out the entries that a request names, and rewrites remove them once the request can't be
+    /// Queries filter out matching entries, and rewrites remove them once the request can no longer be
     /// cancelled.
     #[default]
     FilterAndDelete,

@@ -1,25 +1,24 @@
-//! The memory that regular expressions may take.
+//! Memory budget for compiling regular expressions.
 
 use std::sync::Arc;
 
 use regex_automata::meta;
 use regex_automata::util::syntax;
 
-use super::stepped::SteppedSearch;
+use super::cancellable::CancellableSearch;
 use super::{Mode, Regex, translate};
 
-/// Upper bound for each of the automata that one expression is compiled to, in bytes.
-const AUTOMATON_BYTES_MAX: usize = 10 << 20;
-/// Expressions that take no more than this are compiled in some milliseconds.
-const QUICK_BYTES_MAX: usize = 1 << 20;
-/// Upper bound for one expression that belongs to no query, with the memory of its searches.
-const ONE_BYTES_MAX: usize = 64 << 20;
+/// Size limit for each NFA of an expression.
+const MAX_AUTOMATON_BYTES: usize = 10 << 20;
+/// Expressions up to this size compile within a few milliseconds.
+const MAX_QUICK_BYTES: usize = 1 << 20;
+/// Limit for an expression outside of a query, including its search memory.
+const MAX_STANDALONE_BYTES: usize = 64 << 20;
 
-/// The memory that the regular expressions of one query may take, all together.
+/// A memory budget shared by all regular expressions of a query.
 ///
-/// Each expression counts with the memory that a search needs, which grows with its groups. The searches of the first
-/// expressions also get room for the states that they have met, which makes them fast. Nobody notices that the others are
-/// slower: queries have few expressions.
+/// Each expression is charged for its search memory, which grows with the number of capture groups. The first
+/// 32 expressions also get a lazy DFA cache. Later ones use a slower engine, but few queries have that many.
 #[derive(Clone, Debug)]
 pub struct RegexBudget {
     max: usize,
@@ -29,40 +28,42 @@ pub struct RegexBudget {
 }
 
 impl RegexBudget {
-    /// Returns a budget of `max` bytes.
+    /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
         Self { max, used: 0, compiled: 0, is_exceeded: false }
     }
 
-    /// Returns a budget for threads that others wait for. What does not fit has to be compiled elsewhere.
+    /// Creates a small budget for latency-sensitive threads, such as async workers. Expressions that exceed
+    /// it must be compiled on another thread.
     pub fn quick() -> Self {
-        Self::new(QUICK_BYTES_MAX)
+        Self::new(MAX_QUICK_BYTES)
     }
 
-    /// Returns the budget for one expression that belongs to no query.
-    pub fn of_one() -> Self {
-        Self::new(ONE_BYTES_MAX)
+    /// Creates the budget for a single expression outside of a query.
+    pub fn standalone() -> Self {
+        Self::new(MAX_STANDALONE_BYTES)
     }
 
-    /// Returns the bytes of the whole budget.
+    /// Returns the total budget in bytes.
     pub fn max(&self) -> usize {
         self.max
     }
 
-    /// Returns the bytes that the expressions so far take.
+    /// Returns the bytes charged so far.
     pub fn used(&self) -> usize {
         self.used
     }
 
-    /// Returns true if an expression did not fit. Then no other does.
+    /// Returns `true` if an expression exceeded the budget. All later compilations then fail.
     pub fn is_exceeded(&self) -> bool {
         self.is_exceeded
     }
 
-    /// Compiles `pattern` if it fits; see [`Regex::new`].
+    /// Compiles `pattern` and charges it to the budget.
     ///
     /// # Errors
-    /// Go's text for what is no expression, and "expression too large" for what does not fit.
+    /// Fails with Go's error message if the pattern is invalid, or with "expression too large" if it exceeds
+    /// the budget.
     pub fn compile(&mut self, pattern: &str, mode: Mode) -> Result<Regex, String> {
         let translated = translate::translate(pattern)?;
         let text = match mode {
@@ -70,40 +71,40 @@ impl RegexBudget {
             Mode::Search => translated.text,
         };
         let groups = translated.groups.len();
-        let engine = self.engine(&text).filter(|engine| self.take(engine.memory_usage(), groups));
+        let engine = self.build_engine(&text).filter(|engine| self.charge(engine.memory_usage(), groups));
         let Some(engine) = engine else {
             self.is_exceeded = true;
             return Err(format!("error parsing regexp: expression too large: `{pattern}`"));
         };
-        let stepped = SteppedSearch::of_large(&text, engine.memory_usage()).map(Arc::new);
+        let cancellable = CancellableSearch::new_if_large(&text, engine.memory_usage()).map(Arc::new);
         Ok(Regex {
             pattern: pattern.into(),
             translated: text.into(),
             groups: translated.groups.into(),
             engine: Arc::new(engine),
-            stepped,
+            cancellable,
         })
     }
 
-    fn engine(&self, text: &str) -> Option<meta::Regex> {
-        let left = self.max - self.used;
-        if self.is_exceeded || left == 0 {
+    fn build_engine(&self, pattern: &str) -> Option<meta::Regex> {
+        let remaining = self.max - self.used;
+        if self.is_exceeded || remaining == 0 {
             return None;
         }
         let config =
-            meta::Config::new().nfa_size_limit(Some(left.min(AUTOMATON_BYTES_MAX))).utf8_empty(false);
+            meta::Config::new().nfa_size_limit(Some(remaining.min(MAX_AUTOMATON_BYTES))).utf8_empty(false);
         let config = match self.compiled {
             0..8 => config.hybrid_cache_capacity((self.max / 8).min(2 << 20)),
             8..32 => config.hybrid_cache_capacity((self.max / 32).min(512 << 10)),
             _ => config.hybrid(false).backtrack(false),
         };
         let syntax = syntax::Config::new().utf8(false);
-        meta::Builder::new().configure(config).syntax(syntax).build(text).ok()
+        meta::Builder::new().configure(config).syntax(syntax).build(pattern).ok()
     }
 
-    /// Counts an expression of so many bytes. A search may keep the place of each group for each state. Returns false if the
-    /// expression does not fit.
-    fn take(&mut self, bytes: usize, groups: usize) -> bool {
+    /// Charges an expression whose engine uses `bytes`. A search may store every group's offsets for every
+    /// NFA state, so the cost scales with `groups`. Returns `false` if the budget is exceeded.
+    fn charge(&mut self, bytes: usize, groups: usize) -> bool {
         self.compiled += 1;
         self.used = self.used.saturating_add(bytes.saturating_mul(2 + groups));
         let fits = self.used <= self.max;
@@ -117,23 +118,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_share_one_budget() {
+    fn expressions_share_budget() {
         let mut budget = RegexBudget::new(4 << 20);
         let fitting = (0..1000).take_while(|_| budget.compile(r"\pL{20}", Mode::Search).is_ok()).count();
         assert!((2..200).contains(&fitting), "{fitting}");
         assert!(budget.is_exceeded() && budget.used() <= 4 << 20);
-        assert!(budget.compile("a", Mode::Search).is_err(), "nothing fits any more");
+        assert!(budget.compile("a", Mode::Search).is_err(), "budget should stay exhausted");
     }
 
     #[test]
-    fn what_searches_need_for_groups_counts() {
+    fn charges_for_capture_groups() {
         let groups = "(.)".repeat(5000);
         assert!(Regex::new(&groups, Mode::Search).unwrap_err().contains("expression too large"));
         assert!(Regex::new(&".".repeat(5000), Mode::Search).is_ok());
     }
 
     #[test]
-    fn later_expressions_match_like_the_first() {
+    fn matches_with_reduced_caches() {
         let mut budget = RegexBudget::new(8 << 20);
         for _ in 0..40 {
             let regex = budget.compile("a[b-d]+$", Mode::Search).unwrap();

@@ -1,24 +1,23 @@
-//! From Go's RE2 syntax to that of the `regex` crates.
+//! Translates Go's RE2 syntax to the syntax of the `regex` crates.
 //!
-//! The languages are close, but not equal: here perl classes and word boundaries are ASCII, `{` may be literal,
-//! names of groups may repeat and begin with a digit, sets have no operators, and errors have Go's words. The
-//! translation checks the expression as Go's parser does and writes it in the other syntax.
+//! The dialects differ slightly. In Go, Perl classes and word boundaries are ASCII-only, `{` may be a
+//! literal, group names may repeat or start with a digit, and character classes have no set operators. The
+//! translator validates a pattern like Go's parser and reports the same error messages.
 
 use std::fmt::Write as _;
 
-/// A checked expression in the syntax of the `regex` crates.
+/// A validated pattern in the syntax of the `regex` crates.
 #[derive(Debug)]
 pub(super) struct Translation {
     pub text: String,
-    /// Names of the capture groups, from group 1.
+    /// Capture group names, starting with group 1.
     pub groups: Vec<Option<String>>,
 }
 
-/// The greatest count of a repetition.
 const MAX_REPEAT: u32 = 1000;
-/// The deepest nesting of groups.
+/// Maximum nesting depth of groups.
 const MAX_DEPTH: usize = 1000;
-/// Most classes like `\pL`. Each takes kilobytes as soon as it is read.
+/// Maximum number of Unicode classes such as `\pL`. Each one allocates kilobytes when it is parsed.
 const MAX_UNICODE_CLASSES: usize = 1000;
 
 const MISSING_PAREN: &str = "missing closing )";
@@ -35,7 +34,7 @@ const TRAILING_BACKSLASH: &str = "trailing backslash at end of expression";
 const TOO_DEEP: &str = "expression nests too deeply";
 const TOO_LARGE: &str = "expression too large";
 
-/// Translates `pattern`; the error is Go's text.
+/// Translates `pattern`, or returns Go's error message.
 pub(super) fn translate(pattern: &str) -> Result<Translation, String> {
     Translator {
         pattern,
@@ -63,15 +62,17 @@ fn error(code: &str, snippet: &str) -> String {
 
 impl<'a> Translator<'a> {
     fn run(mut self) -> Result<Translation, String> {
-        // There is something that a repetition can apply to, and the text of a repetition just before.
+        // Whether a repetition operator would have an operand here.
         let mut has_argument = false;
+        // The input from the start of the previous token, if that was a repetition operator.
         let mut last_repeat: Option<&'a str> = None;
         while let Some(c) = self.rest.chars().next() {
             let before = self.rest;
             let mut repeated = false;
             match c {
                 '(' => {
-                    has_argument = self.open()?;
+                    self.open_group()?;
+                    has_argument = false;
                 }
                 ')' => {
                     self.depth = match self.depth.checked_sub(1) {
@@ -137,7 +138,7 @@ impl<'a> Translator<'a> {
         Ok(Translation { text: self.out, groups: self.groups })
     }
 
-    fn count_class(&mut self) -> Result<(), String> {
+    fn count_unicode_class(&mut self) -> Result<(), String> {
         self.unicode_classes += 1;
         if self.unicode_classes > MAX_UNICODE_CLASSES {
             return Err(error(TOO_LARGE, self.pattern));
@@ -154,7 +155,7 @@ impl<'a> Translator<'a> {
         write_literal(&mut self.out, c);
     }
 
-    /// Writes a repetition, whose operator has just been read, with its laziness.
+    /// Emits a repetition whose operator has just been consumed, including an optional lazy `?`.
     fn repeat(
         &mut self,
         text: &str,
@@ -170,7 +171,7 @@ impl<'a> Translator<'a> {
             self.rest = &self.rest[1..];
         }
         if let Some(last) = last_repeat {
-            // The operators of one term cannot be stacked; Go shows both.
+            // Repetition operators cannot be stacked. Go's message includes both.
             return Err(error(NESTED_REPEAT, &last[..last.len() - self.rest.len()]));
         }
         self.out.push_str(text);
@@ -180,9 +181,8 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Translates `(`, `(?P<name>`, `(?flags)` or `(?flags:`. Returns true if a repetition may follow, which is never
-    /// so.
-    fn open(&mut self) -> Result<bool, String> {
+    /// Translates `(`, `(?P<name>`, `(?flags)` or `(?flags:`.
+    fn open_group(&mut self) -> Result<(), String> {
         let group = self.rest;
         if self.depth >= MAX_DEPTH {
             return Err(error(TOO_DEEP, self.pattern));
@@ -191,7 +191,7 @@ impl<'a> Translator<'a> {
             self.groups.push(None);
             self.depth += 1;
             self.copy(1);
-            return Ok(false);
+            return Ok(());
         }
         let name_at = if group.starts_with("(?P<") {
             Some(4)
@@ -210,7 +210,7 @@ impl<'a> Translator<'a> {
             self.depth += 1;
             self.out.push('(');
             self.rest = &group[end + 1..];
-            return Ok(false);
+            return Ok(());
         }
         let mut negative = false;
         let mut saw_flag = false;
@@ -224,7 +224,8 @@ impl<'a> Translator<'a> {
                 }
                 ':' | ')' if !negative || saw_flag => {
                     let flags = &group[2..at];
-                    // The `regex` crates reject an empty `(?)` and repeated flags; neither means anything.
+                    // The `regex` crates reject an empty `(?)` and repeated flags. Both are no-ops, so drop
+                    // them.
                     let mut unique = String::new();
                     for f in flags.chars() {
                         if !unique.contains(f) {
@@ -238,7 +239,7 @@ impl<'a> Translator<'a> {
                         let _ = write!(self.out, "(?{unique})");
                     }
                     self.rest = &group[end..];
-                    return Ok(false);
+                    return Ok(());
                 }
                 _ => return Err(error(PERL_SYNTAX, &group[..end])),
             }
@@ -246,7 +247,7 @@ impl<'a> Translator<'a> {
         Err(error(MISSING_PAREN, self.pattern))
     }
 
-    /// Translates an escape outside of a class. Returns true if a repetition may follow.
+    /// Translates an escape outside a character class. Returns `true` if a repetition may follow.
     fn escape(&mut self) -> Result<bool, String> {
         let rest = self.rest;
         match rest[1..].chars().next() {
@@ -267,11 +268,11 @@ impl<'a> Translator<'a> {
                 return Ok(!quoted.is_empty());
             }
             Some('E') => {
-                // Go passes over a stray \E only after \Q; alone it is an unknown escape.
+                // Go accepts `\E` only after `\Q`.
                 return Err(error(ESCAPE, "\\E"));
             }
             Some('p' | 'P') => {
-                self.count_class()?;
+                self.count_unicode_class()?;
                 let (class, len) = unicode_class(rest)?;
                 self.replace(len, &class);
             }
@@ -289,59 +290,59 @@ impl<'a> Translator<'a> {
         Ok(true)
     }
 
-    fn replace(&mut self, len: usize, with: &str) {
-        self.out.push_str(with);
+    fn replace(&mut self, len: usize, replacement: &str) {
+        self.out.push_str(replacement);
         self.rest = &self.rest[len..];
     }
 
-    /// Translates a class in brackets.
+    /// Translates a bracketed character class.
     fn class(&mut self) -> Result<(), String> {
         let class = self.rest;
-        let mut t = &class[1..];
+        let mut rest = &class[1..];
         self.out.push('[');
-        if let Some(after) = t.strip_prefix('^') {
+        if let Some(after) = rest.strip_prefix('^') {
             self.out.push('^');
-            t = after;
+            rest = after;
         }
         let mut first = true;
-        while first || !t.starts_with(']') {
-            if t.is_empty() {
+        while first || !rest.starts_with(']') {
+            if rest.is_empty() {
                 return Err(error(MISSING_BRACKET, class));
             }
             first = false;
-            if let Some(end) = posix_end(t) {
-                let name = &t[..end];
+            if let Some(end) = posix_class_len(rest) {
+                let name = &rest[..end];
                 if !POSIX_CLASSES.contains(&name[2..end - 2].trim_start_matches('^')) {
                     return Err(error(CLASS_RANGE, name));
                 }
                 self.out.push_str(name);
-                t = &t[end..];
+                rest = &rest[end..];
                 continue;
             }
-            if t.starts_with("\\p") || t.starts_with("\\P") {
-                self.count_class()?;
-                let (text, len) = unicode_class(t)?;
+            if rest.starts_with("\\p") || rest.starts_with("\\P") {
+                self.count_unicode_class()?;
+                let (text, len) = unicode_class(rest)?;
                 self.out.push_str(&text);
-                t = &t[len..];
+                rest = &rest[len..];
                 continue;
             }
-            if t.starts_with('\\')
-                && let Some((negative, set)) = t[1..].chars().next().and_then(perl_class)
+            if rest.starts_with('\\')
+                && let Some((negative, set)) = rest[1..].chars().next().and_then(perl_class)
             {
                 let _ = write!(self.out, "[{}{set}]", if negative { "^" } else { "" });
-                t = &t[2..];
+                rest = &rest[2..];
                 continue;
             }
-            let range = t;
-            let (low, len) = class_char(t, class)?;
-            t = &t[len..];
+            let range = rest;
+            let (low, len) = class_char(rest, class)?;
+            rest = &rest[len..];
             let mut high = low;
-            if t.len() >= 2 && t.starts_with('-') && !t[1..].starts_with(']') {
-                let (h, len) = class_char(&t[1..], class)?;
-                t = &t[1 + len..];
+            if rest.len() >= 2 && rest.starts_with('-') && !rest[1..].starts_with(']') {
+                let (h, len) = class_char(&rest[1..], class)?;
+                rest = &rest[1 + len..];
                 high = h;
                 if high < low {
-                    return Err(error(CLASS_RANGE, &range[..range.len() - t.len()]));
+                    return Err(error(CLASS_RANGE, &range[..range.len() - rest.len()]));
                 }
             }
             write_literal(&mut self.out, low);
@@ -351,7 +352,7 @@ impl<'a> Translator<'a> {
             }
         }
         self.out.push(']');
-        self.rest = &t[1..];
+        self.rest = &rest[1..];
         Ok(())
     }
 }
@@ -361,16 +362,16 @@ const POSIX_CLASSES: [&str; 14] = [
     "upper", "word", "xdigit",
 ];
 
-/// Returns the length of the `[:name:]` that a class goes on with. A name longer than any is none, and then the bracket
-/// is a character like others.
-fn posix_end(text: &str) -> Option<usize> {
+/// Returns the length of a leading `[:name:]`. If there is no `:]` within 32 characters, the bracket is a
+/// literal.
+fn posix_class_len(text: &str) -> Option<usize> {
     let head = text.strip_prefix("[:")?;
-    let reach = head.char_indices().nth(32).map_or(head.len(), |(i, _)| i);
-    head[..reach].find(":]").map(|end| end + 4)
+    let scan_limit = head.char_indices().nth(32).map_or(head.len(), |(i, _)| i);
+    head[..scan_limit].find(":]").map(|end| end + 4)
 }
 
 fn write_literal(out: &mut String, c: char) {
-    // Not all punctuation: `\<` would be the beginning of a word.
+    // Escape only metacharacters: `\<`, for example, would be a start-of-word assertion.
     if regex_syntax::is_meta_character(c) {
         out.push('\\');
         out.push(c);
@@ -381,17 +382,19 @@ fn write_literal(out: &mut String, c: char) {
     }
 }
 
-/// Reads `{min}`, `{min,}` or `{min,max}` and returns the counts and the length of the text. Anything else is literal.
+/// Parses `{min}`, `{min,}` or `{min,max}` into `(min, max, length in bytes)`. Returns `None` if the brace is
+/// a literal.
 fn parse_repeat(text: &str) -> Option<(u32, Option<u32>, usize)> {
-    // No counts are longer than this, and a text of many braces is not to be searched again for each.
-    let reach = text.char_indices().nth(32).map_or(text.len(), |(i, _)| i);
-    let body = &text[1..text[..reach].find('}')?];
+    // Valid counts are short. Bounding the scan avoids quadratic time on patterns with many braces.
+    let scan_limit = text.char_indices().nth(32).map_or(text.len(), |(i, _)| i);
+    let body = &text[1..text[..scan_limit].find('}')?];
     let len = body.len() + 2;
-    let number = |t: &str| {
-        let ok =
-            !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit()) && (t.len() == 1 || !t.starts_with('0'));
-        // A count beyond any limit need not be exact.
-        ok.then(|| t.parse().unwrap_or(u32::MAX))
+    let number = |digits: &str| {
+        let is_valid = !digits.is_empty()
+            && digits.bytes().all(|b| b.is_ascii_digit())
+            && (digits.len() == 1 || !digits.starts_with('0'));
+        // Saturate on overflow; the count is rejected anyway.
+        is_valid.then(|| digits.parse().unwrap_or(u32::MAX))
     };
     match body.split_once(',') {
         None => number(body).map(|n| (n, Some(n), len)),
@@ -412,7 +415,8 @@ fn perl_class(c: char) -> Option<(bool, &'static str)> {
     })
 }
 
-/// `\pN`, `\p{Greek}`, `\P…`, `\p{^…}`: the class in the other syntax, and its length here.
+/// Translates `\pN`, `\p{Greek}`, `\P…` or `\p{^…}`. Returns the translation and the number of input bytes
+/// consumed.
 fn unicode_class(text: &str) -> Result<(String, usize), String> {
     let mut negative = text.starts_with("\\P");
     let Some(c) = text[2..].chars().next() else { return Err(error(CLASS_RANGE, text)) };
@@ -444,7 +448,7 @@ fn class_char(text: &str, class: &str) -> Result<(char, usize), String> {
     }
 }
 
-/// Reads an escape that stands for one character. Returns the character and the length of the escape.
+/// Parses a single-character escape. Returns the character and the length of the escape in bytes.
 fn escaped_char(text: &str) -> Result<(char, usize), String> {
     let mut chars = text.char_indices().skip(1);
     let Some((at, c)) = chars.next() else { return Err(error(TRAILING_BACKSLASH, "")) };
@@ -457,7 +461,7 @@ fn escaped_char(text: &str) -> Result<(char, usize), String> {
     };
     match c {
         '0' => Ok(octal(1)),
-        // One digit alone would be a back reference.
+        // A single digit would be a backreference.
         '1'..='7' if text[len..].starts_with(|c: char| ('0'..='7').contains(&c)) => Ok(octal(1)),
         'x' => {
             let body = &text[2..];

@@ -1,5 +1,5 @@
-//! Random blocks in a store, and rules about what goes, with a model that looks at every row.
-#![allow(dead_code, reason = "each test uses a part of it")]
+//! Generators for random blocks and removal rules, and a row-by-row reference model.
+#![allow(dead_code, reason = "each test binary uses a subset of this module")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use proptest::prelude::*;
 use skald_logql::Expr;
-use skald_logql::metric::{MetricQuery, PartialState, QueryLimits, QueryValue, Series, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, Series, Steps};
 use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
 use skald_model::{Labels, LabelsRef, StreamId, TenantId, TimeRange};
 use skald_querier::{Config, Querier};
@@ -22,7 +22,7 @@ use skald_storage::table::{BlockEntry, BlockOrigin, Catalog, CatalogConfig, bloc
 
 pub(crate) const APPS: [&str; 3] = ["a", "b", "c"];
 pub(crate) const LINES: [&str; 3] = ["plain", "with secret", r#"{"user":"eve"}"#];
-/// Times of the model are so far apart: a second.
+/// The model's time unit: one second, in nanoseconds.
 pub(crate) const STEP: i64 = 1_000_000_000;
 pub(crate) const END: i64 = 100 * STEP;
 
@@ -36,7 +36,7 @@ pub(crate) struct Row {
 #[derive(Clone, Debug)]
 pub(crate) struct Block {
     pub(crate) rows: BTreeSet<Row>,
-    pub(crate) received_min: i64,
+    pub(crate) min_received: i64,
     pub(crate) deletes: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Rule {
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(crate) deletes: Vec<Rule>,
-    pub(crate) cutoff_of_b: i64,
+    pub(crate) app_b_cutoff: i64,
     pub(crate) cutoff: i64,
 }
 
@@ -79,29 +79,29 @@ impl Rules {
         Arc::new(RemovalSpec {
             generation: self.deletes.len() as u64,
             deletes: deletes.collect(),
-            cutoffs: vec![CutoffRule { selector: r#"{app="b"}"#.into(), cutoff: time(self.cutoff_of_b) }],
+            cutoffs: vec![CutoffRule { selector: r#"{app="b"}"#.into(), cutoff: time(self.app_b_cutoff) }],
             cutoff: time(self.cutoff),
         })
     }
 
-    /// Whether a row of a block stays.
-    pub(crate) fn keep(&self, block: &Block, row: &Row) -> bool {
-        let takes = |(r, generation): (&Rule, u64)| {
+    /// Returns `true` if `row` is neither deleted nor expired.
+    pub(crate) fn retains(&self, block: &Block, row: &Row) -> bool {
+        let deletes_row = |(r, generation): (&Rule, u64)| {
             generation > block.deletes
-                && block.received_min <= r.accepted
+                && block.min_received <= r.accepted
                 && r.app.is_none_or(|a| a == row.app)
                 && r.line.is_none_or(|l| l == row.line)
                 && (r.range.0..r.range.1).contains(&row.time)
         };
-        let cutoff = if row.app == 1 { self.cutoff_of_b } else { self.cutoff };
-        row.time >= cutoff && !self.deletes.iter().zip(1..).any(takes)
+        let cutoff = if row.app == 1 { self.app_b_cutoff } else { self.cutoff };
+        row.time >= cutoff && !self.deletes.iter().zip(1..).any(deletes_row)
     }
 }
 
 pub(crate) fn blocks(max: usize) -> impl Strategy<Value = Vec<Block>> {
     let row = (0..3usize, 1..20i64, 0..3usize).prop_map(|(app, time, line)| Row { app, time, line });
     let block = (prop::collection::btree_set(row, 1..25), 0..6i64, 0..3u64);
-    let block = block.prop_map(|(rows, received_min, deletes)| Block { rows, received_min, deletes });
+    let block = block.prop_map(|(rows, min_received, deletes)| Block { rows, min_received, deletes });
     prop::collection::vec(block, 1..=max)
 }
 
@@ -114,11 +114,8 @@ pub(crate) fn rules() -> impl Strategy<Value = Rules> {
         accepted,
     });
     let cutoff = || prop_oneof![Just(0i64), 0..20i64];
-    (prop::collection::vec(rule, 0..3), cutoff(), cutoff()).prop_map(|(deletes, cutoff_of_b, cutoff)| Rules {
-        deletes,
-        cutoff_of_b,
-        cutoff,
-    })
+    (prop::collection::vec(rule, 0..3), cutoff(), cutoff())
+        .prop_map(|(deletes, app_b_cutoff, cutoff)| Rules { deletes, app_b_cutoff, cutoff })
 }
 
 pub(crate) fn tenant() -> TenantId {
@@ -130,51 +127,51 @@ pub(crate) fn labels(app: usize) -> Labels {
 }
 
 pub(crate) fn id(app: usize) -> StreamId {
-    StreamId::of(&tenant(), labels(app).as_ref())
+    StreamId::new(&tenant(), labels(app).as_ref())
 }
 
-/// A querier over the blocks, how tasks name them, and what the table knows of them.
+/// Writes `blocks` and returns a querier over them, their references and their table entries.
 pub(crate) async fn querier(config: &Config, blocks: &[Block]) -> (Querier, Vec<BlockRef>, Vec<BlockEntry>) {
-    let write = |(number, block): (usize, &Block)| {
+    let write = |(index, block): (usize, &Block)| {
         let options = BlockOptions { page_rows: 4, ..BlockOptions::default() };
-        let mut writer = BlockWriter::to(Vec::new(), &options).unwrap();
-        writer.count_rows();
-        if number % 2 == 1 {
-            writer.find_fields(fields(5));
+        let mut writer = BlockWriter::with_output(Vec::new(), &options).unwrap();
+        writer.enable_count_index();
+        if index % 2 == 1 {
+            writer.enable_field_columns(field_options(5));
         }
         for app in 0..APPS.len() {
-            let of_app: Vec<_> = block.rows.iter().filter(|r| r.app == app).collect();
-            if of_app.is_empty() {
+            let app_rows: Vec<_> = block.rows.iter().filter(|r| r.app == app).collect();
+            if app_rows.is_empty() {
                 continue;
             }
             writer.begin_stream(&labels(app), id(app)).unwrap();
-            for row in of_app {
-                writer.row(row.time * STEP, LINES[row.line].as_bytes(), LabelsRef::EMPTY).unwrap();
+            for row in app_rows {
+                writer.add_row(row.time * STEP, LINES[row.line].as_bytes(), LabelsRef::EMPTY).unwrap();
             }
         }
         let origin = BlockOrigin {
-            received_min: block.received_min,
+            received_min: block.min_received,
             deletes: block.deletes,
             ..BlockOrigin::default()
         };
         (writer.finish().unwrap(), origin)
     };
-    querier_of(config, blocks.iter().enumerate().map(write).collect()).await
+    querier_from_written(config, blocks.iter().enumerate().map(write).collect()).await
 }
 
-/// The way to find fields whose columns may take so many percent of the compressed lines.
-pub(crate) fn fields(percent: u8) -> FieldOptions {
+/// Returns options that limit field columns to `percent` of the compressed line size.
+pub(crate) fn field_options(percent: u8) -> FieldOptions {
     FieldOptions {
         readers: skald_logql::field_readers(),
-        percent,
-        first: [].into(),
-        used: [].into(),
-        never: [].into(),
+        budget_percent: percent,
+        preferred: [].into(),
+        queried: [].into(),
+        excluded: [].into(),
     }
 }
 
-/// A querier over blocks that are written already.
-pub(crate) async fn querier_of(
+/// Like [`querier`], for blocks that are already encoded.
+pub(crate) async fn querier_from_written(
     config: &Config,
     blocks: Vec<(FinishedBlock<Vec<u8>>, BlockOrigin)>,
 ) -> (Querier, Vec<BlockRef>, Vec<BlockEntry>) {
@@ -182,21 +179,21 @@ pub(crate) async fn querier_of(
     let registry = Registry::new();
     let catalog = Arc::new(Catalog::new(&CatalogConfig::default(), store, "", &registry).unwrap());
     let (mut refs, mut entries) = (Vec::new(), Vec::new());
-    for (number, (finished, origin)) in blocks.into_iter().enumerate() {
-        let path = block_path(0, &number.to_string());
+    for (index, (finished, origin)) in blocks.into_iter().enumerate() {
+        let path = block_path(0, &index.to_string());
         catalog.put_block(&tenant(), &path, finished.output.into()).await.unwrap();
-        let (received_min, deletes) = (origin.received_min, origin.deletes);
+        let (min_received, deletes) = (origin.received_min, origin.deletes);
         let summary = finished.summary.clone();
         entries.push(BlockEntry { path: path.clone(), date: 0, summary, origin });
         refs.push(BlockRef {
             path: path.into(),
             size: finished.summary.file_size,
-            tail_offset: finished.summary.tail_offset,
-            counts_bytes: finished.summary.counts_bytes,
-            id_head_bytes: finished.summary.id_head_bytes,
-            id_slices_bytes: finished.summary.id_slices_bytes,
-            received_min,
-            deletes,
+            footer_offset: finished.summary.tail_offset,
+            count_index_bytes: finished.summary.counts_bytes,
+            id_filter_header_bytes: finished.summary.id_head_bytes,
+            id_filter_slices_bytes: finished.summary.id_slices_bytes,
+            min_received,
+            delete_generation: deletes,
             min_ts: finished.summary.min_ts,
             max_ts: finished.summary.max_ts,
         });
@@ -206,22 +203,22 @@ pub(crate) async fn querier_of(
     (Querier::new(config, memory, catalog, &caches, &registry).unwrap(), refs, entries)
 }
 
-/// The values of an answer, by app and second.
-pub(crate) type Answer = BTreeMap<(String, i64), f64>;
+/// The sample values of a result, keyed by app and timestamp in seconds.
+pub(crate) type Samples = BTreeMap<(String, i64), f64>;
 
 /// Evaluates the result of a metric task as a query frontend does.
-pub(crate) fn evaluate(query: &str, steps: Steps, result: &MetricResult) -> Answer {
+pub(crate) fn evaluate(query: &str, steps: Steps, result: &MetricResult) -> Samples {
     let Expr::Metric(expr) = skald_logql::parse(query).unwrap() else { panic!("{query}") };
     let query = MetricQuery::compile(&expr).unwrap();
-    let states = MetricResult::unpack(&result.partials).unwrap();
-    assert_eq!(states.len(), query.leaves().len());
-    let states = query.leaves().iter().zip(states).map(|(leaf, state)| match state {
-        [] => leaf.empty(),
-        state => PartialState::decode(state).unwrap(),
+    let partials = MetricResult::unpack(&result.partials).unwrap();
+    assert_eq!(partials.len(), query.leaves().len());
+    let partials = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {
+        [] => leaf.empty_aggregate(),
+        partial => PartialAggregate::decode(partial).unwrap(),
     });
     let app = |labels: &Labels| labels.get("app").unwrap().to_owned();
     let limits = QueryLimits { max_series: 0 };
-    match query.evaluate(&states.collect::<Vec<_>>(), steps, limits).unwrap() {
+    match query.evaluate(&partials.collect::<Vec<_>>(), steps, limits).unwrap() {
         QueryValue::Vector(all) => {
             all.into_iter().map(|s| ((app(&s.labels), s.timestamp / STEP), s.value)).collect()
         }
@@ -232,6 +229,6 @@ pub(crate) fn evaluate(query: &str, steps: Steps, result: &MetricResult) -> Answ
             };
             all.into_iter().flat_map(points).collect()
         }
-        QueryValue::Scalar(..) => panic!("series"),
+        QueryValue::Scalar(..) => panic!("expected series, got a scalar"),
     }
 }

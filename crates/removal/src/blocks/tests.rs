@@ -1,4 +1,4 @@
-//! Whole blocks, by what the table knows of them.
+//! Tests of block-level verdicts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::rewrite::RewriteRules;
 
-/// A block with these values of `app`, and others that are too many to be listed under `pod`.
+/// Builds a block whose summary lists `apps` as the values of `app`. `pod` has too many values to be listed.
 fn block(apps: &[&str], times: (i64, i64), origin: BlockOrigin, size: u64) -> BlockEntry {
     let values = apps.iter().map(|a| (*a).to_owned()).collect();
     let label_values = BTreeMap::from([("app".to_owned(), Some(values)), ("pod".to_owned(), None)]);
@@ -30,8 +30,13 @@ fn block(apps: &[&str], times: (i64, i64), origin: BlockOrigin, size: u64) -> Bl
     BlockEntry { path: format!("{times:?}"), date: 0, summary, origin }
 }
 
-fn received(min: i64, deletes: u64) -> BlockOrigin {
-    BlockOrigin { received_min: min, received_max: min + 5, deletes, ..BlockOrigin::default() }
+fn origin_at(min_received: i64, deletes: u64) -> BlockOrigin {
+    BlockOrigin {
+        received_min: min_received,
+        received_max: min_received + 5,
+        deletes,
+        ..BlockOrigin::default()
+    }
 }
 
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
@@ -39,44 +44,44 @@ fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> Com
     CompiledDelete::compile(DeleteRule { generation, accepted, range, query: query.into() }).unwrap()
 }
 
-fn with(deletes: Vec<CompiledDelete>) -> RemovalRules {
+fn rules_with(deletes: Vec<CompiledDelete>) -> RemovalRules {
     RemovalRules { deletes: deletes.into_iter().map(Arc::new).collect(), ..RemovalRules::default() }
 }
 
 #[test]
-fn deletes_take_a_block_if_they_are_sure_to_take_all_of_it() {
-    let concern = |query: &str, range| {
-        let removals = with(vec![delete(3, 100, range, query)]);
-        removals.block(&block(&["a", "b"], (10, 20), received(50, 2), 1))
+fn drops_block_only_if_delete_covers_it() {
+    let verdict = |query: &str, range| {
+        let removals = rules_with(vec![delete(3, 100, range, query)]);
+        removals.block_verdict(&block(&["a", "b"], (10, 20), origin_at(50, 2), 1))
     };
-    assert_eq!(concern("{}", (10, 21)), Verdict::Drop);
-    assert_eq!(concern(r#"{app=~"a|b"}"#, (0, 30)), Verdict::Drop);
-    assert_eq!(concern(r#"{zone=""}"#, (0, 30)), Verdict::Drop, "no stream has a zone");
-    assert_eq!(concern("{}", (10, 20)), Verdict::Check(()), "the last nanosecond stays");
-    assert_eq!(concern(r#"{app="a"}"#, (0, 30)), Verdict::Check(()));
-    assert_eq!(concern(r#"{pod=~".+"}"#, (0, 30)), Verdict::Check(()), "some may have no pod");
-    assert_eq!(concern(r#"{pod=~".*"}"#, (0, 30)), Verdict::Drop);
-    assert_eq!(concern(r#"{} |= "x""#, (0, 30)), Verdict::Check(()));
-    assert_eq!(concern(r#"{app="c"}"#, (0, 30)), Verdict::Keep);
-    assert_eq!(concern("{}", (21, 30)), Verdict::Keep);
+    assert_eq!(verdict("{}", (10, 21)), Verdict::Drop);
+    assert_eq!(verdict(r#"{app=~"a|b"}"#, (0, 30)), Verdict::Drop);
+    assert_eq!(verdict(r#"{zone=""}"#, (0, 30)), Verdict::Drop, "no stream has a zone");
+    assert_eq!(verdict("{}", (10, 20)), Verdict::Check(()), "the last nanosecond is not covered");
+    assert_eq!(verdict(r#"{app="a"}"#, (0, 30)), Verdict::Check(()));
+    assert_eq!(verdict(r#"{pod=~".+"}"#, (0, 30)), Verdict::Check(()), "some streams may have no pod label");
+    assert_eq!(verdict(r#"{pod=~".*"}"#, (0, 30)), Verdict::Drop);
+    assert_eq!(verdict(r#"{} |= "x""#, (0, 30)), Verdict::Check(()));
+    assert_eq!(verdict(r#"{app="c"}"#, (0, 30)), Verdict::Keep);
+    assert_eq!(verdict("{}", (21, 30)), Verdict::Keep);
 }
 
 #[test]
-fn what_is_carried_out_or_came_later_is_not_due() {
-    let removals = with(vec![delete(3, 100, (0, 30), "{}"), delete(5, 40, (0, 30), "{}")]);
+fn delete_is_not_due_on_processed_or_later_blocks() {
+    let removals = rules_with(vec![delete(3, 100, (0, 30), "{}"), delete(5, 40, (0, 30), "{}")]);
     let due = |origin| {
         let block = block(&["a"], (10, 20), origin, 1);
         removals.deletes.iter().filter(|d| d.is_due(&block)).map(|d| d.rule.generation).collect::<Vec<_>>()
     };
-    assert_eq!(due(received(30, 0)), [3, 5]);
-    assert_eq!(due(received(50, 0)), [3], "came after the second");
-    assert_eq!(due(received(30, 3)), [5], "the first is done");
-    assert_eq!(due(received(101, 0)), [] as [u64; 0]);
-    assert_eq!(removals.block(&block(&["a"], (10, 20), received(50, 3), 1)), Verdict::Keep);
+    assert_eq!(due(origin_at(30, 0)), [3, 5]);
+    assert_eq!(due(origin_at(50, 0)), [3], "received after the second request");
+    assert_eq!(due(origin_at(30, 3)), [5], "the first request is already applied");
+    assert_eq!(due(origin_at(101, 0)), [] as [u64; 0]);
+    assert_eq!(removals.block_verdict(&block(&["a"], (10, 20), origin_at(50, 3), 1)), Verdict::Keep);
 }
 
 #[test]
-fn blocks_expire_by_the_rules_that_their_streams_can_have() {
+fn expires_blocks_by_stream_rules() {
     let rule = |selector: &str, priority, days| StreamRetention {
         selector: selector.into(),
         priority,
@@ -88,91 +93,96 @@ fn blocks_expire_by_the_rules_that_their_streams_can_have() {
         ..Limits::default()
     };
     let now = 100 * DAY;
-    let removals = RemovalRules::new(0, Arc::default(), &Retention::of(&limits).unwrap(), now);
-    let at = |apps: &[&str], days_ago: i64| {
+    let removals = RemovalRules::new(0, Arc::default(), &Retention::from_limits(&limits).unwrap(), now);
+    let verdict = |apps: &[&str], days_ago: i64| {
         let end = now - days_ago * DAY;
-        removals.block(&block(apps, (end - 3600 * SECOND, end - SECOND), received(1, 0), 1))
+        removals.block_verdict(&block(apps, (end - 3600 * SECOND, end - SECOND), origin_at(1, 0), 1))
     };
-    assert_eq!(at(&["dev"], 0), Verdict::Keep);
-    assert_eq!(at(&["dev"], 1), Verdict::Drop, "all its streams have the first rule");
-    assert_eq!(at(&["dev", "prod"], 1), Verdict::Check(()));
-    assert_eq!(at(&["dev", "prod"], 10), Verdict::Check(()), "a stream might have only the second rule");
-    assert_eq!(at(&["dev", "prod"], 50), Verdict::Drop);
-    assert_eq!(at(&["old", "prod"], 10), Verdict::Check(()));
-    assert_eq!(at(&["old"], 49), Verdict::Keep);
-    assert_eq!(at(&["old"], 50), Verdict::Drop);
-    assert_eq!(at(&["prod"], 9), Verdict::Keep);
+    assert_eq!(verdict(&["dev"], 0), Verdict::Keep);
+    assert_eq!(verdict(&["dev"], 1), Verdict::Drop, "all streams match the first rule");
+    assert_eq!(verdict(&["dev", "prod"], 1), Verdict::Check(()));
+    assert_eq!(
+        verdict(&["dev", "prod"], 10),
+        Verdict::Check(()),
+        "a stream might match only the second rule"
+    );
+    assert_eq!(verdict(&["dev", "prod"], 50), Verdict::Drop);
+    assert_eq!(verdict(&["old", "prod"], 10), Verdict::Check(()));
+    assert_eq!(verdict(&["old"], 49), Verdict::Keep);
+    assert_eq!(verdict(&["old"], 50), Verdict::Drop);
+    assert_eq!(verdict(&["prod"], 9), Verdict::Keep);
 }
 
 #[test]
-fn beyond_the_size_the_oldest_blocks_go() {
-    let blocks: Vec<_> = (0..5).map(|i| block(&["a"], (i * 10, i * 10 + 9), received(1, 0), 100)).collect();
-    let gone = |bytes_max| {
-        let removals = RemovalRules::default().with_size(blocks.iter(), bytes_max);
-        blocks.iter().filter(|b| removals.block(b) == Verdict::Drop).count()
+fn size_limit_drops_oldest_blocks() {
+    let blocks: Vec<_> = (0..5).map(|i| block(&["a"], (i * 10, i * 10 + 9), origin_at(1, 0), 100)).collect();
+    let dropped_count = |max_bytes| {
+        let removals = RemovalRules::default().with_size_limit(blocks.iter(), max_bytes);
+        blocks.iter().filter(|b| removals.block_verdict(b) == Verdict::Drop).count()
     };
-    // Never one of which a part might stay, however little is allowed.
-    assert_eq!([0, 500, 401, 400, 300, 250, 1].map(gone), [0, 0, 0, 1, 2, 2, 4]);
-    let together: Vec<_> = (0..3).map(|i| block(&["a"], (i, 9), received(1, 0), 100)).collect();
-    assert!(RemovalRules::default().with_size(together.iter(), 1).is_empty());
-    // What is left needs no more to go.
-    let removals = RemovalRules::default().with_size(blocks.iter(), 250);
-    let left: Vec<_> = blocks.iter().filter(|b| removals.block(b) != Verdict::Drop).cloned().collect();
-    assert!(RemovalRules::default().with_size(left.iter(), 250).is_empty());
+    // A block that is partly within the limit is kept, however small the limit.
+    assert_eq!([0, 500, 401, 400, 300, 250, 1].map(dropped_count), [0, 0, 0, 1, 2, 2, 4]);
+    let tied: Vec<_> = (0..3).map(|i| block(&["a"], (i, 9), origin_at(1, 0), 100)).collect();
+    assert!(RemovalRules::default().with_size_limit(tied.iter(), 1).is_empty());
+    // Applying the limit again drops nothing.
+    let removals = RemovalRules::default().with_size_limit(blocks.iter(), 250);
+    let remaining: Vec<_> =
+        blocks.iter().filter(|b| removals.block_verdict(b) != Verdict::Drop).cloned().collect();
+    assert!(RemovalRules::default().with_size_limit(remaining.iter(), 250).is_empty());
 }
 
-/// A block of the model: its apps, times, when it came, and what was carried out on it.
-type Model = (Vec<usize>, (i64, i64), i64, u64);
+/// Indexes into `APPS`, time range, `received_min`, and applied delete generation.
+type ModelBlock = (Vec<usize>, (i64, i64), i64, u64);
 
 const APPS: [&str; 3] = ["a", "b", "c"];
 
-fn entry((apps, times, min, deletes): &Model) -> BlockEntry {
+fn to_block_entry((apps, times, min, deletes): &ModelBlock) -> BlockEntry {
     let apps: Vec<&str> = apps.iter().map(|a| APPS[*a]).collect();
-    block(&apps, *times, received(*min, *deletes), 1)
+    block(&apps, *times, origin_at(*min, *deletes), 1)
 }
 
-fn model() -> impl Strategy<Value = Model> {
+fn model_block() -> impl Strategy<Value = ModelBlock> {
     let apps = prop::sample::subsequence(vec![0usize, 1, 2], 1..=3);
     (apps, (0..10i64, 0..10i64), 0..8i64, 0..4u64)
         .prop_map(|(apps, (start, length), min, deletes)| (apps, (start, start + length), min, deletes))
 }
 
 proptest! {
-    /// After a merge of blocks of one group the same rows are seen as before, whichever there are.
+    /// Merging blocks with the same merge key does not change which rows queries see.
     #[test]
-    fn merged_blocks_show_what_they_showed_apart(
-        models in prop::collection::vec(model(), 2..4),
+    fn merge_preserves_visible_rows(
+        models in prop::collection::vec(model_block(), 2..4),
         rules in prop::collection::vec((prop::option::of(0..3usize), (0..20i64, 1..20i64), 0..8i64), 0..4),
-        carried in 0..4u64,
+        applied_generation in 0..4u64,
     ) {
-        let carried = carried.min(rules.len() as u64);
+        let applied_generation = applied_generation.min(rules.len() as u64);
         let deletes = rules.iter().zip(1..).map(|((app, (start, length), accepted), generation)| {
             let query = app.map_or("{}".to_owned(), |a| format!(r#"{{app="{}"}}"#, APPS[a]));
             delete(generation, *accepted, (*start, start + length), &query)
         });
-        let (done, pending): (Vec<_>, Vec<_>) = deletes.partition(|d| d.rule.generation <= carried);
-        let rewrite = RewriteRules { applied: with(done), pending: pending.into_iter().map(Arc::new).collect(), ..RewriteRules::default() };
-        let blocks: Vec<BlockEntry> = models.iter().map(entry).collect();
-        if blocks.windows(2).any(|pair| rewrite.group(&pair[0]) != rewrite.group(&pair[1])) {
+        let (applied, pending): (Vec<_>, Vec<_>) = deletes.partition(|d| d.rule.generation <= applied_generation);
+        let rewrite = RewriteRules { applied: rules_with(applied), pending: pending.into_iter().map(Arc::new).collect(), ..RewriteRules::default() };
+        let blocks: Vec<BlockEntry> = models.iter().map(to_block_entry).collect();
+        if blocks.windows(2).any(|pair| rewrite.merge_key(&pair[0]) != rewrite.merge_key(&pair[1])) {
             return Ok(());
         }
-        // As `rewrite_into` of the storage has it.
+        // Compute the merged block's origin as `skald_storage::rewrite::rewrite_into` does.
         let inherited = blocks.iter().map(|b| b.origin.deletes).min().unwrap();
-        let generation = carried.max(inherited);
+        let generation = applied_generation.max(inherited);
         let min = models.iter().map(|m| m.2).min().unwrap();
-        let takes = |generation: u64, min: i64, deletes: u64, app: usize, time: i64| {
-            let (of, (start, length), accepted) = &rules[generation as usize - 1];
-            generation > deletes && min <= *accepted && of.is_none_or(|o| o == app)
+        let is_deleted_by = |generation: u64, min: i64, deletes: u64, app: usize, time: i64| {
+            let (rule_app, (start, length), accepted) = &rules[generation as usize - 1];
+            generation > deletes && min <= *accepted && rule_app.is_none_or(|o| o == app)
                 && (*start..start + length).contains(&time)
         };
-        let numbers = 1..=rules.len() as u64;
-        for (apps, times, received_min, deletes) in &models {
+        let generations = 1..=rules.len() as u64;
+        for (apps, times, min_received, deletes) in &models {
             for app in apps {
                 for time in times.0..=times.1 {
-                    let apart = numbers.clone().any(|n| takes(n, *received_min, *deletes, *app, time));
-                    let on_the_way = (1..=carried).any(|n| takes(n, *received_min, *deletes, *app, time));
-                    let merged = on_the_way || numbers.clone().any(|n| takes(n, min, generation, *app, time));
-                    prop_assert_eq!(merged, apart, "{} at {}", APPS[*app], time);
+                    let deleted_before = generations.clone().any(|n| is_deleted_by(n, *min_received, *deletes, *app, time));
+                    let deleted_by_merge = (1..=applied_generation).any(|n| is_deleted_by(n, *min_received, *deletes, *app, time));
+                    let deleted_after = deleted_by_merge || generations.clone().any(|n| is_deleted_by(n, min, generation, *app, time));
+                    prop_assert_eq!(deleted_after, deleted_before, "{} at {}", APPS[*app], time);
                 }
             }
         }

@@ -1,16 +1,16 @@
-//! Examples, and a naive model that looks at every row.
+//! Tests of stream and row verdicts, by example and against a naive per-row model.
 
 use proptest::prelude::*;
 use skald_model::limits::StreamRetention;
 use skald_model::removal::DeleteRule;
-use skald_model::retention::STREAM_PERIOD_MIN;
+use skald_model::retention::MIN_STREAM_PERIOD;
 use skald_model::time::SECOND;
 use skald_model::{Chunk, Labels, Limits, MatchOp, Matcher};
 use skald_storage::block::{LineIndexKeys, PageMasks, PageProbe, WordIndex, WordIndexBuilder};
 
 use super::*;
-use crate::rows::estimate;
-use crate::sieve::{Entry, RowSieve};
+use crate::delete_filter::{DeleteFilter, Entry};
+use crate::rows::estimate_remaining;
 use crate::source::EntrySource;
 
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
@@ -18,7 +18,7 @@ fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> Com
     CompiledDelete::compile(DeleteRule { generation, accepted, range, query: query.into() }).unwrap()
 }
 
-fn rules_of(deletes: Vec<CompiledDelete>) -> RemovalRules {
+fn rules_with(deletes: Vec<CompiledDelete>) -> RemovalRules {
     let generation = deletes.iter().map(|d| d.rule.generation).max().unwrap_or(0);
     RemovalRules {
         generation,
@@ -27,110 +27,117 @@ fn rules_of(deletes: Vec<CompiledDelete>) -> RemovalRules {
     }
 }
 
-/// Rules that keep a range of time.
-fn only(start: i64, end: i64) -> RowRules {
-    RowRules { times: [TimeRange::new(start, end)].into_iter().collect(), deletes: SmallVec::new() }
+/// Returns row rules that keep only `start..end`.
+fn keep_range(start: i64, end: i64) -> RowRules {
+    RowRules {
+        kept_ranges: [TimeRange::new(start, end)].into_iter().collect(),
+        delete_indexes: SmallVec::new(),
+    }
 }
 
 fn labels(app: &str) -> Labels {
     Labels::from_pairs([("app", app)])
 }
 
-const BLOCK: EntrySource = EntrySource::Block { deletes: 0, received_min: 5 };
+const BLOCK: EntrySource = EntrySource::Block { deletes: 0, min_received: 5 };
 
 #[test]
-fn a_request_is_about_what_came_before_it() {
-    let r = rules_of(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
-    let of = |source| r.stream(&source, labels("a").as_ref(), 20, 30);
-    let block = |deletes, received_min| of(EntrySource::Block { deletes, received_min });
+fn delete_applies_only_to_earlier_entries() {
+    let removals = rules_with(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
+    let verdict = |source| removals.stream_verdict(&source, labels("a").as_ref(), 20, 30);
+    let block = |deletes, min_received| verdict(EntrySource::Block { deletes, min_received });
     assert_eq!(block(0, 10), Verdict::Drop, "in the same second");
     assert_eq!(block(0, 11), Verdict::Keep);
-    assert_eq!(block(0, 0), Verdict::Drop, "nobody knows when it came");
+    assert_eq!(block(0, 0), Verdict::Drop, "unknown receive time");
     assert_eq!(block(2, 5), Verdict::Drop);
-    assert_eq!(block(3, 5), Verdict::Keep, "it has been carried out");
-    let memory = |received_min, received_max| of(EntrySource::Memory { received_min, received_max });
+    assert_eq!(block(3, 5), Verdict::Keep, "already applied");
+    let memory = |min_received, max_received| verdict(EntrySource::Memory { min_received, max_received });
     assert_eq!(memory(5, 10), Verdict::Drop);
     assert_eq!(memory(11, 12), Verdict::Keep);
-    assert!(matches!(memory(5, 11), Verdict::Check(_)), "some of it may have come after the request");
-    assert_eq!(r.stream(&BLOCK, labels("b").as_ref(), 20, 30), Verdict::Keep);
-    assert_eq!(r.stream(&BLOCK, labels("a").as_ref(), 100, 130), Verdict::Keep);
+    assert!(matches!(memory(5, 11), Verdict::Check(_)), "some rows may be received after the request");
+    assert_eq!(removals.stream_verdict(&BLOCK, labels("b").as_ref(), 20, 30), Verdict::Keep);
+    assert_eq!(removals.stream_verdict(&BLOCK, labels("a").as_ref(), 100, 130), Verdict::Keep);
 }
 
 #[test]
-fn rules_that_differ_only_about_other_entries_have_the_same_hash() {
+fn hash_ignores_irrelevant_rules() {
     let hash = |rules: &RemovalRules| {
         let mut state = std::hash::DefaultHasher::new();
-        rules.hash_about(&BLOCK, 100, 200, &mut state);
+        rules.hash_relevant(&BLOCK, 100, 200, &mut state);
         state.finish()
     };
-    let nothing = hash(&RemovalRules::default());
-    let expired = |cutoff| hash(&RemovalRules { cutoff, ..RemovalRules::default() });
-    assert_eq!(expired(100), nothing);
-    assert_ne!(expired(101), nothing);
-    assert_ne!(expired(101), expired(102), "it cuts through");
-    assert_eq!(expired(201), expired(500), "all of it has expired");
-    let deleted = |accepted, range| hash(&rules_of(vec![delete(3, accepted, range, r#"{app="a"}"#)]));
-    assert_ne!(deleted(10, (0, 101)), nothing);
-    assert_eq!(deleted(10, (0, 100)), nothing);
-    assert_eq!(deleted(4, (0, 101)), nothing, "all of it came later");
+    let empty_hash = hash(&RemovalRules::default());
+    let expired = |cutoff| hash(&RemovalRules { default_cutoff: cutoff, ..RemovalRules::default() });
+    assert_eq!(expired(100), empty_hash);
+    assert_ne!(expired(101), empty_hash);
+    assert_ne!(expired(101), expired(102), "the cutoff is inside the range");
+    assert_eq!(expired(201), expired(500), "the whole range has expired");
+    let deleted = |accepted, range| hash(&rules_with(vec![delete(3, accepted, range, r#"{app="a"}"#)]));
+    assert_ne!(deleted(10, (0, 101)), empty_hash);
+    assert_eq!(deleted(10, (0, 100)), empty_hash);
+    assert_eq!(deleted(4, (0, 101)), empty_hash, "the block was received after the request");
 }
 
 #[test]
-fn rows_of_memory_are_told_apart_by_when_they_came() {
-    let r = rules_of(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
-    let source = EntrySource::Memory { received_min: 5, received_max: 20 };
-    let Verdict::Check(rules) = r.stream(&source, labels("a").as_ref(), 20, 130) else { panic!() };
-    let mut sieve = RowSieve::new(r);
+fn filters_in_memory_rows_by_receive_time() {
+    let removals = rules_with(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
+    let source = EntrySource::Memory { min_received: 5, max_received: 20 };
+    let Verdict::Check(rules) = removals.stream_verdict(&source, labels("a").as_ref(), 20, 130) else {
+        panic!()
+    };
+    let mut filter = DeleteFilter::new(removals);
     let mut keeps = |timestamp, received| {
         let entry = Entry { timestamp, received: Some(received), line: b"x", metadata: LabelsRef::EMPTY };
-        sieve.keeps(&rules, &labels("a"), entry)
+        filter.keeps(&rules, &labels("a"), entry)
     };
     assert!(!keeps(20, 10));
-    assert!(keeps(20, 11), "older times, but it came later");
+    assert!(keeps(20, 11), "in the range, but received after the request");
     assert!(keeps(100, 10), "not in the range");
 }
 
 #[test]
-fn cuts_through_time_need_no_look_at_rows() {
-    let r = rules_of(vec![delete(1, 10, (25, 100), "{}"), delete(2, 10, (0, 10), r#"{app="a"}"#)]);
-    let of = |app: &str, min, max| r.stream(&BLOCK, labels(app).as_ref(), min, max);
-    let within = |start, end| Verdict::Check(only(start, end));
-    assert_eq!(of("a", 20, 30), within(20, 25));
-    assert_eq!(of("a", 5, 30), within(10, 25));
-    assert_eq!(of("b", 5, 30), within(5, 25));
-    assert_eq!(of("a", 25, 30), Verdict::Drop);
-    // Two that take everything together.
-    let r = rules_of(vec![delete(1, 10, (0, 25), "{}"), delete(2, 10, (25, 40), "{}")]);
-    assert_eq!(r.stream(&BLOCK, labels("a").as_ref(), 5, 39), Verdict::Drop);
-    // A hole in the middle has to be looked for in the rows.
-    let r = rules_of(vec![delete(1, 10, (10, 20), "{}")]);
-    let Verdict::Check(rules) = r.stream(&BLOCK, labels("a").as_ref(), 5, 39) else { panic!() };
-    let mut sieve = RowSieve::new(r);
-    let stays: Vec<i64> = (5..40)
+fn selector_only_deletes_reduce_to_time_ranges() {
+    let removals = rules_with(vec![delete(1, 10, (25, 100), "{}"), delete(2, 10, (0, 10), r#"{app="a"}"#)]);
+    let verdict = |app: &str, min, max| removals.stream_verdict(&BLOCK, labels(app).as_ref(), min, max);
+    let within = |start, end| Verdict::Check(keep_range(start, end));
+    assert_eq!(verdict("a", 20, 30), within(20, 25));
+    assert_eq!(verdict("a", 5, 30), within(10, 25));
+    assert_eq!(verdict("b", 5, 30), within(5, 25));
+    assert_eq!(verdict("a", 25, 30), Verdict::Drop);
+    // Two requests that together cover the stream.
+    let removals = rules_with(vec![delete(1, 10, (0, 25), "{}"), delete(2, 10, (25, 40), "{}")]);
+    assert_eq!(removals.stream_verdict(&BLOCK, labels("a").as_ref(), 5, 39), Verdict::Drop);
+    // A gap in the middle requires per-row filtering.
+    let removals = rules_with(vec![delete(1, 10, (10, 20), "{}")]);
+    let Verdict::Check(rules) = removals.stream_verdict(&BLOCK, labels("a").as_ref(), 5, 39) else {
+        panic!()
+    };
+    let mut filter = DeleteFilter::new(removals);
+    let kept: Vec<i64> = (5..40)
         .filter(|t| {
             let entry = Entry { timestamp: *t, received: None, line: b"", metadata: LabelsRef::EMPTY };
-            sieve.keeps(&rules, &labels("a"), entry)
+            filter.keeps(&rules, &labels("a"), entry)
         })
         .collect();
-    assert_eq!(stays, (5..10).chain(20..40).collect::<Vec<_>>());
+    assert_eq!(kept, (5..10).chain(20..40).collect::<Vec<_>>());
 }
 
 #[test]
-fn filters_see_line_labels_and_metadata() {
+fn filters_on_line_labels_and_metadata() {
     let queries = [
         r#"{app="a"} |= "secret""#,
         r#"{app=~"a|b"} | json | user="eve""#,
         r#"{app="a"} | trace_id="7" != "keep""#,
     ];
     let deletes = queries.iter().enumerate().map(|(i, q)| delete(i as u64 + 1, 10, (0, 100), q)).collect();
-    let r = rules_of(deletes);
-    let mut sieve = RowSieve::new(r.clone());
+    let removals = rules_with(deletes);
+    let mut filter = DeleteFilter::new(removals.clone());
     let mut keeps = |app: &str, line: &str, trace: &str| {
         let metadata = Labels::from_pairs([("trace_id", trace)]);
         let entry =
             Entry { timestamp: 7, received: None, line: line.as_bytes(), metadata: metadata.as_ref() };
-        match r.stream(&BLOCK, labels(app).as_ref(), 0, 9) {
-            Verdict::Check(rules) => sieve.keeps(&rules, &labels(app), entry),
+        match removals.stream_verdict(&BLOCK, labels(app).as_ref(), 0, 9) {
+            Verdict::Check(rules) => filter.keeps(&rules, &labels(app), entry),
             verdict => verdict == Verdict::Keep,
         }
     };
@@ -144,24 +151,26 @@ fn filters_see_line_labels_and_metadata() {
 }
 
 #[test]
-fn what_is_known_of_the_lines_that_go() {
-    let known = |queries: &[&str], cut: (i64, i64)| {
+fn removal_keys_require_indexable_line_filters() {
+    let key_count = |queries: &[&str], removed_range: (i64, i64)| {
         let mut deletes: Vec<_> = queries.iter().map(|q| delete(3, 10, (0, 100), q)).collect();
-        deletes.push(delete(3, 10, cut, r#"{app="a"}"#));
-        let r = rules_of(deletes);
-        let Verdict::Check(rules) = r.stream(&BLOCK, labels("a").as_ref(), 20, 30) else { panic!() };
-        r.keys_of_dropped(&rules, 20, 30).map(|keys| keys.len())
+        deletes.push(delete(3, 10, removed_range, r#"{app="a"}"#));
+        let removals = rules_with(deletes);
+        let Verdict::Check(rules) = removals.stream_verdict(&BLOCK, labels("a").as_ref(), 20, 30) else {
+            panic!()
+        };
+        removals.removal_keys(&rules, 20, 30).map(|keys| keys.len())
     };
     let (word, id) = (r#"{app="a"} |= "word""#, r#"{app="a"} |= "1234abcd" | json | x="y""#);
-    assert_eq!(known(&[word], (0, 20)), Some(1));
-    assert_eq!(known(&[word, id], (31, 100)), Some(2));
-    assert_eq!(known(&[word], (0, 21)), None, "what is cut through time may have any line");
-    assert_eq!(known(&[word, r#"{app="a"} != "word""#], (0, 20)), None);
-    assert_eq!(known(&[r#"{app="a"} | json | x="y""#], (0, 20)), None);
+    assert_eq!(key_count(&[word], (0, 20)), Some(1));
+    assert_eq!(key_count(&[word, id], (31, 100)), Some(2));
+    assert_eq!(key_count(&[word], (0, 21)), None, "a removed time range may contain any line");
+    assert_eq!(key_count(&[word, r#"{app="a"} != "word""#], (0, 20)), None);
+    assert_eq!(key_count(&[r#"{app="a"} | json | x="y""#], (0, 20)), None);
 }
 
 #[test]
-fn what_is_no_log_query_is_refused() {
+fn rejects_non_log_queries() {
     let error = |query: &str| {
         let rule = DeleteRule { generation: 1, accepted: 0, range: TimeRange::ALL, query: query.into() };
         CompiledDelete::compile(rule).unwrap_err().message
@@ -175,44 +184,43 @@ fn what_is_no_log_query_is_refused() {
 }
 
 #[test]
-fn only_what_is_about_the_times_of_a_query_is_told() {
-    let day = STREAM_PERIOD_MIN;
+fn spec_contains_only_rules_in_query_range() {
+    let day = MIN_STREAM_PERIOD;
     let limits = Limits {
         retention_period: 3 * day,
         retention_stream: vec![StreamRetention { selector: r#"{app="a"}"#.into(), priority: 1, period: day }],
         ..Limits::default()
     };
-    let retention = Retention::of(&limits).unwrap();
+    let retention = Retention::from_limits(&limits).unwrap();
     let now = 10 * day;
     let deletes = [Arc::new(delete(4, 10, (8 * day, 9 * day), "{}"))];
-    let r = RemovalRules::new(7, deletes.into(), &retention, now);
-    assert_eq!(r.cutoff_of(labels("a").as_ref()), 9 * day);
-    assert_eq!(r.cutoff_of(labels("b").as_ref()), 7 * day);
-    assert!(r.within(TimeRange::new(9 * day, now)).is_empty(), "nothing is about the newest day");
-    let spec = r.within(TimeRange::new(8 * day, now)).spec().unwrap();
+    let removals = RemovalRules::new(7, deletes.into(), &retention, now);
+    assert_eq!(removals.cutoff_for(labels("a").as_ref()), 9 * day);
+    assert_eq!(removals.cutoff_for(labels("b").as_ref()), 7 * day);
+    assert!(removals.within(TimeRange::new(9 * day, now)).is_empty(), "no rule affects the last day");
+    let spec = removals.within(TimeRange::new(8 * day, now)).to_spec().unwrap();
     assert_eq!((spec.deletes.len(), spec.cutoffs.len(), spec.generation), (1, 1, 7));
-    let spec = r.within(TimeRange::new(5 * day, 6 * day)).spec().unwrap();
+    let spec = removals.within(TimeRange::new(5 * day, 6 * day)).to_spec().unwrap();
     assert_eq!((spec.deletes.len(), spec.cutoff), (0, 7 * day));
-    // The other side understands the same.
-    let again = RemovalRules::compile(&r.spec().unwrap()).unwrap();
-    assert_eq!(again.spec(), r.spec());
-    assert_eq!(again.cutoff_of(labels("a").as_ref()), 9 * day);
+    // The spec round-trips.
+    let compiled = RemovalRules::compile(&removals.to_spec().unwrap()).unwrap();
+    assert_eq!(compiled.to_spec(), removals.to_spec());
+    assert_eq!(compiled.cutoff_for(labels("a").as_ref()), 9 * day);
 }
 
 #[test]
-fn shares_are_by_time() {
+fn estimate_is_proportional_to_time() {
     let chunk = |min_ts, max_ts, entries| Chunk { min_ts, max_ts, entries, bytes: 10 * entries };
     let whole = chunk(0, 9, 100);
-    let half = Verdict::Check(only(5, 10));
-    assert_eq!(estimate(&half, whole), Some(chunk(5, 9, 50)));
-    assert_eq!(estimate(&Verdict::Keep, whole), Some(whole));
-    assert_eq!(estimate(&Verdict::Drop, whole), None);
-    assert_eq!(only(0, i64::MAX).bounds(i64::MAX), Some((0, i64::MAX - 1)));
+    let half = Verdict::Check(keep_range(5, 10));
+    assert_eq!(estimate_remaining(&half, whole), Some(chunk(5, 9, 50)));
+    assert_eq!(estimate_remaining(&Verdict::Keep, whole), Some(whole));
+    assert_eq!(estimate_remaining(&Verdict::Drop, whole), None);
+    assert_eq!(keep_range(0, i64::MAX).bounds(i64::MAX), Some((0, i64::MAX - 1)));
 }
 
-/// An entry of the model.
 #[derive(Clone, Debug)]
-struct Row {
+struct ModelRow {
     app: usize,
     time: i64,
     received: i64,
@@ -222,16 +230,15 @@ struct Row {
 const APPS: [&str; 2] = ["a", "b"];
 const LINES: [&str; 3] = ["plain", "with secret", r#"{"user":"eve"}"#];
 
-/// A delete request of the model.
 #[derive(Clone, Debug)]
-struct Rule {
+struct ModelDelete {
     app: Option<usize>,
     line: Option<usize>,
     range: (i64, i64),
     accepted: i64,
 }
 
-impl Rule {
+impl ModelDelete {
     fn query(&self) -> String {
         let selector = self.app.map_or("{}".to_owned(), |a| format!(r#"{{app="{}"}}"#, APPS[a]));
         match self.line {
@@ -242,7 +249,7 @@ impl Rule {
         }
     }
 
-    fn takes(&self, row: &Row) -> bool {
+    fn matches(&self, row: &ModelRow) -> bool {
         self.app.is_none_or(|a| a == row.app)
             && self.line.is_none_or(|l| l == row.line)
             && self.range.0 <= row.time
@@ -251,15 +258,15 @@ impl Rule {
     }
 }
 
-fn rows() -> impl Strategy<Value = Vec<Row>> {
+fn rows() -> impl Strategy<Value = Vec<ModelRow>> {
     let row = (0..2usize, 0..30i64, 0..10i64, 0..3usize);
-    let row = row.prop_map(|(app, time, received, line)| Row { app, time, received, line });
+    let row = row.prop_map(|(app, time, received, line)| ModelRow { app, time, received, line });
     prop::collection::vec(row, 1..30)
 }
 
-fn rules() -> impl Strategy<Value = Vec<Rule>> {
+fn rules() -> impl Strategy<Value = Vec<ModelDelete>> {
     let rule = (prop::option::of(0..2usize), prop::option::of(0..3usize), (0..30i64, 0..20i64), 0..10i64);
-    let rule = rule.prop_map(|(app, line, (start, length), accepted)| Rule {
+    let rule = rule.prop_map(|(app, line, (start, length), accepted)| ModelDelete {
         app,
         line,
         range: (start, start + length),
@@ -268,8 +275,8 @@ fn rules() -> impl Strategy<Value = Vec<Rule>> {
     prop::collection::vec(rule, 0..4)
 }
 
-/// The word index of a page with this line alone.
-fn words_of(line: usize) -> WordIndex {
+/// Builds the word index of a page that contains only `LINES[line]`.
+fn word_index(line: usize) -> WordIndex {
     let (line, mut masks, mut builder) =
         (LINES[line].as_bytes(), PageMasks::default(), WordIndexBuilder::default());
     masks.fill(line, &[line.len() as u32]);
@@ -278,48 +285,48 @@ fn words_of(line: usize) -> WordIndex {
 }
 
 proptest! {
-    /// Of memory, where it is known of each entry when it came.
+    /// Uses an in-memory source, where each entry has its own receive time.
     #[test]
-    fn is_as_the_naive_model_says(rows in rows(), rules in rules(), cutoffs in (0..20i64, 0..20i64)) {
+    fn matches_naive_model(rows in rows(), rules in rules(), cutoffs in (0..20i64, 0..20i64)) {
         let deletes = rules.iter().enumerate().map(|(i, r)| delete(i as u64 + 1, r.accepted, r.range, &r.query()));
-        let mut removals = rules_of(deletes.collect());
-        removals.cutoff = cutoffs.0;
-        let of_b = Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, "b").unwrap()] };
-        removals.cutoffs = [(of_b, cutoffs.1)].into();
-        // Through the words that go over the wire, too.
-        let told = removals.spec().map_or_else(RemovalRules::default, |s| RemovalRules::compile(&s).unwrap());
-        for removals in [removals, told] {
+        let mut removals = rules_with(deletes.collect());
+        removals.default_cutoff = cutoffs.0;
+        let selector_b = Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, "b").unwrap()] };
+        removals.cutoffs = [(selector_b, cutoffs.1)].into();
+        // Also check the rules after a round trip through their wire form.
+        let round_tripped = removals.to_spec().map_or_else(RemovalRules::default, |s| RemovalRules::compile(&s).unwrap());
+        for removals in [removals, round_tripped] {
             let received = rows.iter().map(|r| r.received);
             let source = EntrySource::Memory {
-                received_min: received.clone().min().unwrap(),
-                received_max: received.max().unwrap(),
+                min_received: received.clone().min().unwrap(),
+                max_received: received.max().unwrap(),
             };
-            let mut sieve = RowSieve::new(removals.clone());
+            let mut filter = DeleteFilter::new(removals.clone());
             for (app, name) in APPS.iter().enumerate() {
-                let of_app: Vec<&Row> = rows.iter().filter(|r| r.app == app).collect();
-                let times = of_app.iter().map(|r| r.time);
+                let app_rows: Vec<&ModelRow> = rows.iter().filter(|r| r.app == app).collect();
+                let times = app_rows.iter().map(|r| r.time);
                 let (Some(min), Some(max)) = (times.clone().min(), times.max()) else { continue };
-                let verdict = removals.stream(&source, labels(name).as_ref(), min, max);
-                for row in of_app {
+                let verdict = removals.stream_verdict(&source, labels(name).as_ref(), min, max);
+                for row in app_rows {
                     let line = LINES[row.line].as_bytes();
                     let entry = Entry {
                         timestamp: row.time, received: Some(row.received), line, metadata: LabelsRef::EMPTY,
                     };
-                    let stays = match &verdict {
+                    let is_kept = match &verdict {
                         Verdict::Keep => true,
                         Verdict::Drop => false,
-                        Verdict::Check(rules) => sieve.keeps(rules, &labels(name), entry),
+                        Verdict::Check(rules) => filter.keeps(rules, &labels(name), entry),
                     };
                     let cutoff = if app == 1 { cutoffs.1 } else { cutoffs.0 };
-                    let expected = row.time >= cutoff && !rules.iter().any(|r| r.takes(row));
-                    prop_assert_eq!(stays, expected, "{:?} {:?}", row, verdict);
+                    let expected = row.time >= cutoff && !rules.iter().any(|r| r.matches(row));
+                    prop_assert_eq!(is_kept, expected, "{:?} {:?}", row, verdict);
                     if let Verdict::Check(rules) = &verdict
-                        && let Some(keys) = removals.keys_of_dropped(rules, min, max)
-                        && !stays
+                        && let Some(keys) = removals.removal_keys(rules, min, max)
+                        && !is_kept
                     {
-                        let words = words_of(row.line);
-                        let may_hold = |k: &Arc<LineIndexKeys>| PageProbe::new(None, Some(&words), k).may_hold(0);
-                        prop_assert!(keys.iter().any(may_hold), "{:?} goes, {:?}", row, keys);
+                        let words = word_index(row.line);
+                        let may_match = |k: &Arc<LineIndexKeys>| PageProbe::new(None, Some(&words), k).may_match(0);
+                        prop_assert!(keys.iter().any(may_match), "removed row {:?} matches none of {:?}", row, keys);
                     }
                 }
             }
@@ -328,9 +335,10 @@ proptest! {
 }
 
 #[test]
-fn a_cutoff_is_told_apart_from_none() {
+fn rules_with_cutoff_are_not_empty() {
     assert!(RemovalRules::default().is_empty());
-    assert!(RemovalRules::default().spec().is_none());
-    let retention = Retention::of(&Limits { retention_period: SECOND, ..Limits::default() }).unwrap();
+    assert!(RemovalRules::default().to_spec().is_none());
+    let retention =
+        Retention::from_limits(&Limits { retention_period: SECOND, ..Limits::default() }).unwrap();
     assert!(!RemovalRules::new(0, Arc::default(), &retention, 0).is_empty());
 }

@@ -1,4 +1,4 @@
-//! The service over a store in memory.
+//! Tests of the delete request service on an in-memory object store.
 
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -12,11 +12,11 @@ use skald_storage::table::{
 
 use super::*;
 
-const PERIOD: Duration = Duration::from_secs(3600);
-const SETTLE: Duration = Duration::from_secs(60);
+const CANCEL_PERIOD: Duration = Duration::from_secs(3600);
+const FLUSH_DRAIN_TIME: Duration = Duration::from_secs(60);
 const CREATED: i64 = 1000 * SECOND;
 
-struct Rig {
+struct Fixture {
     catalog: Arc<Catalog>,
     lists: Arc<DeleteLists>,
     service: Service,
@@ -27,30 +27,31 @@ fn tenant() -> TenantId {
     TenantId::new("t").unwrap()
 }
 
-fn rig() -> Rig {
+fn fixture() -> Fixture {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let catalog = Arc::new(Catalog::new(&CatalogConfig::default(), store, "", &Registry::new()).unwrap());
     let lists = Arc::new(DeleteLists::new(catalog.clone()));
     let clock = ManualClock::new(CREATED);
-    let service = Service::new(lists.clone(), Arc::new(clock.clone()), PERIOD, &Registry::new()).unwrap();
-    Rig { catalog, lists, service, clock }
+    let service =
+        Service::new(lists.clone(), Arc::new(clock.clone()), CANCEL_PERIOD, &Registry::new()).unwrap();
+    Fixture { catalog, lists, service, clock }
 }
 
-impl Rig {
+impl Fixture {
     async fn add(&self, query: &str, start: i64, end: i64) -> Result<String> {
-        self.service.add(NewDelete { tenant: tenant(), query: query.into(), start, end }).await
+        self.service.add(NewDeleteRequest { tenant: tenant(), query: query.into(), start, end }).await
     }
 
     async fn progress(&self, id: &str) -> DeleteProgress {
-        let all = self.service.list(&tenant()).await.unwrap();
-        all.into_iter().find(|s| s.id == id).unwrap().progress
+        let statuses = self.service.list(&tenant()).await.unwrap();
+        statuses.into_iter().find(|s| s.id == id).unwrap().progress
     }
 
-    async fn finished(&self) -> Vec<String> {
+    async fn completed(&self) -> Vec<String> {
         let now = self.clock.now();
         let snapshot = self.catalog.snapshot(&tenant()).await.unwrap();
-        let loaded = self.lists.at(&tenant(), &snapshot).await.unwrap().unwrap();
-        completed(&loaded, &snapshot, now, PERIOD, SETTLE)
+        let loaded = self.lists.for_snapshot(&tenant(), &snapshot).await.unwrap().unwrap();
+        completed_ids(&loaded, &snapshot, now, CANCEL_PERIOD, FLUSH_DRAIN_TIME)
     }
 }
 
@@ -70,91 +71,95 @@ fn block(name: &str, size: u64, deletes: u64) -> NewBlock {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_goes_from_received_to_processed() {
-    let rig = rig();
+async fn request_progresses_from_received_to_processed() {
+    let fixture = fixture();
     let blocks = vec![block("one", 300, 0), block("two", 100, 0)];
     let flush = FlushCommit { blocks, app_id: "i".into(), app_version: 1 };
-    rig.catalog.commit_flush(&tenant(), &flush).await.unwrap();
-    let id = rig.add(r#"{app="a"}"#, 0, 10 * SECOND).await.unwrap();
-    assert_eq!(rig.progress(&id).await, DeleteProgress::Received);
-    assert_eq!(rig.service.generation(&tenant()).await.unwrap(), 1);
-    rig.clock.set(CREATED + 3600 * SECOND);
-    assert_eq!(rig.progress(&id).await, DeleteProgress::Received, "nothing of it is done");
+    fixture.catalog.commit_flush(&tenant(), &flush).await.unwrap();
+    let id = fixture.add(r#"{app="a"}"#, 0, 10 * SECOND).await.unwrap();
+    assert_eq!(fixture.progress(&id).await, DeleteProgress::Received);
+    assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 1);
+    fixture.clock.set(CREATED + 3600 * SECOND);
+    assert_eq!(fixture.progress(&id).await, DeleteProgress::Received, "no block is rewritten yet");
 
     let rewrite = |base, from: &str, to| RewriteCommit {
         base,
         removes: vec![block(from, 300, 0).path],
         adds: vec![to],
         data_change: true,
-        note: None,
+        extra_txn: None,
     };
-    let base = rig.catalog.snapshot(&tenant()).await.unwrap();
-    let base =
-        rig.catalog.commit_rewrite(&tenant(), &rewrite(base, "one", block("one-d", 300, 1))).await.unwrap();
-    assert_eq!(rig.progress(&id).await, DeleteProgress::Percent(75));
-    let error = rig.service.cancel(&tenant(), &id, false).await.unwrap_err();
+    let base = fixture.catalog.snapshot(&tenant()).await.unwrap();
+    let base = fixture
+        .catalog
+        .commit_rewrite(&tenant(), &rewrite(base, "one", block("one-d", 300, 1)))
+        .await
+        .unwrap();
+    assert_eq!(fixture.progress(&id).await, DeleteProgress::Percent(75));
+    let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
     assert!(error.message.starts_with("Unable to cancel partially completed"), "{error}");
     let rewrite = rewrite(base.snapshot, "two", block("two-d", 100, 1));
-    rig.catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
-    assert_eq!(rig.progress(&id).await, DeleteProgress::Processed, "nothing stored is left");
-    // Something may be on its way.
-    assert_eq!(rig.finished().await, [] as [String; 0]);
-    rig.clock.set(CREATED + 3660 * SECOND);
-    let done = rig.finished().await;
-    assert_eq!(done, std::slice::from_ref(&id));
-    rig.lists.mark_processed(&tenant(), &done, rig.clock.now()).await.unwrap();
-    assert_eq!(rig.progress(&id).await, DeleteProgress::Processed);
-    assert_eq!(rig.finished().await, [] as [String; 0]);
-    let error = rig.service.cancel(&tenant(), &id, true).await.unwrap_err();
+    fixture.catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
+    assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed, "all blocks are rewritten");
+    // A flush may still be in flight.
+    assert_eq!(fixture.completed().await, [] as [String; 0]);
+    fixture.clock.set(CREATED + 3660 * SECOND);
+    let ids = fixture.completed().await;
+    assert_eq!(ids, std::slice::from_ref(&id));
+    fixture.lists.mark_processed(&tenant(), &ids, fixture.clock.now()).await.unwrap();
+    assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed);
+    assert_eq!(fixture.completed().await, [] as [String; 0]);
+    let error = fixture.service.cancel(&tenant(), &id, true).await.unwrap_err();
     assert!(error.message.contains("already processed is not allowed"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_with_nothing_to_do_is_finished_once_it_is_final() {
-    let rig = rig();
-    let id = rig.add(r#"{app="nobody"}"#, 0, 10).await.unwrap();
-    rig.clock.set(CREATED + 3659 * SECOND);
-    assert_eq!(rig.finished().await, [] as [String; 0]);
-    rig.clock.set(CREATED + 3660 * SECOND);
-    assert_eq!(rig.finished().await, [id]);
+async fn request_without_matches_completes_after_drain_time() {
+    let fixture = fixture();
+    let id = fixture.add(r#"{app="nobody"}"#, 0, 10).await.unwrap();
+    fixture.clock.set(CREATED + 3659 * SECOND);
+    assert_eq!(fixture.completed().await, [] as [String; 0]);
+    fixture.clock.set(CREATED + 3660 * SECOND);
+    assert_eq!(fixture.completed().await, [id]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_requests_are_gone() {
-    let rig = rig();
-    let id = rig.add("{}", 0, 10).await.unwrap();
-    rig.service.cancel(&tenant(), &id, false).await.unwrap();
-    assert_eq!(rig.service.list(&tenant()).await.unwrap(), []);
-    assert_eq!(rig.service.generation(&tenant()).await.unwrap(), 2);
-    let error = rig.service.cancel(&tenant(), &id, false).await.unwrap_err();
+async fn cancel_removes_request() {
+    let fixture = fixture();
+    let id = fixture.add("{}", 0, 10).await.unwrap();
+    fixture.service.cancel(&tenant(), &id, false).await.unwrap();
+    assert_eq!(fixture.service.list(&tenant()).await.unwrap(), []);
+    assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 2);
+    let error = fixture.service.cancel(&tenant(), &id, false).await.unwrap_err();
     assert_eq!(
         (error.kind, &*error.message),
         (Kind::NotFound, "could not find delete request with given id")
     );
 }
 
-/// A request concerns all that is received in its second.
+/// A request applies to all entries received in its second, so pushes after the response must fall into a
+/// later one.
 #[tokio::test(start_paused = true)]
-async fn what_is_pushed_after_the_answer_is_of_a_later_second() {
-    let rig = rig();
-    rig.clock.set(CREATED + SECOND / 4);
-    let asked = tokio::time::Instant::now();
-    rig.add("{}", 0, 10).await.unwrap();
-    assert_eq!(asked.elapsed().as_millis(), 750);
+async fn add_responds_in_next_second() {
+    let fixture = fixture();
+    fixture.clock.set(CREATED + SECOND / 4);
+    let started = tokio::time::Instant::now();
+    fixture.add("{}", 0, 10).await.unwrap();
+    assert_eq!(started.elapsed().as_millis(), 750);
 }
 
 #[tokio::test(start_paused = true)]
-async fn nonsense_is_refused_before_anything_is_written() {
-    let rig = rig();
-    for (query, start, end, text) in [
+async fn rejects_invalid_request_without_writing() {
+    let fixture = fixture();
+    for (query, start, end, expected) in [
         ("{app=}", 0, 9, "invalid query expression"),
         (r#"{app="a"} |~ "(""#, 0, 9, "invalid query expression"),
         ("{}", 10, 9, "start time can't be greater than end time"),
-        (&*"x".repeat(QUERY_BYTES_MAX + 1), 0, 9, "the limit is 16384"),
+        (&*"x".repeat(MAX_QUERY_BYTES + 1), 0, 9, "the limit is 16384"),
     ] {
-        let error = rig.add(query, start, end).await.unwrap_err();
-        assert!(error.kind == Kind::InvalidArgument && error.message.contains(text), "{error}");
+        let error = fixture.add(query, start, end).await.unwrap_err();
+        assert!(error.kind == Kind::InvalidArgument && error.message.contains(expected), "{error}");
     }
-    assert_eq!(rig.service.generation(&tenant()).await.unwrap(), 0);
-    assert!(rig.catalog.tenants().await.unwrap().is_empty());
+    assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 0);
+    assert!(fixture.catalog.tenants().await.unwrap().is_empty());
 }

@@ -142,21 +142,21 @@ pub struct BlockRef {
     #[prost(uint64, tag = "2")]
     pub size: u64,
     #[prost(uint64, tag = "3")]
-    pub tail_offset: u64,
+    pub footer_offset: u64,
     #[prost(sint64, tag = "4")]
-    pub received_min: i64,
+    pub min_received: i64,
     #[prost(uint64, tag = "5")]
-    pub deletes: u64,
+    pub delete_generation: u64,
     #[prost(sint64, tag = "6")]
     pub min_ts: i64,
     #[prost(sint64, tag = "7")]
     pub max_ts: i64,
     #[prost(uint64, tag = "8")]
-    pub counts_bytes: u64,
+    pub count_index_bytes: u64,
     #[prost(uint64, tag = "9")]
-    pub id_head_bytes: u64,
+    pub id_filter_header_bytes: u64,
     #[prost(uint64, tag = "10")]
-    pub id_slices_bytes: u64,
+    pub id_filter_slices_bytes: u64,
 }
 /// A delete request as queries obey it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -251,7 +251,7 @@ pub struct MetricTask {
     pub exclude: ::prost::bytes::Bytes,
     /// Only for ingesters: the place in the log up to which entries are read; missing: all.
     #[prost(uint64, optional, tag = "12")]
-    pub cut: ::core::option::Option<u64>,
+    pub read_lsn: ::core::option::Option<u64>,
     /// Only for ingesters: streams to leave out, because another source answers for them.
     #[prost(fixed64, repeated, tag = "13")]
     pub skip: ::prost::alloc::vec::Vec<u64>,
@@ -706,11 +706,11 @@ pub struct IngesterStreamsRequest {
 }
 /// Streams, and the place in the ingester's log up to which they were counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HeldStreamChunk {
+pub struct IngesterStreamChunk {
     #[prost(message, repeated, tag = "1")]
     pub streams: ::prost::alloc::vec::Vec<StreamInfo>,
     #[prost(uint64, tag = "2")]
-    pub cut: u64,
+    pub read_lsn: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngesterIdentitiesRequest {
@@ -719,7 +719,7 @@ pub struct IngesterIdentitiesRequest {
     #[prost(sint64, tag = "2")]
     pub version: i64,
     #[prost(uint64, tag = "3")]
-    pub cut: u64,
+    pub read_lsn: u64,
     #[prost(message, optional, tag = "4")]
     pub range: ::core::option::Option<TimeRange>,
     #[prost(fixed64, repeated, tag = "5")]
@@ -728,9 +728,9 @@ pub struct IngesterIdentitiesRequest {
     pub removals: ::core::option::Option<RemovalSpec>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HoldingRequest {}
+pub struct FlushProgressRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HoldingResponse {
+pub struct FlushProgressResponse {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The stamp of the oldest push that the table does not hold; missing if it holds all.
@@ -936,7 +936,7 @@ pub mod ingester_client {
             &mut self,
             request: impl tonic::IntoRequest<super::IngesterStreamsRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::HeldStreamChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::IngesterStreamChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -983,9 +983,9 @@ pub mod ingester_client {
         /// Returns how far the ingester is with writing to tables.
         pub async fn holding(
             &mut self,
-            request: impl tonic::IntoRequest<super::HoldingRequest>,
+            request: impl tonic::IntoRequest<super::FlushProgressRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::HoldingResponse>,
+            tonic::Response<super::FlushProgressResponse>,
             tonic::Status,
         > {
             self.inner
@@ -1165,7 +1165,7 @@ pub mod ingester_server {
         >;
         /// Server streaming response type for the Streams method.
         type StreamsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::HeldStreamChunk, tonic::Status>,
+                Item = std::result::Result<super::IngesterStreamChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -1187,8 +1187,8 @@ pub mod ingester_server {
         /// Returns how far the ingester is with writing to tables.
         async fn holding(
             &self,
-            request: tonic::Request<super::HoldingRequest>,
-        ) -> std::result::Result<tonic::Response<super::HoldingResponse>, tonic::Status>;
+            request: tonic::Request<super::FlushProgressRequest>,
+        ) -> std::result::Result<tonic::Response<super::FlushProgressResponse>, tonic::Status>;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TailChunk, tonic::Status>,
@@ -1461,7 +1461,7 @@ pub mod ingester_server {
                     > tonic::server::ServerStreamingService<
                         super::IngesterStreamsRequest,
                     > for StreamsSvc<T> {
-                        type Response = super::HeldStreamChunk;
+                        type Response = super::IngesterStreamChunk;
                         type ResponseStream = T::StreamsStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -1550,16 +1550,16 @@ pub mod ingester_server {
                 "/skald.v1.Ingester/Holding" => {
                     #[allow(non_camel_case_types)]
                     struct HoldingSvc<T: Ingester>(pub Arc<T>);
-                    impl<T: Ingester> tonic::server::UnaryService<super::HoldingRequest>
+                    impl<T: Ingester> tonic::server::UnaryService<super::FlushProgressRequest>
                     for HoldingSvc<T> {
-                        type Response = super::HoldingResponse;
+                        type Response = super::FlushProgressResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::HoldingRequest>,
+                            request: tonic::Request<super::FlushProgressRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -2740,9 +2740,9 @@ pub struct DetectedFieldChunk {
     pub fields: ::prost::alloc::vec::Vec<DetectedField>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TextChunk {
+pub struct StringChunk {
     #[prost(string, repeated, tag = "1")]
-    pub texts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub strings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Series {
@@ -2934,7 +2934,7 @@ pub mod query_frontend_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MetadataRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TextChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::StringChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -2958,7 +2958,7 @@ pub mod query_frontend_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LabelValuesRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TextChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::StringChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -3151,7 +3151,7 @@ pub mod query_frontend_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DetectedFieldsRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TextChunk>>,
+            tonic::Response<tonic::codec::Streaming<super::StringChunk>>,
             tonic::Status,
         > {
             self.inner
@@ -3231,7 +3231,7 @@ pub mod query_frontend_server {
         ) -> std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>;
         /// Server streaming response type for the LabelNames method.
         type LabelNamesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::TextChunk, tonic::Status>,
+                Item = std::result::Result<super::StringChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -3241,7 +3241,7 @@ pub mod query_frontend_server {
         ) -> std::result::Result<tonic::Response<Self::LabelNamesStream>, tonic::Status>;
         /// Server streaming response type for the LabelValues method.
         type LabelValuesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::TextChunk, tonic::Status>,
+                Item = std::result::Result<super::StringChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -3328,7 +3328,7 @@ pub mod query_frontend_server {
         >;
         /// Server streaming response type for the DetectedFieldValues method.
         type DetectedFieldValuesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::TextChunk, tonic::Status>,
+                Item = std::result::Result<super::StringChunk, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -3519,7 +3519,7 @@ pub mod query_frontend_server {
                         T: QueryFrontend,
                     > tonic::server::ServerStreamingService<super::MetadataRequest>
                     for LabelNamesSvc<T> {
-                        type Response = super::TextChunk;
+                        type Response = super::StringChunk;
                         type ResponseStream = T::LabelNamesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -3565,7 +3565,7 @@ pub mod query_frontend_server {
                         T: QueryFrontend,
                     > tonic::server::ServerStreamingService<super::LabelValuesRequest>
                     for LabelValuesSvc<T> {
-                        type Response = super::TextChunk;
+                        type Response = super::StringChunk;
                         type ResponseStream = T::LabelValuesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -3932,7 +3932,7 @@ pub mod query_frontend_server {
                         T: QueryFrontend,
                     > tonic::server::ServerStreamingService<super::DetectedFieldsRequest>
                     for DetectedFieldValuesSvc<T> {
-                        type Response = super::TextChunk;
+                        type Response = super::StringChunk;
                         type ResponseStream = T::DetectedFieldValuesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,

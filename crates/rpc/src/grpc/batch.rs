@@ -1,60 +1,61 @@
-//! Pushes and batches on the wire.
+//! Protobuf encoding of pushes and batches that avoids extra copies.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
 use prost::encoding::{self, DecodeContext, WireType};
 use skald_model::{Batch, Error, Push, Result};
 
-/// The message `skald.v1.EncodedBatch`. It is written from two buffers, and read as one that shares the received bytes.
+/// The `skald.v1.EncodedBatch` message. It is encoded from two buffers and decoded into one that shares the
+/// received bytes.
 ///
-/// The generated type would have one buffer, so that head and body would be copied once more.
+/// The generated type would have a single buffer, which would cost an extra copy of the header and the body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EncodedBatch {
-    head: Bytes,
+    header: Bytes,
     body: Bytes,
 }
 
-const DATA: u32 = 1;
+const DATA_TAG: u32 = 1;
 
 impl EncodedBatch {
-    pub(super) fn of_push(push: &Push) -> Self {
-        let (head, body) = push.encode();
-        Self { head: head.into(), body }
+    pub(super) fn from_push(push: &Push) -> Self {
+        let (header, body) = push.encode();
+        Self { header: header.into(), body }
     }
 
-    pub(super) fn of_batch(batch: &Batch) -> Self {
-        let (head, body) = batch.encode();
-        Self { head: head.into(), body }
+    pub(super) fn from_batch(batch: &Batch) -> Self {
+        let (header, body) = batch.encode();
+        Self { header: header.into(), body }
     }
 
     pub(super) fn into_push(self) -> Result<Push> {
-        Push::decode(&self.joined(), &decompress)
+        Push::decode(&self.into_bytes(), &decompress)
             .map_err(|e| Error::invalid(format!("failed to decode push: {e}")))
     }
 
     pub(super) fn into_batch(self) -> Result<Batch> {
-        Batch::decode(&self.joined(), &decompress)
+        Batch::decode(&self.into_bytes(), &decompress)
             .map_err(|e| Error::invalid(format!("failed to decode batch: {e}")))
     }
 
     fn len(&self) -> usize {
-        self.head.len() + self.body.len()
+        self.header.len() + self.body.len()
     }
 
-    /// Returns head and body in one piece. Copies nothing in a received message.
-    fn joined(self) -> Bytes {
+    /// Concatenates the header and the body. Zero-copy for a received message.
+    fn into_bytes(self) -> Bytes {
         if self.body.is_empty() {
-            return self.head;
+            return self.header;
         }
-        [self.head, self.body].concat().into()
+        [self.header, self.body].concat().into()
     }
 }
 
-/// A snappy block cannot expand more than this, so a stated length beyond it is a lie that must not be allocated.
-const SNAPPY_RATIO_MAX: usize = 255;
+/// An upper bound on Snappy's expansion ratio. A larger declared length is corrupt and must not be allocated.
+const MAX_SNAPPY_RATIO: usize = 255;
 
 fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
-    if snap::raw::decompress_len(compressed).ok()? != len || len / SNAPPY_RATIO_MAX > compressed.len() {
+    if snap::raw::decompress_len(compressed).ok()? != len || len / MAX_SNAPPY_RATIO > compressed.len() {
         return None;
     }
     let mut out = vec![0; len];
@@ -66,9 +67,9 @@ impl prost::Message for EncodedBatch {
         if self.len() == 0 {
             return;
         }
-        encoding::encode_key(DATA, WireType::LengthDelimited, buf);
+        encoding::encode_key(DATA_TAG, WireType::LengthDelimited, buf);
         encoding::encode_varint(self.len() as u64, buf);
-        buf.put_slice(&self.head);
+        buf.put_slice(&self.header);
         buf.put_slice(&self.body);
     }
 
@@ -79,17 +80,17 @@ impl prost::Message for EncodedBatch {
         buf: &mut impl Buf,
         ctx: DecodeContext,
     ) -> std::result::Result<(), DecodeError> {
-        if tag != DATA {
+        if tag != DATA_TAG {
             return encoding::skip_field(wire_type, tag, buf, ctx);
         }
         self.body.clear();
-        encoding::bytes::merge(wire_type, &mut self.head, buf, ctx)
+        encoding::bytes::merge(wire_type, &mut self.header, buf, ctx)
     }
 
     fn encoded_len(&self) -> usize {
         match self.len() {
             0 => 0,
-            len => encoding::key_len(DATA) + encoding::encoded_len_varint(len as u64) + len,
+            len => encoding::key_len(DATA_TAG) + encoding::encoded_len_varint(len as u64) + len,
         }
     }
 

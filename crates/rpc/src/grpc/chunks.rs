@@ -1,4 +1,4 @@
-//! Answers as streams of chunks, and back.
+//! Splits responses into streams of bounded chunks, and reassembles them.
 
 use futures::Stream;
 use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId};
@@ -9,155 +9,168 @@ use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::volumes;
 use super::{error::to_status, proto};
 use crate::frontend::{DetectedField, DetectedLabel, QueryData, QueryResponse, Series};
-use crate::ingester::HeldStreams;
-use crate::tasks::{HeldStream, LogResult, MetricResult};
+use crate::ingester::IngesterStreams;
+use crate::tasks::{LogResult, MetricResult, StreamStats};
 
-/// A stream of chunks that are cut when they are asked for.
-pub(super) type Chunks<T> = tokio_stream::Iter<Box<dyn Iterator<Item = Answer<T>> + Send>>;
-type Answer<T> = std::result::Result<T, Status>;
+/// A response stream whose chunks are built lazily.
+pub(super) type ChunkStream<T> = tokio_stream::Iter<Box<dyn Iterator<Item = GrpcResult<T>> + Send>>;
+type GrpcResult<T> = std::result::Result<T, Status>;
 
-/// Sends the chunks that `cut` makes of a value, or the error.
-pub(super) fn send<V, T, I>(value: Result<V>, cut: impl FnOnce(V) -> I) -> Answer<Response<Chunks<T>>>
+/// Streams `value` as the chunks that `into_chunks` produces, or returns its error as a status.
+pub(super) fn send<V, T, I>(
+    value: Result<V>,
+    into_chunks: impl FnOnce(V) -> I,
+) -> GrpcResult<Response<ChunkStream<T>>>
 where
     I: Iterator<Item = T> + Send + 'static,
     T: 'static,
 {
-    let chunks = cut(value.map_err(to_status)?);
-    let boxed: Box<dyn Iterator<Item = Answer<T>> + Send> = Box::new(chunks.map(Ok));
+    let chunks = into_chunks(value.map_err(to_status)?);
+    let boxed: Box<dyn Iterator<Item = GrpcResult<T>> + Send> = Box::new(chunks.map(Ok));
     Ok(Response::new(tokio_stream::iter(boxed)))
 }
 
-/// Feeds all chunks of a call to `add`.
-pub(super) async fn receive<T>(mut stream: Streaming<T>, mut add: impl FnMut(T) -> Result<()>) -> Answer<()> {
+/// Calls `on_chunk` for every chunk of a response.
+pub(super) async fn receive<T>(
+    mut stream: Streaming<T>,
+    mut on_chunk: impl FnMut(T) -> Result<()>,
+) -> GrpcResult<()> {
     while let Some(chunk) = stream.message().await? {
-        add(chunk).map_err(to_status)?;
+        on_chunk(chunk).map_err(to_status)?;
     }
     Ok(())
 }
 
-/// Yields the items of `next`, which says with each whether it is the last.
+/// Yields items from `next` up to and including the one that it flags as last.
 fn until_last<T>(mut next: impl FnMut() -> (T, bool)) -> impl Iterator<Item = T> {
     let mut done = false;
     std::iter::from_fn(move || {
         if done {
             return None;
         }
-        let (item, last) = next();
-        done = last;
+        let (item, is_last) = next();
+        done = is_last;
         Some(item)
     })
 }
 
-/// Cuts a list into pieces of about [`CHUNK_BYTES`]. An empty list gives no piece.
-pub(super) fn pieces<T: Send + 'static>(
+/// Splits `items` into parts of about [`CHUNK_BYTES`]. An empty list yields no parts.
+pub(super) fn split_by_size<T: Send + 'static>(
     items: Vec<T>,
-    weight: impl Fn(&T) -> usize + Send + 'static,
+    item_bytes: impl Fn(&T) -> usize + Send + 'static,
 ) -> impl Iterator<Item = Vec<T>> + Send {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let (mut piece, mut size) = (Vec::new(), 0);
+        let (mut part, mut size) = (Vec::new(), 0);
         while size < CHUNK_BYTES {
             let Some(item) = items.next() else { break };
-            size += weight(&item);
-            piece.push(item);
+            size += item_bytes(&item);
+            part.push(item);
         }
-        (!piece.is_empty()).then_some(piece)
+        (!part.is_empty()).then_some(part)
     })
 }
 
-pub(super) fn cut_logs(result: LogResult) -> impl Iterator<Item = proto::LogChunk> + Send {
+pub(super) fn chunk_logs(result: LogResult) -> impl Iterator<Item = proto::LogChunk> + Send {
     let LogResult { entries, stats } = result;
     let mut writer = EntryWriter::new(entries);
     until_last(move || {
-        let (entries, last) = writer.next_chunk();
-        let stats = last.then(|| convert::stats_to(&stats));
-        (proto::LogChunk { entries: Some(entries), stats }, last)
+        let (entries, is_last) = writer.next_chunk();
+        let stats = is_last.then(|| convert::stats_to_proto(&stats));
+        (proto::LogChunk { entries: Some(entries), stats }, is_last)
     })
 }
 
-pub(super) async fn receive_logs(stream: Streaming<proto::LogChunk>) -> Answer<LogResult> {
+pub(super) async fn receive_logs(stream: Streaming<proto::LogChunk>) -> GrpcResult<LogResult> {
     let (mut reader, mut stats) = (EntryReader::default(), None);
     receive(stream, |chunk| {
         stats = chunk.stats;
         chunk.entries.map_or(Ok(()), |entries| reader.add(entries))
     })
     .await?;
-    Ok(LogResult { entries: reader.finish(), stats: complete(stats)? })
+    Ok(LogResult { entries: reader.finish(), stats: require_stats(stats)? })
 }
 
-pub(super) fn cut_metric(result: MetricResult) -> impl Iterator<Item = proto::MetricChunk> + Send {
+pub(super) fn chunk_metric(result: MetricResult) -> impl Iterator<Item = proto::MetricChunk> + Send {
     let MetricResult { mut partials, stats } = result;
     until_last(move || {
-        let piece = partials.split_to(partials.len().min(CHUNK_BYTES));
-        let last = partials.is_empty();
-        (proto::MetricChunk { partials: piece, stats: last.then(|| convert::stats_to(&stats)) }, last)
+        let part = partials.split_to(partials.len().min(CHUNK_BYTES));
+        let is_last = partials.is_empty();
+        (
+            proto::MetricChunk { partials: part, stats: is_last.then(|| convert::stats_to_proto(&stats)) },
+            is_last,
+        )
     })
 }
 
-pub(super) async fn receive_metric(stream: Streaming<proto::MetricChunk>) -> Answer<MetricResult> {
-    let (mut pieces, mut stats) = (Vec::new(), None);
+pub(super) async fn receive_metric(stream: Streaming<proto::MetricChunk>) -> GrpcResult<MetricResult> {
+    let (mut parts, mut stats) = (Vec::new(), None);
     receive(stream, |chunk| {
         stats = chunk.stats;
-        pieces.push(chunk.partials);
+        parts.push(chunk.partials);
         Ok(())
     })
     .await?;
-    // Most answers are one piece, which is then not copied.
-    let partials = if pieces.len() == 1 { pieces.swap_remove(0) } else { pieces.concat().into() };
-    Ok(MetricResult { partials, stats: complete(stats)? })
+    // Avoid a copy in the common case of a single chunk.
+    let partials = if parts.len() == 1 { parts.swap_remove(0) } else { parts.concat().into() };
+    Ok(MetricResult { partials, stats: require_stats(stats)? })
 }
 
-pub(super) fn cut_streams(streams: Vec<HeldStream>) -> impl Iterator<Item = proto::StreamChunk> + Send {
-    pieces(streams, |s| s.labels.packed().len() + 48)
-        .map(|piece| proto::StreamChunk { streams: piece.iter().map(convert::stream_to).collect() })
+pub(super) fn chunk_streams(streams: Vec<StreamStats>) -> impl Iterator<Item = proto::StreamChunk> + Send {
+    split_by_size(streams, |s| s.labels.packed().len() + 48)
+        .map(|part| proto::StreamChunk { streams: part.iter().map(convert::stream_to_proto).collect() })
 }
 
-/// Makes at least one chunk, because the chunks carry the cut.
-pub(super) fn cut_held(held: HeldStreams) -> impl Iterator<Item = proto::HeldStreamChunk> + Send {
-    let HeldStreams { cut, streams } = held;
-    let chunk = move |streams| proto::HeldStreamChunk { streams, cut };
-    std::iter::once(chunk(Vec::new())).chain(cut_streams(streams).map(move |c| chunk(c.streams)))
+/// Yields at least one chunk, so that the read LSN is sent even if there are no streams.
+pub(super) fn chunk_ingester_streams(
+    result: IngesterStreams,
+) -> impl Iterator<Item = proto::IngesterStreamChunk> + Send {
+    let IngesterStreams { read_lsn, streams } = result;
+    let chunk = move |streams| proto::IngesterStreamChunk { streams, read_lsn };
+    std::iter::once(chunk(Vec::new())).chain(chunk_streams(streams).map(move |c| chunk(c.streams)))
 }
 
-pub(super) async fn receive_held(stream: Streaming<proto::HeldStreamChunk>) -> Answer<HeldStreams> {
-    let mut held = HeldStreams::default();
+pub(super) async fn receive_ingester_streams(
+    stream: Streaming<proto::IngesterStreamChunk>,
+) -> GrpcResult<IngesterStreams> {
+    let mut result = IngesterStreams::default();
     receive(stream, |chunk| {
-        held.cut = chunk.cut;
-        held.streams.reserve(chunk.streams.len());
+        result.read_lsn = chunk.read_lsn;
+        result.streams.reserve(chunk.streams.len());
         chunk.streams.iter().try_for_each(|s| {
-            held.streams.push(convert::stream_from(s)?);
+            result.streams.push(convert::stream_from_proto(s)?);
             Ok(())
         })
     })
     .await?;
-    Ok(held)
+    Ok(result)
 }
 
-pub(super) fn cut_identities(
+pub(super) fn chunk_identities(
     identities: Vec<(StreamId, EntryHash)>,
 ) -> impl Iterator<Item = proto::IdentityChunk> + Send {
-    pieces(identities, |_| convert::IDENTITY_LEN)
-        .map(|piece| proto::IdentityChunk { identities: convert::identities_to(piece.iter()) })
+    split_by_size(identities, |_| convert::IDENTITY_LEN)
+        .map(|part| proto::IdentityChunk { identities: convert::encode_identities(part.iter()) })
 }
 
 pub(super) async fn receive_identities(
     stream: Streaming<proto::IdentityChunk>,
-) -> Answer<Vec<(StreamId, EntryHash)>> {
+) -> GrpcResult<Vec<(StreamId, EntryHash)>> {
     let mut identities = Vec::new();
     receive(stream, |chunk| {
-        identities.append(&mut convert::identities_from(&chunk.identities)?);
+        identities.append(&mut convert::decode_identities(&chunk.identities)?);
         Ok(())
     })
     .await?;
     Ok(identities)
 }
 
-pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> Answer<Vec<HeldStream>> {
+pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> GrpcResult<Vec<StreamStats>> {
     let mut streams = Vec::new();
     receive(stream, |chunk| {
         streams.reserve(chunk.streams.len());
         chunk.streams.iter().try_for_each(|s| {
-            streams.push(convert::stream_from(s)?);
+            streams.push(convert::stream_from_proto(s)?);
             Ok(())
         })
     })
@@ -165,16 +178,16 @@ pub(super) async fn receive_streams(stream: Streaming<proto::StreamChunk>) -> An
     Ok(streams)
 }
 
-pub(super) fn cut_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = proto::VolumeChunk> + Send {
-    pieces(groups, |g| g.labels.packed().len() + 16 * g.steps.len())
-        .map(|piece| proto::VolumeChunk { groups: piece.iter().map(volumes::group_to).collect() })
+pub(super) fn chunk_volumes(groups: Vec<GroupVolume>) -> impl Iterator<Item = proto::VolumeChunk> + Send {
+    split_by_size(groups, |g| g.labels.packed().len() + 16 * g.steps.len())
+        .map(|part| proto::VolumeChunk { groups: part.iter().map(volumes::group_to_proto).collect() })
 }
 
-pub(super) async fn receive_volumes(stream: Streaming<proto::VolumeChunk>) -> Answer<Vec<GroupVolume>> {
+pub(super) async fn receive_volumes(stream: Streaming<proto::VolumeChunk>) -> GrpcResult<Vec<GroupVolume>> {
     let mut groups = Vec::new();
     receive(stream, |chunk| {
         chunk.groups.iter().try_for_each(|g| {
-            groups.push(volumes::group_from(g)?);
+            groups.push(volumes::group_from_proto(g)?);
             Ok(())
         })
     })
@@ -182,97 +195,108 @@ pub(super) async fn receive_volumes(stream: Streaming<proto::VolumeChunk>) -> An
     Ok(groups)
 }
 
-pub(super) fn cut_labels(
+pub(super) fn chunk_labels(
     labels: Vec<DetectedLabel>,
 ) -> impl Iterator<Item = proto::DetectedLabelChunk> + Send {
-    pieces(labels, |l| l.name.len() + 8)
-        .map(|piece| proto::DetectedLabelChunk { labels: piece.into_iter().map(volumes::label_to).collect() })
+    split_by_size(labels, |l| l.name.len() + 8).map(|part| proto::DetectedLabelChunk {
+        labels: part.into_iter().map(volumes::label_to_proto).collect(),
+    })
 }
 
 pub(super) async fn receive_labels(
     stream: Streaming<proto::DetectedLabelChunk>,
-) -> Answer<Vec<DetectedLabel>> {
+) -> GrpcResult<Vec<DetectedLabel>> {
     let mut labels = Vec::new();
     receive(stream, |chunk| {
-        labels.extend(chunk.labels.into_iter().map(volumes::label_from));
+        labels.extend(chunk.labels.into_iter().map(volumes::label_from_proto));
         Ok(())
     })
     .await?;
     Ok(labels)
 }
 
-pub(super) fn cut_fields(
+pub(super) fn chunk_fields(
     fields: Vec<DetectedField>,
 ) -> impl Iterator<Item = proto::DetectedFieldChunk> + Send {
-    pieces(fields, |f| f.name.len() + 32)
-        .map(|piece| proto::DetectedFieldChunk { fields: piece.into_iter().map(volumes::field_to).collect() })
+    split_by_size(fields, |f| f.name.len() + 32).map(|part| proto::DetectedFieldChunk {
+        fields: part.into_iter().map(volumes::field_to_proto).collect(),
+    })
 }
 
 pub(super) async fn receive_fields(
     stream: Streaming<proto::DetectedFieldChunk>,
-) -> Answer<Vec<DetectedField>> {
+) -> GrpcResult<Vec<DetectedField>> {
     let mut fields = Vec::new();
     receive(stream, |chunk| {
-        fields.extend(chunk.fields.into_iter().map(volumes::field_from));
+        fields.extend(chunk.fields.into_iter().map(volumes::field_from_proto));
         Ok(())
     })
     .await?;
     Ok(fields)
 }
 
-pub(super) fn cut_texts(texts: Vec<String>) -> impl Iterator<Item = proto::TextChunk> + Send {
-    pieces(texts, |t| t.len() + 4).map(|texts| proto::TextChunk { texts })
+pub(super) fn chunk_strings(strings: Vec<String>) -> impl Iterator<Item = proto::StringChunk> + Send {
+    split_by_size(strings, |t| t.len() + 4).map(|strings| proto::StringChunk { strings })
 }
 
-pub(super) async fn receive_texts(stream: Streaming<proto::TextChunk>) -> Answer<Vec<String>> {
-    let mut texts = Vec::new();
+pub(super) async fn receive_strings(stream: Streaming<proto::StringChunk>) -> GrpcResult<Vec<String>> {
+    let mut strings = Vec::new();
     receive(stream, |mut chunk| {
-        texts.append(&mut chunk.texts);
+        strings.append(&mut chunk.strings);
         Ok(())
     })
     .await?;
-    Ok(texts)
+    Ok(strings)
 }
 
-pub(super) fn cut_answer(response: QueryResponse) -> Box<dyn Iterator<Item = proto::QueryChunk> + Send> {
+pub(super) fn chunk_query_response(
+    response: QueryResponse,
+) -> Box<dyn Iterator<Item = proto::QueryChunk> + Send> {
     let QueryResponse { data, stats, warnings, memory } = response;
-    let last = proto::QueryChunk { stats: Some(convert::stats_to(&stats)), warnings, ..Default::default() };
+    let trailer =
+        proto::QueryChunk { stats: Some(convert::stats_to_proto(&stats)), warnings, ..Default::default() };
     match data {
         QueryData::Streams(entries) => {
             let mut writer = EntryWriter::new(entries);
-            let mut last = Some(last);
+            let mut trailer = Some(trailer);
             Box::new(until_last(move || {
                 let _held_until_sent = &memory;
                 let (entries, is_last) = writer.next_chunk();
-                let rest = if is_last { last.take().unwrap_or_default() } else { Default::default() };
+                let rest = if is_last { trailer.take().unwrap_or_default() } else { Default::default() };
                 let kind = proto::ResultKind::Streams.into();
                 (proto::QueryChunk { kind, entries: Some(entries), ..rest }, is_last)
             }))
         }
-        QueryData::Matrix(series) => cut_series(proto::ResultKind::Matrix, series, last),
-        QueryData::Vector(series) => cut_series(proto::ResultKind::Vector, series, last),
+        QueryData::Matrix(series) => chunk_series(proto::ResultKind::Matrix, series, trailer),
+        QueryData::Vector(series) => chunk_series(proto::ResultKind::Vector, series, trailer),
         QueryData::Scalar(time, value) => {
             let labels = skald_model::Labels::empty();
-            cut_series(proto::ResultKind::Scalar, vec![Series { labels, samples: vec![(time, value)] }], last)
+            chunk_series(
+                proto::ResultKind::Scalar,
+                vec![Series { labels, samples: vec![(time, value)] }],
+                trailer,
+            )
         }
     }
 }
 
-/// Keeps each series whole: it has at most some ten thousand steps.
-fn cut_series(
+/// Never splits a series, which has at most a few tens of thousands of steps.
+fn chunk_series(
     kind: proto::ResultKind,
     series: Vec<Series>,
-    last: proto::QueryChunk,
+    trailer: proto::QueryChunk,
 ) -> Box<dyn Iterator<Item = proto::QueryChunk> + Send> {
     let kind = kind.into();
-    let chunks = pieces(series, |s| s.labels.packed().len() + s.samples.len() * 14).map(move |piece| {
-        let series = piece.iter().map(convert::series_to).collect();
+    let chunks = split_by_size(series, |s| s.labels.packed().len() + s.samples.len() * 14).map(move |part| {
+        let series = part.iter().map(convert::series_to_proto).collect();
         proto::QueryChunk { kind, series, ..Default::default() }
     });
-    Box::new(chunks.chain(std::iter::once(proto::QueryChunk { kind, ..last })))
+    Box::new(chunks.chain(std::iter::once(proto::QueryChunk { kind, ..trailer })))
 }
 
-pub(super) async fn receive_answer(stream: Streaming<proto::QueryChunk>) -> Answer<QueryResponse> {
+pub(super) async fn receive_query_response(
+    stream: Streaming<proto::QueryChunk>,
+) -> GrpcResult<QueryResponse> {
     let (mut reader, mut series) = (EntryReader::default(), Vec::new());
     let (mut kind, mut stats, mut warnings) = (proto::ResultKind::Streams, None, Vec::new());
     receive(stream, |chunk| {
@@ -280,7 +304,7 @@ pub(super) async fn receive_answer(stream: Streaming<proto::QueryChunk>) -> Answ
         stats = chunk.stats;
         warnings.extend(chunk.warnings);
         for s in &chunk.series {
-            series.push(convert::series_from(s)?);
+            series.push(convert::series_from_proto(s)?);
         }
         chunk.entries.map_or(Ok(()), |entries| reader.add(entries))
     })
@@ -292,23 +316,23 @@ pub(super) async fn receive_answer(stream: Streaming<proto::QueryChunk>) -> Answ
         proto::ResultKind::Scalar => {
             let sample = series.first().and_then(|s| s.samples.first());
             let (time, value) =
-                sample.ok_or_else(|| to_status(Error::internal("a peer sent a scalar without a value")))?;
+                sample.ok_or_else(|| to_status(Error::internal("peer sent a scalar without a value")))?;
             QueryData::Scalar(*time, *value)
         }
     };
-    Ok(QueryResponse { warnings, ..QueryResponse::new(data, complete(stats)?) })
+    Ok(QueryResponse { warnings, ..QueryResponse::new(data, require_stats(stats)?) })
 }
 
-/// Checks that the answer is complete: the last chunk has the stats.
-fn complete(stats: Option<proto::QueryStats>) -> Answer<skald_model::QueryStats> {
+/// Detects a truncated response: only the last chunk carries the stats.
+fn require_stats(stats: Option<proto::QueryStats>) -> GrpcResult<skald_model::QueryStats> {
     match stats {
-        Some(stats) => Ok(convert::stats_from(&stats)),
-        None => Err(to_status(Error::unavailable("a peer's answer broke off before its end"))),
+        Some(stats) => Ok(convert::stats_from_proto(&stats)),
+        None => Err(to_status(Error::unavailable("peer sent a truncated response"))),
     }
 }
 
-/// Checks that [`Chunks`] is a stream that tonic can send.
+/// Asserts at compile time that tonic can send a [`ChunkStream`].
 const _: fn() = || {
     fn is_stream<T: Stream + Send>() {}
-    is_stream::<Chunks<proto::LogChunk>>();
+    is_stream::<ChunkStream<proto::LogChunk>>();
 };

@@ -1,4 +1,4 @@
-//! Small messages to and from the types of `skald-model` and of this crate.
+//! Conversions between common domain types and their protobuf messages.
 
 use skald_model::{
     Digest, Direction, EntryHash, Error, Labels, QueryStats, Result, StreamId, TenantId, TimeRange,
@@ -6,44 +6,44 @@ use skald_model::{
 
 use super::proto;
 use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
-use crate::tasks::HeldStream;
+use crate::tasks::StreamStats;
 
-/// Reads the tenant, or several tenants, of a query.
-fn tenants(id: &str) -> Result<TenantId> {
-    TenantId::of_query(id).map_err(|e| e.context("malformed request"))
+/// Parses the tenant ID of a query, which may list several tenants separated by `|`.
+fn parse_tenants(id: &str) -> Result<TenantId> {
+    TenantId::parse_multi(id).map_err(|e| e.context("malformed request"))
 }
 
-pub(super) fn tenant(id: &str) -> Result<TenantId> {
+pub(super) fn parse_tenant(id: &str) -> Result<TenantId> {
     TenantId::new(id)
 }
 
-pub(super) fn range_to(range: TimeRange) -> Option<proto::TimeRange> {
+pub(super) fn range_to_proto(range: TimeRange) -> Option<proto::TimeRange> {
     Some(proto::TimeRange { start: range.start, end: range.end })
 }
 
-pub(super) fn range_from(range: Option<proto::TimeRange>) -> Result<TimeRange> {
-    let range = range.ok_or_else(|| Error::invalid("the request has no time range"))?;
+pub(super) fn range_from_proto(range: Option<proto::TimeRange>) -> Result<TimeRange> {
+    let range = range.ok_or_else(|| Error::invalid("request is missing the time range"))?;
     Ok(TimeRange::new(range.start, range.end))
 }
 
-pub(super) fn direction_to(direction: Direction) -> i32 {
+pub(super) fn direction_to_proto(direction: Direction) -> i32 {
     match direction {
         Direction::Forward => proto::Direction::Forward.into(),
         Direction::Backward => proto::Direction::Backward.into(),
     }
 }
 
-pub(super) fn direction_from(direction: proto::Direction) -> Direction {
+pub(super) fn direction_from_proto(direction: proto::Direction) -> Direction {
     match direction {
         proto::Direction::Forward => Direction::Forward,
         proto::Direction::Backward => Direction::Backward,
     }
 }
 
-/// Bytes of a stream's id together with the identity of one of its entries.
+/// The encoded size of a stream ID (8 bytes) and an entry hash (16 bytes).
 pub(super) const IDENTITY_LEN: usize = 24;
 
-pub(super) fn identities_to<'a>(
+pub(super) fn encode_identities<'a>(
     identities: impl ExactSizeIterator<Item = &'a (StreamId, EntryHash)>,
 ) -> bytes::Bytes {
     let mut out = Vec::with_capacity(identities.len() * IDENTITY_LEN);
@@ -54,35 +54,35 @@ pub(super) fn identities_to<'a>(
     out.into()
 }
 
-pub(super) fn identities_from<C: FromIterator<(StreamId, EntryHash)>>(bytes: &[u8]) -> Result<C> {
-    let (all, rest) = bytes.as_chunks::<IDENTITY_LEN>();
+pub(super) fn decode_identities<C: FromIterator<(StreamId, EntryHash)>>(bytes: &[u8]) -> Result<C> {
+    let (records, rest) = bytes.as_chunks::<IDENTITY_LEN>();
     if !rest.is_empty() {
-        return Err(Error::invalid("the identities of entries are cut short"));
+        return Err(Error::invalid("truncated list of entry identities"));
     }
-    let entry = |e: &[u8; IDENTITY_LEN]| {
+    let decode = |e: &[u8; IDENTITY_LEN]| {
         let (stream, hash) = e.split_at(8);
         let stream = StreamId(u64::from_le_bytes(stream.try_into().unwrap_or_default()));
         (stream, EntryHash(u128::from_le_bytes(hash.try_into().unwrap_or_default())))
     };
-    Ok(all.iter().map(entry).collect())
+    Ok(records.iter().map(decode).collect())
 }
 
-pub(super) fn ids_to<'a>(ids: impl Iterator<Item = &'a StreamId>) -> Vec<u64> {
+pub(super) fn ids_to_proto<'a>(ids: impl Iterator<Item = &'a StreamId>) -> Vec<u64> {
     ids.map(|id| id.0).collect()
 }
 
-pub(super) fn ids_from<C: FromIterator<StreamId>>(ids: &[u64]) -> C {
+pub(super) fn ids_from_proto<C: FromIterator<StreamId>>(ids: &[u64]) -> C {
     ids.iter().copied().map(StreamId).collect()
 }
 
-fn digest_to(digest: &Digest) -> bytes::Bytes {
+fn encode_digest(digest: &Digest) -> bytes::Bytes {
     match digest.count {
         0 => bytes::Bytes::new(),
         count => [&count.to_le_bytes()[..], &digest.sum.to_le_bytes()].concat().into(),
     }
 }
 
-fn digest_from(bytes: &[u8]) -> Result<Digest> {
+fn decode_digest(bytes: &[u8]) -> Result<Digest> {
     match bytes {
         [] => Ok(Digest::default()),
         _ => match bytes.split_first_chunk::<8>() {
@@ -90,22 +90,22 @@ fn digest_from(bytes: &[u8]) -> Result<Digest> {
                 count: u64::from_le_bytes(*count),
                 sum: u128::from_le_bytes(sum.try_into().unwrap_or_default()),
             }),
-            _ => Err(Error::internal("a peer sent a digest of another length")),
+            _ => Err(Error::internal("peer sent a digest with an invalid length")),
         },
     }
 }
 
-pub(super) fn metadata_to(request: MetadataRequest) -> proto::MetadataRequest {
+pub(super) fn metadata_to_proto(request: MetadataRequest) -> proto::MetadataRequest {
     let MetadataRequest { tenant, range, selectors } = request;
-    proto::MetadataRequest { tenant: tenant.as_str().to_owned(), range: range_to(range), selectors }
+    proto::MetadataRequest { tenant: tenant.as_str().to_owned(), range: range_to_proto(range), selectors }
 }
 
-pub(super) fn metadata_from(request: proto::MetadataRequest) -> Result<MetadataRequest> {
+pub(super) fn metadata_from_proto(request: proto::MetadataRequest) -> Result<MetadataRequest> {
     let proto::MetadataRequest { tenant: id, range, selectors } = request;
-    Ok(MetadataRequest { tenant: tenants(&id)?, range: range_from(range)?, selectors })
+    Ok(MetadataRequest { tenant: parse_tenants(&id)?, range: range_from_proto(range)?, selectors })
 }
 
-pub(super) fn range_query_to(query: RangeQuery) -> proto::RangeQueryRequest {
+pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryRequest {
     let RangeQuery { tenant, query, start, end, step, interval, limit, direction, with_ties, tags } = query;
     proto::RangeQueryRequest {
         tenant: tenant.as_str().to_owned(),
@@ -115,16 +115,16 @@ pub(super) fn range_query_to(query: RangeQuery) -> proto::RangeQueryRequest {
         step,
         interval,
         limit: limit as u64,
-        direction: direction_to(direction),
+        direction: direction_to_proto(direction),
         with_ties,
         tags,
     }
 }
 
-pub(super) fn range_query_from(query: proto::RangeQueryRequest) -> Result<RangeQuery> {
+pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<RangeQuery> {
     Ok(RangeQuery {
-        tenant: tenants(&query.tenant)?,
-        direction: direction_from(query.direction()),
+        tenant: parse_tenants(&query.tenant)?,
+        direction: direction_from_proto(query.direction()),
         query: query.query,
         start: query.start,
         end: query.end,
@@ -136,22 +136,22 @@ pub(super) fn range_query_from(query: proto::RangeQueryRequest) -> Result<RangeQ
     })
 }
 
-pub(super) fn instant_query_to(query: InstantQuery) -> proto::InstantQueryRequest {
+pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQueryRequest {
     let InstantQuery { tenant, query, time, limit, direction, tags } = query;
     proto::InstantQueryRequest {
         tenant: tenant.as_str().to_owned(),
         query,
         time,
         limit: limit as u64,
-        direction: direction_to(direction),
+        direction: direction_to_proto(direction),
         tags,
     }
 }
 
-pub(super) fn instant_query_from(query: proto::InstantQueryRequest) -> Result<InstantQuery> {
+pub(super) fn instant_query_from_proto(query: proto::InstantQueryRequest) -> Result<InstantQuery> {
     Ok(InstantQuery {
-        tenant: tenants(&query.tenant)?,
-        direction: direction_from(query.direction()),
+        tenant: parse_tenants(&query.tenant)?,
+        direction: direction_from_proto(query.direction()),
         query: query.query,
         time: query.time,
         limit: query.limit as usize,
@@ -159,8 +159,8 @@ pub(super) fn instant_query_from(query: proto::InstantQueryRequest) -> Result<In
     })
 }
 
-pub(super) fn stream_to(stream: &HeldStream) -> proto::StreamInfo {
-    let HeldStream { id, labels, min_ts, max_ts, entries, bytes, digest } = stream;
+pub(super) fn stream_to_proto(stream: &StreamStats) -> proto::StreamInfo {
+    let StreamStats { id, labels, min_ts, max_ts, entries, bytes, digest } = stream;
     proto::StreamInfo {
         id: id.0,
         labels: bytes::Bytes::copy_from_slice(labels.packed()),
@@ -168,24 +168,24 @@ pub(super) fn stream_to(stream: &HeldStream) -> proto::StreamInfo {
         max_ts: *max_ts,
         entries: *entries,
         bytes: *bytes,
-        digest: digest_to(digest),
+        digest: encode_digest(digest),
     }
 }
 
-pub(super) fn stream_from(stream: &proto::StreamInfo) -> Result<HeldStream> {
+pub(super) fn stream_from_proto(stream: &proto::StreamInfo) -> Result<StreamStats> {
     let proto::StreamInfo { id, labels, min_ts, max_ts, entries, bytes, digest } = stream;
-    Ok(HeldStream {
+    Ok(StreamStats {
         id: StreamId(*id),
-        labels: labels_from(labels)?,
+        labels: decode_labels(labels)?,
         min_ts: *min_ts,
         max_ts: *max_ts,
         entries: *entries,
         bytes: *bytes,
-        digest: digest_from(digest)?,
+        digest: decode_digest(digest)?,
     })
 }
 
-pub(super) fn series_to(series: &Series) -> proto::Series {
+pub(super) fn series_to_proto(series: &Series) -> proto::Series {
     let mut previous = 0;
     let delta = |(time, _): &(i64, f64)| {
         let delta = time.wrapping_sub(previous);
@@ -199,10 +199,10 @@ pub(super) fn series_to(series: &Series) -> proto::Series {
     }
 }
 
-pub(super) fn series_from(series: &proto::Series) -> Result<Series> {
+pub(super) fn series_from_proto(series: &proto::Series) -> Result<Series> {
     let proto::Series { labels, timestamp_deltas, values } = series;
     if timestamp_deltas.len() != values.len() {
-        return Err(Error::internal("a peer sent a malformed series"));
+        return Err(Error::internal("peer sent a malformed series"));
     }
     let mut time = 0i64;
     let sample = |(delta, value): (&i64, &f64)| {
@@ -210,16 +210,16 @@ pub(super) fn series_from(series: &proto::Series) -> Result<Series> {
         (time, *value)
     };
     Ok(Series {
-        labels: labels_from(labels)?,
+        labels: decode_labels(labels)?,
         samples: timestamp_deltas.iter().zip(values).map(sample).collect(),
     })
 }
 
-pub(super) fn labels_from(packed: &[u8]) -> Result<Labels> {
-    Labels::from_packed(packed).ok_or_else(|| Error::internal("a peer sent malformed labels"))
+pub(super) fn decode_labels(packed: &[u8]) -> Result<Labels> {
+    Labels::from_packed(packed).ok_or_else(|| Error::internal("peer sent malformed labels"))
 }
 
-pub(super) fn stats_to(stats: &QueryStats) -> proto::QueryStats {
+pub(super) fn stats_to_proto(stats: &QueryStats) -> proto::QueryStats {
     let s = stats.clone();
     proto::QueryStats {
         blocks: s.blocks,
@@ -241,7 +241,7 @@ pub(super) fn stats_to(stats: &QueryStats) -> proto::QueryStats {
     }
 }
 
-pub(super) fn stats_from(stats: &proto::QueryStats) -> QueryStats {
+pub(super) fn stats_from_proto(stats: &proto::QueryStats) -> QueryStats {
     let s = *stats;
     QueryStats {
         blocks: s.blocks,

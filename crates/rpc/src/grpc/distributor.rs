@@ -1,4 +1,4 @@
-//! The distributor across the wire.
+//! gRPC client and server for the distributor.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{PushRequest, PushResponse};
-use super::{Connection, EncodedBatch, convert, request};
+use super::{Connection, EncodedBatch, convert, request_with_deadline};
 use crate::Distributor;
 
-/// A distributor in another process.
+/// A gRPC client for a remote distributor.
 #[derive(Clone, Debug)]
 pub struct DistributorClient {
     connection: Connection,
@@ -23,7 +23,7 @@ pub struct DistributorClient {
 }
 
 impl DistributorClient {
-    /// Calls the distributor at the other end of `connection`.
+    /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
         let client = Generated::new(connection.channel.clone())
             .max_decoding_message_size(connection.limits.receive)
@@ -37,10 +37,10 @@ impl Distributor for DistributorClient {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
         let deadline = self.connection.config.remote_timeout;
         let imported = push.imported;
-        let push = Some(EncodedBatch::of_push(&push));
+        let push = Some(EncodedBatch::from_push(&push));
         let message = PushRequest { tenant: tenant.as_str().to_owned(), push, imported };
         let mut client = self.client.clone();
-        self.connection.call("push", deadline, client.push(request(message, deadline))).await?;
+        self.connection.call("push", deadline, client.push(request_with_deadline(message, deadline))).await?;
         Ok(())
     }
 }
@@ -60,11 +60,11 @@ impl distributor_server::Distributor for Adapter {
         request: Request<PushRequest>,
     ) -> std::result::Result<Response<PushResponse>, Status> {
         let PushRequest { tenant, push, imported } = request.into_inner();
-        let stored = async {
-            let tenant = convert::tenant(&tenant)?;
-            let push = push.ok_or_else(|| Error::invalid("the request has no push"))?.into_push()?;
+        let result = async {
+            let tenant = convert::parse_tenant(&tenant)?;
+            let push = push.ok_or_else(|| Error::invalid("request is missing the push"))?.into_push()?;
             self.0.push(&tenant, Push { imported, ..push }).await
         };
-        stored.await.map(|()| Response::new(PushResponse {})).map_err(to_status)
+        result.await.map(|()| Response::new(PushResponse {})).map_err(to_status)
     }
 }

@@ -1,4 +1,4 @@
-//! Entries in chunks of columns. Each set of labels is sent once per call.
+//! Columnar encoding of log entries in chunks. Label sets are dictionary-encoded and sent once per call.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use skald_model::{EntryHash, EntryLabels, Error, Labels, LogEntry, Result, Strea
 
 use super::proto;
 
-/// About the size of a chunk in bytes; it may be exceeded by one entry. Larger chunks cost less overhead, smaller ones less
-/// memory, because both sides hold a chunk twice for a moment.
+/// The target chunk size in bytes, which one entry may exceed. Larger chunks have less overhead but need more
+/// memory, because each side briefly holds a chunk both encoded and decoded.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 const IDENTITY_BYTES: usize = 16;
 
-/// Cuts entries into chunks.
+/// Encodes entries into chunks.
 pub(super) struct EntryWriter {
     entries: std::vec::IntoIter<LogEntry>,
-    /// Rows of the label table by the address of the labels and their stream. The labels are kept here, so that others
-    /// can't get the same address.
+    /// The label dictionary, keyed by the labels' pointer and stream ID. Holding the `Arc` prevents the
+    /// address from being reused.
     rows: HashMap<(usize, StreamId), (u32, Arc<EntryLabels>)>,
 }
 
@@ -26,7 +26,7 @@ impl EntryWriter {
         Self { entries: entries.into_iter(), rows: HashMap::new() }
     }
 
-    /// Returns the next chunk, and true with the last one. The chunk is empty if no entry is left.
+    /// Returns the next chunk and whether it is the last. The chunk is empty if no entries remain.
     pub(super) fn next_chunk(&mut self) -> (proto::EntryChunk, bool) {
         let mut chunk = proto::EntryChunk::default();
         let (mut size, mut previous) = (0, 0i64);
@@ -44,16 +44,17 @@ impl EntryWriter {
         (chunk, self.entries.len() == 0)
     }
 
-    /// Adds the number of the entry's row in the label table, and the row if it is new. Returns the bytes of a new row.
+    /// Appends the entry's dictionary index to `chunk`, and the dictionary row if it is new. Returns the size
+    /// of the new row in bytes, or 0.
     fn add_labels(
         &mut self,
         chunk: &mut proto::EntryChunk,
         labels: Arc<EntryLabels>,
         stream: StreamId,
     ) -> usize {
-        let next = self.rows.len() as u32;
+        let next_row = self.rows.len() as u32;
         let key = (Arc::as_ptr(&labels) as usize, stream);
-        let mut added = 0;
+        let mut added_bytes = 0;
         let (row, _) = self.rows.entry(key).or_insert_with(|| {
             let packed = |labels: &Labels| bytes::Bytes::copy_from_slice(labels.packed());
             let row = proto::EntryLabels {
@@ -62,16 +63,16 @@ impl EntryWriter {
                 parsed: packed(&labels.parsed),
                 stream_id: stream.0,
             };
-            added = row.stream.len() + row.structured_metadata.len() + row.parsed.len() + 16;
+            added_bytes = row.stream.len() + row.structured_metadata.len() + row.parsed.len() + 16;
             chunk.labels.push(row);
-            (next, labels)
+            (next_row, labels)
         });
         chunk.label_rows.push(*row);
-        added
+        added_bytes
     }
 }
 
-/// Puts entries together from chunks.
+/// Decodes entries from chunks.
 #[derive(Default)]
 pub(super) struct EntryReader {
     rows: Vec<(Arc<EntryLabels>, StreamId)>,
@@ -79,9 +80,9 @@ pub(super) struct EntryReader {
 }
 
 impl EntryReader {
-    /// Adds the entries of the next chunk. Lines share the chunk's memory.
+    /// Decodes the next chunk. Lines share the chunk's buffer.
     pub(super) fn add(&mut self, chunk: proto::EntryChunk) -> Result<()> {
-        let malformed = || Error::internal("a peer sent malformed entries");
+        let malformed = || Error::internal("peer sent malformed entries");
         let proto::EntryChunk { labels, label_rows, timestamp_deltas, lines, identities } = chunk;
         for row in labels {
             let unpack = |bytes: &[u8]| Labels::from_packed(bytes).ok_or_else(malformed);

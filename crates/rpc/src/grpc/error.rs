@@ -1,4 +1,5 @@
-//! Errors across the wire. The status code tells the kind roughly, metadata tells it exactly.
+//! Conversion between [`Error`] and gRPC status. The status code approximates the error kind; metadata
+//! carries it exactly.
 
 use std::time::Duration;
 
@@ -6,19 +7,19 @@ use skald_model::{Error, Kind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, TimeoutExpired};
 
-/// Name of the metadata with the kind. A status without it does not come from Skald but from a proxy or the transport.
-const KIND: &str = "skald-error-kind";
-/// Name of the metadata with the nanoseconds to wait before trying again.
-const RETRY_AFTER: &str = "skald-retry-after-ns";
-/// Name of the metadata with the HTTP status of [`Kind::Blocked`].
-const HTTP_STATUS: &str = "skald-http-status";
-/// The name of [`Kind::Blocked`].
+/// Metadata key for the error kind. A status without it comes from a proxy or the transport, not from Skald.
+const KIND_KEY: &str = "skald-error-kind";
+/// Metadata key for the retry delay, in nanoseconds.
+const RETRY_AFTER_KEY: &str = "skald-retry-after-ns";
+/// Metadata key for the HTTP status of [`Kind::Blocked`].
+const HTTP_STATUS_KEY: &str = "skald-http-status";
+/// The wire name of [`Kind::Blocked`].
 const BLOCKED: &str = "blocked";
-/// Longest message in bytes. It travels percent-encoded in a header, for which the limit is
-/// [`skald_runtime::grpc::MAX_HEADER_BYTES`].
-const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// The maximum message length, in bytes. The message is sent percent-encoded in a header, and headers are
+/// limited to [`skald_runtime::grpc::MAX_HEADER_BYTES`].
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// Kinds with the status code and the name that stand for them.
+/// The status code and wire name of each error kind.
 const KINDS: [(Kind, Code, &str); 11] = [
     (Kind::InvalidArgument, Code::InvalidArgument, "invalid_argument"),
     (Kind::Unauthenticated, Code::Unauthenticated, "unauthenticated"),
@@ -33,7 +34,7 @@ const KINDS: [(Kind, Code, &str); 11] = [
     (Kind::Internal, Code::Internal, "internal"),
 ];
 
-/// Makes the status that carries an error.
+/// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
     let Error { kind, mut message, retry_after } = error;
     let blocked = match kind {
@@ -44,50 +45,50 @@ pub(super) fn to_status(error: Error) -> Status {
         Some(_) => (kind, Code::FailedPrecondition, BLOCKED),
         None => KINDS.iter().find(|(k, ..)| *k == kind).copied().unwrap_or(KINDS[10]),
     };
-    if message.len() > MESSAGE_BYTES_MAX {
-        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+    if message.len() > MAX_MESSAGE_BYTES {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
         message.push('…');
     }
     let mut status = Status::new(code, message);
-    status.metadata_mut().insert(KIND, MetadataValue::from_static(name));
+    status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
     if let Some(http_status) = blocked {
-        status.metadata_mut().insert(HTTP_STATUS, MetadataValue::from(http_status));
+        status.metadata_mut().insert(HTTP_STATUS_KEY, MetadataValue::from(http_status));
     }
     if let Some(after) = retry_after {
         let nanos = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
-        status.metadata_mut().insert(RETRY_AFTER, MetadataValue::from(nanos));
+        status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(nanos));
     }
     status
 }
 
-/// Returns the error that `peer` sent, or one that names the peer if the call failed on its way.
+/// Decodes the error that `peer` sent. For a transport failure, returns an error that names the peer.
 pub(super) fn from_status(status: &Status, peer: &str) -> Error {
-    let text = |key| status.metadata().get(key).and_then(|v| v.to_str().ok());
-    let http_status = || text(HTTP_STATUS).and_then(|v| v.parse().ok()).unwrap_or(260);
-    let sent = match text(KIND) {
+    let metadata = |key| status.metadata().get(key).and_then(|v| v.to_str().ok());
+    let http_status = || metadata(HTTP_STATUS_KEY).and_then(|v| v.parse().ok()).unwrap_or(260);
+    let remote_kind = match metadata(KIND_KEY) {
         Some(BLOCKED) => Some(Kind::Blocked(http_status())),
         name => name.and_then(|name| KINDS.iter().find(|(.., n)| *n == name)).map(|(kind, ..)| *kind),
     };
-    if let Some(kind) = sent {
+    if let Some(kind) = remote_kind {
         return Error {
             kind,
             message: status.message().to_owned(),
-            retry_after: text(RETRY_AFTER).and_then(|v| v.parse().ok()).map(Duration::from_nanos),
+            retry_after: metadata(RETRY_AFTER_KEY).and_then(|v| v.parse().ok()).map(Duration::from_nanos),
         };
     }
-    let (kind, advice) = match status.code() {
+    let (kind, hint) = match status.code() {
         Code::DeadlineExceeded => (Kind::Timeout, ""),
-        // Tonic says so when the deadline of [`super::request`] has passed.
+        // Tonic reports an expired request deadline as `Cancelled`.
         Code::Cancelled if status.message() == TimeoutExpired(()).to_string() => (Kind::Timeout, ""),
         Code::OutOfRange => (
             Kind::TooLarge,
             "; see server.grpc_server_max_recv_msg_size and server.grpc_server_max_send_msg_size",
         ),
         Code::Unimplemented => {
-            (Kind::Internal, "; the peer does not run this service or is of another version")
+            (Kind::Internal, "; the peer does not run this service or runs a different version")
         }
         Code::Internal | Code::DataLoss => (Kind::Internal, ""),
-        // A connection that broke or was never made. Whether the call took place is not known.
+        // The connection failed or broke. The peer may or may not have processed the call.
         _ => (Kind::Unavailable, ""),
     };
     let mut cause = status.message().to_owned();
@@ -96,7 +97,7 @@ pub(super) fn from_status(status: &Status, peer: &str) -> Error {
         cause = format!("{cause}: {error}");
         source = error.source();
     }
-    Error::new(kind, format!("call to {peer} failed: {cause}{advice}"))
+    Error::new(kind, format!("call to {peer} failed: {cause}{hint}"))
 }
 
 #[cfg(test)]
@@ -106,17 +107,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn errors_survive(kind in 0..KINDS.len(), message in ".{0,80}", after in proptest::option::of(any::<u64>())) {
+        fn errors_round_trip(kind in 0..KINDS.len(), message in ".{0,80}", after in proptest::option::of(any::<u64>())) {
             let error = Error { kind: KINDS[kind].0, message, retry_after: after.map(Duration::from_nanos) };
-            let back = from_status(&to_status(error.clone()), "peer");
-            prop_assert_eq!(back.kind, error.kind);
-            prop_assert_eq!(back.message, error.message);
-            prop_assert_eq!(back.retry_after, error.retry_after);
+            let decoded = from_status(&to_status(error.clone()), "peer");
+            prop_assert_eq!(decoded.kind, error.kind);
+            prop_assert_eq!(decoded.message, error.message);
+            prop_assert_eq!(decoded.retry_after, error.retry_after);
         }
     }
 
     #[test]
-    fn what_is_not_ours_names_the_peer() {
+    fn transport_error_names_peer() {
         let error = from_status(&Status::unavailable("connection refused"), "10.0.0.7:9095");
         assert_eq!(error.kind, Kind::Unavailable);
         assert_eq!(error.message, "call to 10.0.0.7:9095 failed: connection refused");
@@ -127,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_cut_at_a_character() {
-        let status = to_status(Error::internal("ä".repeat(MESSAGE_BYTES_MAX)));
-        assert!(status.message().len() <= MESSAGE_BYTES_MAX + 3 && status.message().ends_with("ä…"));
+    fn truncates_long_message_at_char_boundary() {
+        let status = to_status(Error::internal("ä".repeat(MAX_MESSAGE_BYTES)));
+        assert!(status.message().len() <= MAX_MESSAGE_BYTES + 3 && status.message().ends_with("ä…"));
     }
 }

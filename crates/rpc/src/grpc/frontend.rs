@@ -1,4 +1,4 @@
-//! The query frontend across the wire.
+//! gRPC client and server for the query frontend.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use skald_runtime::grpc::MessageLimits;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::chunks::{self, Chunks};
+use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::query_frontend_client::QueryFrontendClient as Generated;
 use super::proto::query_frontend_server::{self, QueryFrontendServer};
-use super::{Connection, convert, patterns, proto, request, tail, volumes};
+use super::{Connection, convert, patterns, proto, request_with_deadline, tail, volumes};
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -20,9 +20,9 @@ use crate::frontend::{
 };
 use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
-use crate::tasks::{FieldColumns, HeldStream};
+use crate::tasks::{FieldColumns, StreamStats};
 
-/// A query frontend in another process.
+/// A gRPC client for a remote query frontend.
 #[derive(Clone, Debug)]
 pub struct QueryFrontendClient {
     connection: Connection,
@@ -30,7 +30,7 @@ pub struct QueryFrontendClient {
 }
 
 impl QueryFrontendClient {
-    /// Calls the query frontend at the other end of `connection`.
+    /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
         let client = Generated::new(connection.channel.clone())
             .max_decoding_message_size(connection.limits.receive)
@@ -44,111 +44,117 @@ impl QueryFrontend for QueryFrontendClient {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::range_query_to(query), deadline);
-        let answer = async { chunks::receive_answer(client.query_range(message).await?.into_inner()).await };
-        self.connection.call("range query", deadline, answer).await
+        let message = request_with_deadline(convert::range_query_to_proto(query), deadline);
+        let response =
+            async { chunks::receive_query_response(client.query_range(message).await?.into_inner()).await };
+        self.connection.call("range query", deadline, response).await
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::instant_query_to(query), deadline);
-        let answer = async { chunks::receive_answer(client.query(message).await?.into_inner()).await };
-        self.connection.call("instant query", deadline, answer).await
+        let message = request_with_deadline(convert::instant_query_to_proto(query), deadline);
+        let response =
+            async { chunks::receive_query_response(client.query(message).await?.into_inner()).await };
+        self.connection.call("instant query", deadline, response).await
     }
 
     async fn label_names(&self, metadata: MetadataRequest) -> Result<Vec<String>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::metadata_to(metadata), deadline);
-        let answer = async { chunks::receive_texts(client.label_names(message).await?.into_inner()).await };
-        self.connection.call("label names", deadline, answer).await
+        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
+        let response =
+            async { chunks::receive_strings(client.label_names(message).await?.into_inner()).await };
+        self.connection.call("label names", deadline, response).await
     }
 
     async fn label_values(&self, metadata: MetadataRequest, name: &str) -> Result<Vec<String>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
         let message = proto::LabelValuesRequest {
-            request: Some(convert::metadata_to(metadata)),
+            request: Some(convert::metadata_to_proto(metadata)),
             name: name.to_owned(),
         };
-        let message = request(message, deadline);
-        let answer = async { chunks::receive_texts(client.label_values(message).await?.into_inner()).await };
-        self.connection.call("label values", deadline, answer).await
+        let message = request_with_deadline(message, deadline);
+        let response =
+            async { chunks::receive_strings(client.label_values(message).await?.into_inner()).await };
+        self.connection.call("label values", deadline, response).await
     }
 
-    async fn series(&self, metadata: MetadataRequest) -> Result<Vec<HeldStream>> {
+    async fn series(&self, metadata: MetadataRequest) -> Result<Vec<StreamStats>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::metadata_to(metadata), deadline);
-        let answer = async { chunks::receive_streams(client.series(message).await?.into_inner()).await };
-        self.connection.call("series", deadline, answer).await
+        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
+        let response = async { chunks::receive_streams(client.series(message).await?.into_inner()).await };
+        self.connection.call("series", deadline, response).await
     }
 
     async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(patterns::query_to(query), deadline);
-        let answer = async { patterns::receive_patterns(client.patterns(message).await?.into_inner()).await };
-        self.connection.call("patterns", deadline, answer).await
+        let message = request_with_deadline(patterns::query_to_proto(query), deadline);
+        let response =
+            async { patterns::receive_patterns(client.patterns(message).await?.into_inner()).await };
+        self.connection.call("patterns", deadline, response).await
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
         let mut client = self.client.clone();
-        let message = tail::request(tail::query_to(query));
+        let message = tail::request(tail::query_to_proto(query));
         tail::open(&self.connection, client.tail(message)).await
     }
 
     async fn index_stats(&self, metadata: MetadataRequest) -> Result<IndexStats> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::metadata_to(metadata), deadline);
+        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
         let stats = self.connection.call("index statistics", deadline, client.index_stats(message)).await?;
-        Ok(volumes::stats_from(stats.get_ref()))
+        Ok(volumes::index_stats_from_proto(stats.get_ref()))
     }
 
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(volumes::volume_to(query), deadline);
-        let answer = async { chunks::receive_answer(client.volume(message).await?.into_inner()).await };
-        self.connection.call("volume", deadline, answer).await
+        let message = request_with_deadline(volumes::volume_query_to_proto(query), deadline);
+        let response =
+            async { chunks::receive_query_response(client.volume(message).await?.into_inner()).await };
+        self.connection.call("volume", deadline, response).await
     }
 
     async fn detected_labels(&self, metadata: MetadataRequest) -> Result<Vec<DetectedLabel>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::metadata_to(metadata), deadline);
-        let answer =
+        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
+        let response =
             async { chunks::receive_labels(client.detected_labels(message).await?.into_inner()).await };
-        self.connection.call("detected labels", deadline, answer).await
+        self.connection.call("detected labels", deadline, response).await
     }
 
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(volumes::fields_query_to(query, ""), deadline);
-        let answer =
+        let message = request_with_deadline(volumes::fields_query_to_proto(query, ""), deadline);
+        let response =
             async { chunks::receive_fields(client.detected_fields(message).await?.into_inner()).await };
-        self.connection.call("detected fields", deadline, answer).await
+        self.connection.call("detected fields", deadline, response).await
     }
 
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(volumes::fields_query_to(query, name), deadline);
-        let answer =
-            async { chunks::receive_texts(client.detected_field_values(message).await?.into_inner()).await };
-        self.connection.call("values of a detected field", deadline, answer).await
+        let message = request_with_deadline(volumes::fields_query_to_proto(query, name), deadline);
+        let response = async {
+            chunks::receive_strings(client.detected_field_values(message).await?.into_inner()).await
+        };
+        self.connection.call("detected field values", deadline, response).await
     }
 
     async fn field_columns(&self, metadata: MetadataRequest) -> Result<FieldColumns> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
-        let message = request(convert::metadata_to(metadata), deadline);
-        let answer =
-            self.connection.call("columns of fields", deadline, client.field_columns(message)).await?;
-        Ok(volumes::columns_from(answer.into_inner()))
+        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
+        let response = self.connection.call("field columns", deadline, client.field_columns(message)).await?;
+        Ok(volumes::columns_from_proto(response.into_inner()))
     }
 }
 
@@ -160,108 +166,114 @@ pub(super) fn server(service: Arc<dyn QueryFrontend>, limits: MessageLimits) -> 
 
 pub(super) struct Adapter(Arc<dyn QueryFrontend>);
 
-type Answer<T> = std::result::Result<Response<T>, Status>;
+type GrpcResponse<T> = std::result::Result<Response<T>, Status>;
 
 #[async_trait]
 impl query_frontend_server::QueryFrontend for Adapter {
-    type QueryRangeStream = Chunks<proto::QueryChunk>;
-    type QueryStream = Chunks<proto::QueryChunk>;
-    type LabelNamesStream = Chunks<proto::TextChunk>;
-    type LabelValuesStream = Chunks<proto::TextChunk>;
-    type SeriesStream = Chunks<proto::StreamChunk>;
-    type PatternsStream = Chunks<proto::PatternChunk>;
-    type TailStream = tail::Chunks;
-    type VolumeStream = Chunks<proto::QueryChunk>;
-    type DetectedLabelsStream = Chunks<proto::DetectedLabelChunk>;
-    type DetectedFieldsStream = Chunks<proto::DetectedFieldChunk>;
-    type DetectedFieldValuesStream = Chunks<proto::TextChunk>;
+    type QueryRangeStream = ChunkStream<proto::QueryChunk>;
+    type QueryStream = ChunkStream<proto::QueryChunk>;
+    type LabelNamesStream = ChunkStream<proto::StringChunk>;
+    type LabelValuesStream = ChunkStream<proto::StringChunk>;
+    type SeriesStream = ChunkStream<proto::StreamChunk>;
+    type PatternsStream = ChunkStream<proto::PatternChunk>;
+    type TailStream = tail::TailChunkStream;
+    type VolumeStream = ChunkStream<proto::QueryChunk>;
+    type DetectedLabelsStream = ChunkStream<proto::DetectedLabelChunk>;
+    type DetectedFieldsStream = ChunkStream<proto::DetectedFieldChunk>;
+    type DetectedFieldValuesStream = ChunkStream<proto::StringChunk>;
 
     async fn query_range(
         &self,
         request: Request<proto::RangeQueryRequest>,
-    ) -> Answer<Self::QueryRangeStream> {
-        let query = convert::range_query_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.query_range(query).await, chunks::cut_answer)
+    ) -> GrpcResponse<Self::QueryRangeStream> {
+        let query = convert::range_query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.query_range(query).await, chunks::chunk_query_response)
     }
 
-    async fn query(&self, request: Request<proto::InstantQueryRequest>) -> Answer<Self::QueryStream> {
-        let query = convert::instant_query_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.query(query).await, chunks::cut_answer)
+    async fn query(&self, request: Request<proto::InstantQueryRequest>) -> GrpcResponse<Self::QueryStream> {
+        let query = convert::instant_query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.query(query).await, chunks::chunk_query_response)
     }
 
-    async fn label_names(&self, request: Request<proto::MetadataRequest>) -> Answer<Self::LabelNamesStream> {
-        let metadata = convert::metadata_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.label_names(metadata).await, chunks::cut_texts)
+    async fn label_names(
+        &self,
+        request: Request<proto::MetadataRequest>,
+    ) -> GrpcResponse<Self::LabelNamesStream> {
+        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.label_names(metadata).await, chunks::chunk_strings)
     }
 
     async fn label_values(
         &self,
         request: Request<proto::LabelValuesRequest>,
-    ) -> Answer<Self::LabelValuesStream> {
+    ) -> GrpcResponse<Self::LabelValuesStream> {
         let proto::LabelValuesRequest { request, name } = request.into_inner();
         let metadata = request
-            .ok_or_else(|| Error::invalid("the request has no time range"))
-            .and_then(convert::metadata_from)
+            .ok_or_else(|| Error::invalid("request is missing the time range"))
+            .and_then(convert::metadata_from_proto)
             .map_err(to_status)?;
-        chunks::send(self.0.label_values(metadata, &name).await, chunks::cut_texts)
+        chunks::send(self.0.label_values(metadata, &name).await, chunks::chunk_strings)
     }
 
-    async fn series(&self, request: Request<proto::MetadataRequest>) -> Answer<Self::SeriesStream> {
-        let metadata = convert::metadata_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.series(metadata).await, chunks::cut_streams)
+    async fn series(&self, request: Request<proto::MetadataRequest>) -> GrpcResponse<Self::SeriesStream> {
+        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.series(metadata).await, chunks::chunk_streams)
     }
 
-    async fn patterns(&self, request: Request<proto::PatternsQuery>) -> Answer<Self::PatternsStream> {
-        let query = patterns::query_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.patterns(query).await, patterns::cut)
+    async fn patterns(&self, request: Request<proto::PatternsQuery>) -> GrpcResponse<Self::PatternsStream> {
+        let query = patterns::query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.patterns(query).await, patterns::chunk_patterns)
     }
 
-    async fn tail(&self, request: Request<proto::TailRequest>) -> Answer<Self::TailStream> {
-        let query = tail::query_from(request.into_inner()).map_err(to_status)?;
+    async fn tail(&self, request: Request<proto::TailRequest>) -> GrpcResponse<Self::TailStream> {
+        let query = tail::query_from_proto(request.into_inner()).map_err(to_status)?;
         tail::send(self.0.tail(query).await)
     }
 
     async fn index_stats(
         &self,
         request: Request<proto::MetadataRequest>,
-    ) -> Answer<proto::IndexStatsResponse> {
-        let metadata = convert::metadata_from(request.into_inner()).map_err(to_status)?;
+    ) -> GrpcResponse<proto::IndexStatsResponse> {
+        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
         let stats = self.0.index_stats(metadata).await.map_err(to_status)?;
-        Ok(Response::new(volumes::stats_to(stats)))
+        Ok(Response::new(volumes::index_stats_to_proto(stats)))
     }
 
-    async fn volume(&self, request: Request<proto::VolumeRequest>) -> Answer<Self::VolumeStream> {
-        let query = volumes::volume_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.volume(query).await, chunks::cut_answer)
+    async fn volume(&self, request: Request<proto::VolumeRequest>) -> GrpcResponse<Self::VolumeStream> {
+        let query = volumes::volume_query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.volume(query).await, chunks::chunk_query_response)
     }
 
     async fn detected_labels(
         &self,
         request: Request<proto::MetadataRequest>,
-    ) -> Answer<Self::DetectedLabelsStream> {
-        let metadata = convert::metadata_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.detected_labels(metadata).await, chunks::cut_labels)
+    ) -> GrpcResponse<Self::DetectedLabelsStream> {
+        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.detected_labels(metadata).await, chunks::chunk_labels)
     }
 
     async fn detected_fields(
         &self,
         request: Request<proto::DetectedFieldsRequest>,
-    ) -> Answer<Self::DetectedFieldsStream> {
-        let (query, _) = volumes::fields_query_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.detected_fields(query).await, chunks::cut_fields)
+    ) -> GrpcResponse<Self::DetectedFieldsStream> {
+        let (query, _) = volumes::fields_query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.detected_fields(query).await, chunks::chunk_fields)
     }
 
     async fn detected_field_values(
         &self,
         request: Request<proto::DetectedFieldsRequest>,
-    ) -> Answer<Self::DetectedFieldValuesStream> {
-        let (query, name) = volumes::fields_query_from(request.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.detected_field_values(query, &name).await, chunks::cut_texts)
+    ) -> GrpcResponse<Self::DetectedFieldValuesStream> {
+        let (query, name) = volumes::fields_query_from_proto(request.into_inner()).map_err(to_status)?;
+        chunks::send(self.0.detected_field_values(query, &name).await, chunks::chunk_strings)
     }
 
-    async fn field_columns(&self, request: Request<proto::MetadataRequest>) -> Answer<proto::FieldColumns> {
-        let metadata = convert::metadata_from(request.into_inner()).map_err(to_status)?;
+    async fn field_columns(
+        &self,
+        request: Request<proto::MetadataRequest>,
+    ) -> GrpcResponse<proto::FieldColumns> {
+        let metadata = convert::metadata_from_proto(request.into_inner()).map_err(to_status)?;
         let columns = self.0.field_columns(metadata).await.map_err(to_status)?;
-        Ok(Response::new(volumes::columns_to(columns)))
+        Ok(Response::new(volumes::columns_to_proto(columns)))
     }
 }

@@ -1,60 +1,60 @@
-//! Patterns across the wire.
+//! Protobuf conversions and chunking for log patterns.
 
 use skald_model::{Result, StreamId};
 use tonic::Streaming;
 
-use super::chunks::{pieces, receive};
-use super::tasks::selector_from;
+use super::chunks::{receive, split_by_size};
+use super::tasks::parse_selector;
 use super::{convert, proto};
 use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 
-pub(super) fn task_to(task: PatternsTask) -> proto::PatternsRequest {
+pub(super) fn task_to_proto(task: PatternsTask) -> proto::PatternsRequest {
     let PatternsTask { tenant, selector, range, step, exclude } = task;
     proto::PatternsRequest {
         tenant: tenant.as_str().to_owned(),
         selector: selector.to_string(),
-        range: convert::range_to(range),
+        range: convert::range_to_proto(range),
         step,
-        exclude: convert::ids_to(exclude.iter()),
+        exclude: convert::ids_to_proto(exclude.iter()),
     }
 }
 
-pub(super) fn task_from(request: proto::PatternsRequest) -> Result<PatternsTask> {
+pub(super) fn task_from_proto(request: proto::PatternsRequest) -> Result<PatternsTask> {
     let proto::PatternsRequest { tenant, selector, range, step, exclude } = request;
     Ok(PatternsTask {
-        tenant: convert::tenant(&tenant)?,
-        selector: selector_from(&selector)?,
-        range: convert::range_from(range)?,
+        tenant: convert::parse_tenant(&tenant)?,
+        selector: parse_selector(&selector)?,
+        range: convert::range_from_proto(range)?,
         step,
-        exclude: convert::ids_from(&exclude),
+        exclude: convert::ids_from_proto(&exclude),
     })
 }
 
-pub(super) fn query_to(query: PatternsQuery) -> proto::PatternsQuery {
+pub(super) fn query_to_proto(query: PatternsQuery) -> proto::PatternsQuery {
     let PatternsQuery { tenant, query, start, end, step } = query;
     proto::PatternsQuery { tenant: tenant.as_str().to_owned(), query, start, end, step }
 }
 
-pub(super) fn query_from(query: proto::PatternsQuery) -> Result<PatternsQuery> {
+pub(super) fn query_from_proto(query: proto::PatternsQuery) -> Result<PatternsQuery> {
     let proto::PatternsQuery { tenant, query, start, end, step } = query;
-    Ok(PatternsQuery { tenant: convert::tenant(&tenant)?, query, start, end, step })
+    Ok(PatternsQuery { tenant: convert::parse_tenant(&tenant)?, query, start, end, step })
 }
 
-pub(super) fn cut(series: Vec<PatternSeries>) -> impl Iterator<Item = proto::PatternChunk> + Send {
-    let series_to = |s: PatternSeries| {
+pub(super) fn chunk_patterns(series: Vec<PatternSeries>) -> impl Iterator<Item = proto::PatternChunk> + Send {
+    let series_to_proto = |s: PatternSeries| {
         let (seconds, counts) = s.samples.into_iter().unzip();
         proto::PatternSeries { pattern: s.pattern, level: s.level, seconds, counts }
     };
-    pieces(series, |s: &PatternSeries| s.pattern.len() + s.samples.len() * 12 + 16)
-        .map(move |piece| proto::PatternChunk { series: piece.into_iter().map(series_to).collect() })
+    split_by_size(series, |s: &PatternSeries| s.pattern.len() + s.samples.len() * 12 + 16)
+        .map(move |part| proto::PatternChunk { series: part.into_iter().map(series_to_proto).collect() })
 }
 
 pub(super) async fn receive_patterns(
     stream: Streaming<proto::PatternChunk>,
 ) -> std::result::Result<Vec<PatternSeries>, tonic::Status> {
-    let mut all = Vec::new();
+    let mut patterns = Vec::new();
     receive(stream, |chunk| {
-        all.extend(chunk.series.into_iter().map(|s| PatternSeries {
+        patterns.extend(chunk.series.into_iter().map(|s| PatternSeries {
             pattern: s.pattern,
             level: s.level,
             samples: s.seconds.into_iter().zip(s.counts).collect(),
@@ -62,26 +62,26 @@ pub(super) async fn receive_patterns(
         Ok(())
     })
     .await?;
-    Ok(all)
+    Ok(patterns)
 }
 
-pub(super) fn cut_streams(
+pub(super) fn chunk_stream_counts(
     counts: Vec<(StreamId, u64)>,
 ) -> impl Iterator<Item = proto::PatternStreams> + Send {
-    pieces(counts, |_| 12).map(|piece| {
-        let (streams, counts) = piece.into_iter().map(|(stream, count)| (stream.0, count)).unzip();
+    split_by_size(counts, |_| 12).map(|part| {
+        let (streams, counts) = part.into_iter().map(|(stream, count)| (stream.0, count)).unzip();
         proto::PatternStreams { streams, counts }
     })
 }
 
-pub(super) async fn receive_streams(
+pub(super) async fn receive_stream_counts(
     stream: Streaming<proto::PatternStreams>,
 ) -> std::result::Result<Vec<(StreamId, u64)>, tonic::Status> {
-    let mut all = Vec::new();
+    let mut counts = Vec::new();
     receive(stream, |chunk| {
-        all.extend(chunk.streams.into_iter().map(StreamId).zip(chunk.counts));
+        counts.extend(chunk.streams.into_iter().map(StreamId).zip(chunk.counts));
         Ok(())
     })
     .await?;
-    Ok(all)
+    Ok(counts)
 }

@@ -1,4 +1,5 @@
-//! Live tails across the wire. Only the beginning of a tail has a deadline; after that it lives as long as its reader.
+//! gRPC streaming for live tails. Only opening a tail has a deadline; the stream then lasts until the client
+//! drops it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use skald_model::{Error, Labels, Result};
+use skald_model::Result;
 use tonic::{Response, Status, Streaming};
 
 use super::entries::{EntryReader, EntryWriter};
@@ -15,47 +16,47 @@ use super::error::{from_status, to_status};
 use super::{Connection, convert, proto};
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 
-pub(super) use super::endless as request;
+pub(super) use super::request_without_deadline as request;
 
-/// The answer to a request for a tail. Each batch is a message.
-pub(super) struct Chunks(TailStream);
+/// The response stream of a tail, with one message per batch.
+pub(super) struct TailChunkStream(TailStream);
 
-impl Stream for Chunks {
+impl Stream for TailChunkStream {
     type Item = std::result::Result<proto::TailChunk, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = self.0.poll_next_unpin(cx);
-        next.map(|item| item.map(|batch| batch.map(chunk_to).map_err(to_status)))
+        next.map(|item| item.map(|batch| batch.map(batch_to_proto).map_err(to_status)))
     }
 }
 
-pub(super) fn send(tail: Result<TailStream>) -> std::result::Result<Response<Chunks>, Status> {
-    tail.map(|stream| Response::new(Chunks(stream))).map_err(to_status)
+pub(super) fn send(tail: Result<TailStream>) -> std::result::Result<Response<TailChunkStream>, Status> {
+    tail.map(|stream| Response::new(TailChunkStream(stream))).map_err(to_status)
 }
 
-/// Waits until the peer follows the query, and returns the batches that it sends.
+/// Waits until the peer has registered the tail, and returns the stream of batches.
 pub(super) async fn open(
     connection: &Connection,
-    answer: impl Future<Output = std::result::Result<Response<Streaming<proto::TailChunk>>, Status>>,
+    response: impl Future<Output = std::result::Result<Response<Streaming<proto::TailChunk>>, Status>>,
 ) -> Result<TailStream> {
-    let answer = connection.call("tail", connection.config.remote_timeout, answer).await?;
+    let response = connection.call("tail", connection.config.remote_timeout, response).await?;
     let peer = connection.peer.clone();
-    let batches = answer.into_inner().map(move |chunk| match chunk {
-        Ok(chunk) => chunk_from(chunk),
+    let batches = response.into_inner().map(move |chunk| match chunk {
+        Ok(chunk) => batch_from_proto(chunk),
         Err(status) => Err(from_status(&status, &peer)),
     });
     Ok(batches.boxed())
 }
 
-fn chunk_to(batch: TailBatch) -> proto::TailChunk {
-    let TailBatch { entries, dropped: DroppedEntries { entries: dropped_entries, listed } } = batch;
+fn batch_to_proto(batch: TailBatch) -> proto::TailChunk {
+    let TailBatch { entries, dropped: DroppedEntries { count: dropped_entries, samples } } = batch;
     let mut chunks = Vec::new();
     if !entries.is_empty() {
         let mut writer = EntryWriter::new(entries);
         loop {
-            let (chunk, last) = writer.next_chunk();
+            let (chunk, is_last) = writer.next_chunk();
             chunks.push(chunk);
-            if last {
+            if is_last {
                 break;
             }
         }
@@ -64,40 +65,38 @@ fn chunk_to(batch: TailBatch) -> proto::TailChunk {
         timestamp: d.timestamp,
         labels: bytes::Bytes::copy_from_slice(d.labels.packed()),
     };
-    proto::TailChunk { entries: chunks, dropped_entries, dropped: listed.into_iter().map(dropped).collect() }
+    proto::TailChunk { entries: chunks, dropped_entries, dropped: samples.into_iter().map(dropped).collect() }
 }
 
-fn chunk_from(chunk: proto::TailChunk) -> Result<TailBatch> {
+fn batch_from_proto(chunk: proto::TailChunk) -> Result<TailBatch> {
     let proto::TailChunk { entries, dropped_entries, dropped } = chunk;
     let mut reader = EntryReader::default();
     entries.into_iter().try_for_each(|chunk| reader.add(chunk))?;
-    let listed = |d: proto::DroppedEntry| {
-        let labels = Labels::from_packed(&d.labels);
-        let labels = labels.ok_or_else(|| Error::internal("a peer sent malformed labels"))?;
-        Ok(DroppedEntry { timestamp: d.timestamp, labels })
+    let decode = |d: proto::DroppedEntry| -> Result<DroppedEntry> {
+        Ok(DroppedEntry { timestamp: d.timestamp, labels: convert::decode_labels(&d.labels)? })
     };
-    let listed = dropped.into_iter().map(listed).collect::<Result<_>>()?;
-    Ok(TailBatch { entries: reader.finish(), dropped: DroppedEntries { entries: dropped_entries, listed } })
+    let samples = dropped.into_iter().map(decode).collect::<Result<_>>()?;
+    Ok(TailBatch { entries: reader.finish(), dropped: DroppedEntries { count: dropped_entries, samples } })
 }
 
-pub(super) fn task_to(task: TailTask) -> proto::TailTask {
+pub(super) fn task_to_proto(task: TailTask) -> proto::TailTask {
     let TailTask { tenant, query } = task;
     proto::TailTask { tenant: tenant.as_str().to_owned(), query: query.to_string() }
 }
 
-pub(super) fn task_from(task: proto::TailTask) -> Result<TailTask> {
+pub(super) fn task_from_proto(task: proto::TailTask) -> Result<TailTask> {
     let proto::TailTask { tenant, query } = task;
-    Ok(TailTask { tenant: convert::tenant(&tenant)?, query: Arc::from(query) })
+    Ok(TailTask { tenant: convert::parse_tenant(&tenant)?, query: Arc::from(query) })
 }
 
-pub(super) fn query_to(query: TailQuery) -> proto::TailRequest {
+pub(super) fn query_to_proto(query: TailQuery) -> proto::TailRequest {
     let TailQuery { tenant, query, start, limit, delay } = query;
     let delay_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
     proto::TailRequest { tenant: tenant.as_str().to_owned(), query, start, limit: limit as u64, delay_nanos }
 }
 
-pub(super) fn query_from(request: proto::TailRequest) -> Result<TailQuery> {
+pub(super) fn query_from_proto(request: proto::TailRequest) -> Result<TailQuery> {
     let proto::TailRequest { tenant, query, start, limit, delay_nanos } = request;
-    let (tenant, limit) = (convert::tenant(&tenant)?, limit as usize);
+    let (tenant, limit) = (convert::parse_tenant(&tenant)?, limit as usize);
     Ok(TailQuery { tenant, query, start, limit, delay: Duration::from_nanos(delay_nanos) })
 }

@@ -1,6 +1,7 @@
-//! Tasks and what comes beside them, to and from their messages.
+//! Protobuf conversions for query tasks and their inputs.
 //!
-//! A log task and a metric task are one message for both services, with fields that only one of them reads.
+//! Queriers and ingesters share the `LogTask` and `MetricTask` messages. Some fields apply to only one of the
+//! two services.
 
 use std::sync::Arc;
 
@@ -8,96 +9,104 @@ use skald_model::label_text::parse_printed_selector;
 use skald_model::{Error, Result, Selector};
 
 use super::convert::{
-    direction_from, direction_to, identities_from, identities_to, ids_from, ids_to, range_from, range_to,
-    tenant,
+    decode_identities, direction_from_proto, direction_to_proto, encode_identities, ids_from_proto,
+    ids_to_proto, parse_tenant, range_from_proto, range_to_proto,
 };
 use super::proto;
-use super::removals::{removals_from, removals_to};
+use super::removals::{removals_from_proto, removals_to_proto};
 use crate::ingester::MemorySource;
 use crate::querier::{BlockRef, Shard};
 use crate::tasks::{IdentitiesTask, LogTask, MetricTask, StreamsTask};
 
-pub(super) fn blocks_to(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
+pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
     let block = |b: BlockRef| {
-        let BlockRef { path, size, tail_offset, counts_bytes, id_head_bytes, id_slices_bytes, .. } = b;
-        let BlockRef { received_min, deletes, min_ts, max_ts, .. } = b;
+        let BlockRef {
+            path,
+            size,
+            footer_offset,
+            count_index_bytes,
+            id_filter_header_bytes,
+            id_filter_slices_bytes,
+            ..
+        } = b;
+        let BlockRef { min_received, delete_generation, min_ts, max_ts, .. } = b;
         proto::BlockRef {
             path: path.to_string(),
             size,
-            tail_offset,
-            received_min,
-            deletes,
+            footer_offset,
+            min_received,
+            delete_generation,
             min_ts,
             max_ts,
-            counts_bytes,
-            id_head_bytes,
-            id_slices_bytes,
+            count_index_bytes,
+            id_filter_header_bytes,
+            id_filter_slices_bytes,
         }
     };
     blocks.into_iter().map(block).collect()
 }
 
-pub(super) fn blocks_from(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
+pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
     let block = |b: &proto::BlockRef| BlockRef {
         path: b.path.as_str().into(),
         size: b.size,
-        tail_offset: b.tail_offset,
-        counts_bytes: b.counts_bytes,
-        id_head_bytes: b.id_head_bytes,
-        id_slices_bytes: b.id_slices_bytes,
-        received_min: b.received_min,
-        deletes: b.deletes,
+        footer_offset: b.footer_offset,
+        count_index_bytes: b.count_index_bytes,
+        id_filter_header_bytes: b.id_filter_header_bytes,
+        id_filter_slices_bytes: b.id_filter_slices_bytes,
+        min_received: b.min_received,
+        delete_generation: b.delete_generation,
         min_ts: b.min_ts,
         max_ts: b.max_ts,
     };
     blocks.iter().map(block).collect()
 }
 
-/// The message without version and blocks.
-pub(super) fn log_task_to(task: LogTask) -> proto::LogTask {
+/// Leaves `version` and `blocks` unset; the caller fills in the one that its service reads.
+pub(super) fn log_task_to_proto(task: LogTask) -> proto::LogTask {
     let LogTask { tenant, query, range, direction, limit, max_bytes, removals } = task;
     proto::LogTask {
         tenant: tenant.as_str().to_owned(),
         query: query.to_string(),
-        range: range_to(range),
-        direction: direction_to(direction),
+        range: range_to_proto(range),
+        direction: direction_to_proto(direction),
         limit: limit as u64,
         version: 0,
         blocks: Vec::new(),
         max_bytes,
-        removals: removals_to(removals),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn log_task_from(task: proto::LogTask) -> Result<LogTask> {
+pub(super) fn log_task_from_proto(task: proto::LogTask) -> Result<LogTask> {
     Ok(LogTask {
-        tenant: tenant(&task.tenant)?,
-        direction: direction_from(task.direction()),
+        tenant: parse_tenant(&task.tenant)?,
+        direction: direction_from_proto(task.direction()),
         query: Arc::from(task.query),
-        range: range_from(task.range)?,
+        range: range_from_proto(task.range)?,
         limit: task.limit as usize,
         max_bytes: task.max_bytes,
-        removals: removals_from(task.removals)?,
+        removals: removals_from_proto(task.removals)?,
     })
 }
 
-pub(super) fn metric_task_of_blocks_to(
+pub(super) fn querier_metric_task_to_proto(
     task: MetricTask,
     blocks: Vec<BlockRef>,
     shard: Shard,
 ) -> proto::MetricTask {
-    let (blocks, shards) = (blocks_to(blocks), shard.count);
-    proto::MetricTask { blocks, shard: shard.number, shards, ..metric_task_to(task) }
+    let (blocks, shards) = (blocks_to_proto(blocks), shard.count);
+    proto::MetricTask { blocks, shard: shard.index, shards, ..metric_task_to_proto(task) }
 }
 
-pub(super) fn metric_task_of_memory_to(task: MetricTask, source: MemorySource) -> proto::MetricTask {
-    let MemorySource { version, cut, skip, exclude } = source;
-    let (skip, exclude) = (ids_to(skip.iter()), identities_to(exclude.iter()));
-    proto::MetricTask { version, cut, skip, exclude, ..metric_task_to(task) }
+pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySource) -> proto::MetricTask {
+    let MemorySource { version, read_lsn, skip, exclude } = source;
+    let (skip, exclude) = (ids_to_proto(skip.iter()), encode_identities(exclude.iter()));
+    proto::MetricTask { version, read_lsn, skip, exclude, ..metric_task_to_proto(task) }
 }
 
-/// The message without what a service reads for the task.
-fn metric_task_to(task: MetricTask) -> proto::MetricTask {
+/// Leaves the service-specific fields at their defaults.
+fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
     let MetricTask { tenant, query, start, end, step, max_bytes, removals } = task;
     proto::MetricTask {
         tenant: tenant.as_str().to_owned(),
@@ -107,148 +116,154 @@ fn metric_task_to(task: MetricTask) -> proto::MetricTask {
         step,
         version: 0,
         blocks: Vec::new(),
-        shard: Shard::ALL.number,
+        shard: Shard::ALL.index,
         shards: Shard::ALL.count,
         max_bytes,
         exclude: bytes::Bytes::new(),
-        cut: None,
+        read_lsn: None,
         skip: Vec::new(),
-        removals: removals_to(removals),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn metric_task_from(task: proto::MetricTask) -> Result<MetricTask> {
+pub(super) fn metric_task_from_proto(task: proto::MetricTask) -> Result<MetricTask> {
     Ok(MetricTask {
-        tenant: tenant(&task.tenant)?,
+        tenant: parse_tenant(&task.tenant)?,
         query: Arc::from(task.query),
         start: task.start,
         end: task.end,
         step: task.step,
         max_bytes: task.max_bytes,
-        removals: removals_from(task.removals)?,
+        removals: removals_from_proto(task.removals)?,
     })
 }
 
-pub(super) fn shard_from(task: &proto::MetricTask) -> Result<Shard> {
-    let (number, count) = (task.shard, task.shards);
-    if number >= count {
-        return Err(Error::invalid(format!("there is no shard {number} of {count}")));
+pub(super) fn shard_from_proto(task: &proto::MetricTask) -> Result<Shard> {
+    let (index, count) = (task.shard, task.shards);
+    if index >= count {
+        return Err(Error::invalid(format!("invalid shard {index} of {count}")));
     }
-    Ok(Shard { number, count })
+    Ok(Shard { index, count })
 }
 
-pub(super) fn memory_source_from(task: &proto::MetricTask) -> Result<MemorySource> {
+pub(super) fn memory_source_from_proto(task: &proto::MetricTask) -> Result<MemorySource> {
     Ok(MemorySource {
         version: task.version,
-        cut: task.cut,
-        skip: Arc::new(ids_from(&task.skip)),
-        exclude: Arc::new(identities_from(&task.exclude)?),
+        read_lsn: task.read_lsn,
+        skip: Arc::new(ids_from_proto(&task.skip)),
+        exclude: Arc::new(decode_identities(&task.exclude)?),
     })
 }
 
-pub(super) fn streams_of_blocks_to(task: StreamsTask, blocks: Vec<BlockRef>) -> proto::BlockStreamsRequest {
+pub(super) fn querier_streams_to_proto(
+    task: StreamsTask,
+    blocks: Vec<BlockRef>,
+) -> proto::BlockStreamsRequest {
     let StreamsTask { tenant, range, selectors, removals } = task;
     proto::BlockStreamsRequest {
         tenant: tenant.as_str().to_owned(),
-        blocks: blocks_to(blocks),
-        range: range_to(range),
-        selectors: selectors_to(&selectors),
-        removals: removals_to(removals),
+        blocks: blocks_to_proto(blocks),
+        range: range_to_proto(range),
+        selectors: selectors_to_proto(&selectors),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn streams_of_blocks_from(
+pub(super) fn querier_streams_from_proto(
     request: proto::BlockStreamsRequest,
 ) -> Result<(StreamsTask, Vec<BlockRef>)> {
     let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = request;
     let task = StreamsTask {
-        tenant: tenant(&id)?,
-        range: range_from(range)?,
-        selectors: selectors_from(&selectors)?,
-        removals: removals_from(removals)?,
+        tenant: parse_tenant(&id)?,
+        range: range_from_proto(range)?,
+        selectors: selectors_from_proto(&selectors)?,
+        removals: removals_from_proto(removals)?,
     };
-    Ok((task, blocks_from(&blocks)))
+    Ok((task, blocks_from_proto(&blocks)))
 }
 
-pub(super) fn streams_of_memory_to(task: StreamsTask, version: i64) -> proto::IngesterStreamsRequest {
+pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> proto::IngesterStreamsRequest {
     let StreamsTask { tenant, range, selectors, removals } = task;
     proto::IngesterStreamsRequest {
         tenant: tenant.as_str().to_owned(),
         version,
-        range: range_to(range),
-        selectors: selectors_to(&selectors),
-        removals: removals_to(removals),
+        range: range_to_proto(range),
+        selectors: selectors_to_proto(&selectors),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn streams_of_memory_from(request: proto::IngesterStreamsRequest) -> Result<(StreamsTask, i64)> {
+pub(super) fn ingester_streams_from_proto(
+    request: proto::IngesterStreamsRequest,
+) -> Result<(StreamsTask, i64)> {
     let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals } = request;
     let task = StreamsTask {
-        tenant: tenant(&id)?,
-        range: range_from(range)?,
-        selectors: selectors_from(&selectors)?,
-        removals: removals_from(removals)?,
+        tenant: parse_tenant(&id)?,
+        range: range_from_proto(range)?,
+        selectors: selectors_from_proto(&selectors)?,
+        removals: removals_from_proto(removals)?,
     };
     Ok((task, version))
 }
 
-pub(super) fn identities_of_blocks_to(
+pub(super) fn querier_identities_to_proto(
     task: IdentitiesTask,
     blocks: Vec<BlockRef>,
 ) -> proto::BlockIdentitiesRequest {
     let IdentitiesTask { tenant, range, streams, removals } = task;
     proto::BlockIdentitiesRequest {
         tenant: tenant.as_str().to_owned(),
-        blocks: blocks_to(blocks),
-        range: range_to(range),
-        streams: ids_to(streams.iter()),
-        removals: removals_to(removals),
+        blocks: blocks_to_proto(blocks),
+        range: range_to_proto(range),
+        streams: ids_to_proto(streams.iter()),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn identities_of_blocks_from(
+pub(super) fn querier_identities_from_proto(
     request: proto::BlockIdentitiesRequest,
 ) -> Result<(IdentitiesTask, Vec<BlockRef>)> {
     let proto::BlockIdentitiesRequest { tenant: id, blocks, range, streams, removals } = request;
-    let (tenant, range, streams) = (tenant(&id)?, range_from(range)?, ids_from(&streams));
-    let task = IdentitiesTask { tenant, range, streams, removals: removals_from(removals)? };
-    Ok((task, blocks_from(&blocks)))
+    let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
+    let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
+    Ok((task, blocks_from_proto(&blocks)))
 }
 
-pub(super) fn identities_of_memory_to(
+pub(super) fn ingester_identities_to_proto(
     task: IdentitiesTask,
     version: i64,
-    cut: u64,
+    read_lsn: u64,
 ) -> proto::IngesterIdentitiesRequest {
     let IdentitiesTask { tenant, range, streams, removals } = task;
     proto::IngesterIdentitiesRequest {
         tenant: tenant.as_str().to_owned(),
         version,
-        cut,
-        range: range_to(range),
-        streams: ids_to(streams.iter()),
-        removals: removals_to(removals),
+        read_lsn,
+        range: range_to_proto(range),
+        streams: ids_to_proto(streams.iter()),
+        removals: removals_to_proto(removals),
     }
 }
 
-pub(super) fn identities_of_memory_from(
+pub(super) fn ingester_identities_from_proto(
     request: proto::IngesterIdentitiesRequest,
 ) -> Result<(IdentitiesTask, i64, u64)> {
-    let proto::IngesterIdentitiesRequest { tenant: id, version, cut, range, streams, removals } = request;
-    let (tenant, range, streams) = (tenant(&id)?, range_from(range)?, ids_from(&streams));
-    let task = IdentitiesTask { tenant, range, streams, removals: removals_from(removals)? };
-    Ok((task, version, cut))
+    let proto::IngesterIdentitiesRequest { tenant: id, version, read_lsn, range, streams, removals } =
+        request;
+    let (tenant, range, streams) = (parse_tenant(&id)?, range_from_proto(range)?, ids_from_proto(&streams));
+    let task = IdentitiesTask { tenant, range, streams, removals: removals_from_proto(removals)? };
+    Ok((task, version, read_lsn))
 }
 
-fn selectors_to(selectors: &[Selector]) -> Vec<String> {
+fn selectors_to_proto(selectors: &[Selector]) -> Vec<String> {
     selectors.iter().map(Selector::to_string).collect()
 }
 
-fn selectors_from(selectors: &[String]) -> Result<Arc<[Selector]>> {
-    selectors.iter().map(|text| selector_from(text)).collect()
+fn selectors_from_proto(selectors: &[String]) -> Result<Arc<[Selector]>> {
+    selectors.iter().map(|selector| parse_selector(selector)).collect()
 }
 
-/// Reads a selector. It crosses the wire as text.
-pub(super) fn selector_from(text: &str) -> Result<Selector> {
-    parse_printed_selector(text).map_err(|e| Error::invalid(format!("selector {text}: {e}")))
+/// Parses a selector, which is sent in its printed form.
+pub(super) fn parse_selector(selector: &str) -> Result<Selector> {
+    parse_printed_selector(selector).map_err(|e| Error::invalid(format!("invalid selector {selector}: {e}")))
 }

@@ -1,5 +1,5 @@
-//! Goal: a service answers the same across the wire as in process. Method: a fake of each service behind a real
-//! server on a loopback socket; conversions are covered by properties.
+//! Checks that each service responds identically over gRPC and in process, using a fake service behind a real
+//! server on a loopback socket. Property tests cover the conversions.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,35 +28,36 @@ use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, Series, VolumeQuery,
 };
-use crate::ingester::{FlushProgress, HeldStreams, IngesterPush, MemorySource};
+use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource};
 use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use crate::querier::{BlockRef, Shard};
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 use crate::tasks::{
-    FieldColumns, HeldStream, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask,
+    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
 
-/// Remembers what it was asked as text and gives what it was told to.
+/// Implements every service. Records each request's `Debug` output, and returns canned data or the configured
+/// error.
 #[derive(Default)]
-struct Fake {
-    asked: Mutex<Vec<String>>,
+struct FakeService {
+    requests: Mutex<Vec<String>>,
     error: Mutex<Option<Error>>,
-    entries: usize,
+    entry_count: usize,
 }
 
-impl Fake {
-    fn answer<T>(&self, question: &dyn std::fmt::Debug, answer: impl FnOnce() -> T) -> Result<T> {
-        self.asked.lock().push(format!("{question:?}"));
+impl FakeService {
+    fn respond<T>(&self, request: &dyn std::fmt::Debug, response: impl FnOnce() -> T) -> Result<T> {
+        self.requests.lock().push(format!("{request:?}"));
         match self.error.lock().clone() {
             Some(error) => Err(error),
-            None => Ok(answer()),
+            None => Ok(response()),
         }
     }
 
     fn log_result(&self) -> LogResult {
-        LogResult { entries: entries(self.entries), stats: stats() }
+        LogResult { entries: entries(self.entry_count), stats: stats() }
     }
 
     fn metric_result(&self) -> MetricResult {
@@ -64,8 +65,8 @@ impl Fake {
         MetricResult { partials, stats: stats() }
     }
 
-    fn streams(&self) -> Vec<HeldStream> {
-        let stream = |i: usize| HeldStream {
+    fn streams(&self) -> Vec<StreamStats> {
+        let stream = |i: usize| StreamStats {
             id: StreamId(i as u64),
             labels: Labels::from_pairs([("app", format!("app-{i}").as_str())]),
             min_ts: i as i64 - 5,
@@ -82,7 +83,8 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     Labels::from_pairs(pairs.iter().copied())
 }
 
-/// `n` entries of two label sets, with lines long enough that some thousand take several chunks.
+/// Builds `n` entries with two label sets. Lines are long enough that a few thousand entries span several
+/// chunks.
 fn entries(n: usize) -> Vec<LogEntry> {
     let sets = [("a", ""), ("b", "x")].map(|(app, trace)| {
         Arc::new(EntryLabels {
@@ -96,7 +98,7 @@ fn entries(n: usize) -> Vec<LogEntry> {
         line: Bytes::from(format!("line {i} {}", "x".repeat(600))),
         labels: sets[i % 2].clone(),
         stream: StreamId(i as u64 % 2),
-        identity: EntryHash::of(i as i64, b"line", LabelsRef::EMPTY),
+        identity: EntryHash::new(i as i64, b"line", LabelsRef::EMPTY),
     };
     (0..n).map(entry).collect()
 }
@@ -117,33 +119,33 @@ fn stats() -> QueryStats {
 }
 
 #[async_trait]
-impl Distributor for Fake {
+impl Distributor for FakeService {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<()> {
-        self.answer(&(tenant, push), || ())
+        self.respond(&(tenant, push), || ())
     }
 }
 
 #[async_trait]
-impl Ingester for Fake {
+impl Ingester for FakeService {
     async fn push(&self, push: IngesterPush) -> Result<()> {
-        self.answer(&push, || ())
+        self.respond(&push, || ())
     }
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        self.answer(&(task, version), || self.log_result())
+        self.respond(&(task, version), || self.log_result())
     }
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        self.answer(&(task, source), || self.metric_result())
+        self.respond(&(task, source), || self.metric_result())
     }
-    async fn streams(&self, task: StreamsTask, version: i64) -> Result<HeldStreams> {
-        self.answer(&(task, version), || HeldStreams { cut: u64::MAX, streams: self.streams() })
+    async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.respond(&(task, version), || IngesterStreams { read_lsn: u64::MAX, streams: self.streams() })
     }
     async fn identities(
         &self,
         task: IdentitiesTask,
         version: i64,
-        cut: u64,
+        read_lsn: u64,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.answer(&(task, version, cut), identities)
+        self.respond(&(task, version, read_lsn), identities)
     }
     async fn volumes(
         &self,
@@ -151,29 +153,29 @@ impl Ingester for Fake {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        self.answer(&(task, version, skip), volumes)
+        self.respond(&(task, version, skip), volumes)
     }
     async fn flush_progress(&self) -> Result<FlushProgress> {
-        self.answer(&(), || FlushProgress { name: "i".into(), oldest_stamp: Some(-1) })
+        self.respond(&(), || FlushProgress { name: "i".into(), oldest_stamp: Some(-1) })
     }
     async fn pattern_streams(&self, task: PatternsTask) -> Result<Vec<(StreamId, u64)>> {
-        self.answer(&task, || (0..200_000).map(|i| (StreamId(i), i * 3)).collect())
+        self.respond(&task, || (0..200_000).map(|i| (StreamId(i), i * 3)).collect())
     }
     async fn patterns(&self, task: PatternsTask) -> Result<Vec<PatternSeries>> {
-        self.answer(&task, patterns)
+        self.respond(&task, patterns)
     }
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
-        self.answer(&task, tail_stream)
+        self.respond(&task, tail_stream)
     }
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
-        self.answer(&tenant, || ())
+        self.respond(&tenant, || ())
     }
 }
 
 #[async_trait]
-impl Querier for Fake {
+impl Querier for FakeService {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-        self.answer(&(task, blocks), || self.log_result())
+        self.respond(&(task, blocks), || self.log_result())
     }
     async fn query_metric(
         &self,
@@ -181,35 +183,35 @@ impl Querier for Fake {
         blocks: Vec<BlockRef>,
         shard: Shard,
     ) -> Result<MetricResult> {
-        self.answer(&(task, blocks, shard), || self.metric_result())
+        self.respond(&(task, blocks, shard), || self.metric_result())
     }
-    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<HeldStream>> {
-        self.answer(&(task, blocks), || self.streams())
+    async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
+        self.respond(&(task, blocks), || self.streams())
     }
     async fn identities(
         &self,
         task: IdentitiesTask,
         blocks: Vec<BlockRef>,
     ) -> Result<Vec<(StreamId, EntryHash)>> {
-        self.answer(&(task, blocks), identities)
+        self.respond(&(task, blocks), identities)
     }
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        self.answer(&(task, blocks), volumes)
+        self.respond(&(task, blocks), volumes)
     }
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
-        self.answer(&(tenant, blocks), field_columns)
+        self.respond(&(tenant, blocks), field_columns)
     }
 }
 
 #[async_trait]
-impl QueryFrontend for Fake {
+impl QueryFrontend for FakeService {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let data = match query.query.as_str() {
             "matrix" => QueryData::Matrix(series(2000)),
             "empty" => QueryData::Matrix(vec![]),
-            _ => QueryData::Streams(entries(self.entries)),
+            _ => QueryData::Streams(entries(self.entry_count)),
         };
-        self.answer(&query, || QueryResponse {
+        self.respond(&query, || QueryResponse {
             warnings: vec!["partial".into()],
             ..QueryResponse::new(data, stats())
         })
@@ -219,33 +221,33 @@ impl QueryFrontend for Fake {
             "scalar" => QueryData::Scalar(-5, 0.1),
             _ => QueryData::Vector(series(1)),
         };
-        self.answer(&query, || QueryResponse::new(data, stats()))
+        self.respond(&query, || QueryResponse::new(data, stats()))
     }
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
-        self.answer(&request, || vec!["app".into(), "ümlaut".into()])
+        self.respond(&request, || vec!["app".into(), "ümlaut".into()])
     }
     async fn label_values(&self, request: MetadataRequest, name: &str) -> Result<Vec<String>> {
-        self.answer(&(request, name), || (0..200_000).map(|i| format!("value-{i}")).collect())
+        self.respond(&(request, name), || (0..200_000).map(|i| format!("value-{i}")).collect())
     }
-    async fn series(&self, request: MetadataRequest) -> Result<Vec<HeldStream>> {
-        self.answer(&request, || self.streams())
+    async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>> {
+        self.respond(&request, || self.streams())
     }
     async fn patterns(&self, query: PatternsQuery) -> Result<Vec<PatternSeries>> {
-        self.answer(&query, patterns)
+        self.respond(&query, patterns)
     }
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
-        self.answer(&query, tail_stream)
+        self.respond(&query, tail_stream)
     }
     async fn index_stats(&self, request: MetadataRequest) -> Result<IndexStats> {
-        self.answer(&request, || IndexStats { streams: 1, chunks: 2, bytes: u64::MAX, entries: 4 })
+        self.respond(&request, || IndexStats { streams: 1, chunks: 2, bytes: u64::MAX, entries: 4 })
     }
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse> {
         let data = QueryData::Matrix(series(3));
-        self.answer(&query, || QueryResponse::new(data, stats()))
+        self.respond(&query, || QueryResponse::new(data, stats()))
     }
     async fn detected_labels(&self, request: MetadataRequest) -> Result<Vec<DetectedLabel>> {
         let label = |i: u64| DetectedLabel { name: format!("label-{i}"), cardinality: i };
-        self.answer(&request, || (0..30_000).map(label).collect())
+        self.respond(&request, || (0..30_000).map(label).collect())
     }
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
         let field = |i: u64| DetectedField {
@@ -255,13 +257,13 @@ impl QueryFrontend for Fake {
             parsers: vec!["json".into(); i as usize % 3],
             json_path: vec!["a".into(), "b".into()],
         };
-        self.answer(&query, || (0..10).map(field).collect())
+        self.respond(&query, || (0..10).map(field).collect())
     }
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
-        self.answer(&(query, name), || vec!["200".into(), String::new()])
+        self.respond(&(query, name), || vec!["200".into(), String::new()])
     }
     async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns> {
-        self.answer(&request, field_columns)
+        self.respond(&request, field_columns)
     }
 }
 
@@ -274,10 +276,10 @@ fn patterns() -> Vec<PatternSeries> {
     (0..500).map(series).collect()
 }
 
-/// A tail that loses something, and fails.
+/// A tail that reports dropped entries and then fails.
 fn tail_stream() -> TailStream {
     let listed = vec![DroppedEntry { timestamp: -7, labels: labels(&[("app", "a")]) }];
-    let dropped = DroppedEntries { entries: 9, listed };
+    let dropped = DroppedEntries { count: 9, samples: listed };
     let batches = [
         Ok(TailBatch { entries: entries(3), ..TailBatch::default() }),
         Ok(TailBatch { entries: entries(5000), dropped }),
@@ -286,7 +288,7 @@ fn tail_stream() -> TailStream {
     stream::iter(batches).boxed()
 }
 
-async fn all(tail: Result<TailStream>) -> Result<Vec<Result<TailBatch>>> {
+async fn collect_tail(tail: Result<TailStream>) -> Result<Vec<Result<TailBatch>>> {
     Ok(tail?.collect().await)
 }
 
@@ -304,8 +306,8 @@ fn volumes() -> Vec<GroupVolume> {
     (0..10_000).map(group).collect()
 }
 
-fn spec(groups: VolumeGroups) -> VolumeSpec {
-    VolumeSpec { step: 60, groups, whole_kib: true }
+fn volume_spec(groups: VolumeGroups) -> VolumeSpec {
+    VolumeSpec { step: 60, groups, round_to_kib: true }
 }
 
 fn volume_query() -> VolumeQuery {
@@ -377,16 +379,16 @@ fn removals() -> Arc<RemovalSpec> {
 
 fn blocks() -> Vec<BlockRef> {
     let path = "date=2024-01-01/x.parquet".into();
-    let (received_min, deletes, min_ts, max_ts) = (-3, 7, -5, 8);
+    let (min_received, deletes, min_ts, max_ts) = (-3, 7, -5, 8);
     vec![BlockRef {
         path,
         size: 9,
-        tail_offset: 4,
-        counts_bytes: 2,
-        id_head_bytes: 3,
-        id_slices_bytes: 5,
-        received_min,
-        deletes,
+        footer_offset: 4,
+        count_index_bytes: 2,
+        id_filter_header_bytes: 3,
+        id_filter_slices_bytes: 5,
+        min_received,
+        delete_generation: deletes,
         min_ts,
         max_ts,
     }]
@@ -466,8 +468,8 @@ fn instant_query(query: &str) -> InstantQuery {
     }
 }
 
-/// Serves the fake until the returned token is dropped, and gives a connection to it.
-async fn serve(fake: Arc<Fake>, config: &ClientConfig) -> (Connection, tokio_util::sync::DropGuard) {
+/// Serves `fake` until the returned guard is dropped, and returns a connection to it.
+async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, tokio_util::sync::DropGuard) {
     let server = Server::bind("grpc", "127.0.0.1", 0, "server.grpc_listen_port").await.unwrap();
     let connection =
         Connection::new(&server.address().to_string(), config, MessageLimits::default(), None).unwrap();
@@ -490,10 +492,10 @@ async fn serve(fake: Arc<Fake>, config: &ClientConfig) -> (Connection, tokio_uti
     (connection, stop.drop_guard())
 }
 
-/// Asks the fake by `$ask` in process and across the wire, and compares answers and errors by their text, which for
-/// these types shows everything but buffers.
-macro_rules! same {
-    ($fake:expr, $client:expr, $service:ident, |$s:ident| $ask:expr) => {{
+/// Runs `$call` in process and over gRPC, with and without injected errors, and asserts that the requests and
+/// the results match. Compares `Debug` output, which covers everything except raw buffers.
+macro_rules! assert_same_response {
+    ($fake:expr, $client:expr, $service:ident, |$s:ident| $call:expr) => {{
         for error in [
             None,
             Some(Error::invalid("line one\nline two: 100 % \"wrong\" ü")),
@@ -502,41 +504,41 @@ macro_rules! same {
             Some(Error::internal("x".repeat(60_000))),
         ] {
             *$fake.error.lock() = error;
-            $fake.asked.lock().clear();
-            let here = {
+            $fake.requests.lock().clear();
+            let local = {
                 let $s: &dyn $service = &*$fake;
-                format!("{:?}", $ask.await)
+                format!("{:?}", $call.await)
             };
-            let there = {
+            let remote = {
                 let $s: &dyn $service = &$client;
-                format!("{:?}", $ask.await)
+                format!("{:?}", $call.await)
             };
-            assert!(here == there, "here {:.2000}\nthere {:.2000}", here, there);
-            let asked = $fake.asked.lock();
-            assert_eq!(asked[0], asked[1]);
+            assert!(local == remote, "local {:.2000}\nremote {:.2000}", local, remote);
+            let requests = $fake.requests.lock();
+            assert_eq!(requests[0], requests[1]);
         }
         *$fake.error.lock() = None;
     }};
 }
 
 #[tokio::test]
-async fn the_distributor_answers_the_same_across_the_wire() {
-    let fake = Arc::new(Fake::default());
-    let (connection, _serving) = serve(fake.clone(), &ClientConfig::default()).await;
+async fn distributor_client_matches_local_service() {
+    let fake = Arc::new(FakeService::default());
+    let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = DistributorClient::new(connection);
     let Batch { streams, entries } = batch();
     let text = PushStream { labels: PushLabels::Text(Bytes::from_static(b"{app=\"a\"}")), entries: 0..1 };
     let set = PushStream { labels: PushLabels::Set(streams[0].labels.clone()), entries: 1..2 };
     let push = Push { streams: vec![text, set], entries, imported: true };
-    same!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
-    let plain = Push { entries: Entries { compressed: None, ..push.entries.clone() }, ..push };
-    same!(fake, client, Distributor, |s| s.push(&tenant(), plain.clone()));
+    assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
+    let uncompressed = Push { entries: Entries { compressed: None, ..push.entries.clone() }, ..push };
+    assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), uncompressed.clone()));
 }
 
 #[tokio::test]
-async fn the_ingester_answers_the_same_across_the_wire() {
-    let fake = Arc::new(Fake { entries: 4000, ..Fake::default() });
-    let (connection, _serving) = serve(fake.clone(), &ClientConfig::default()).await;
+async fn ingester_client_matches_local_service() {
+    let fake = Arc::new(FakeService { entry_count: 4000, ..FakeService::default() });
+    let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = IngesterClient::new(connection, "i");
     let push = IngesterPush {
         tenant: tenant(),
@@ -544,22 +546,22 @@ async fn the_ingester_answers_the_same_across_the_wire() {
         batch: Arc::new(batch()),
         write_through: false,
     };
-    same!(fake, client, Ingester, |s| s.push(push.clone()));
+    assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
     let push = IngesterPush { write_through: true, ..push };
-    same!(fake, client, Ingester, |s| s.push(push.clone()));
-    same!(fake, client, Ingester, |s| s.query_logs(log_task(), -1));
+    assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
+    assert_same_response!(fake, client, Ingester, |s| s.query_logs(log_task(), -1));
     let source = MemorySource {
         version: 4,
-        cut: Some(0),
+        read_lsn: Some(0),
         skip: Arc::new(HashSet::from([StreamId(9)])),
         exclude: Arc::new(HashSet::from([(StreamId(3), EntryHash(u128::MAX - 5))])),
     };
-    for source in [source, MemorySource::at(-1)] {
-        same!(fake, client, Ingester, |s| s.query_metric(metric_task(), source.clone()));
+    for source in [source, MemorySource::at_version(-1)] {
+        assert_same_response!(fake, client, Ingester, |s| s.query_metric(metric_task(), source.clone()));
     }
-    same!(fake, client, Ingester, |s| s.streams(streams_task(), 5));
-    same!(fake, client, Ingester, |s| s.identities(identities_task(), 5, 7));
-    same!(fake, client, Ingester, |s| s.flush_progress());
+    assert_same_response!(fake, client, Ingester, |s| s.streams(streams_task(), 5));
+    assert_same_response!(fake, client, Ingester, |s| s.identities(identities_task(), 5, 7));
+    assert_same_response!(fake, client, Ingester, |s| s.flush_progress());
     let task = PatternsTask {
         tenant: tenant(),
         selector: streams_task().selectors[0].clone(),
@@ -567,51 +569,53 @@ async fn the_ingester_answers_the_same_across_the_wire() {
         step: 7,
         exclude: vec![StreamId(u64::MAX)],
     };
-    same!(fake, client, Ingester, |s| s.pattern_streams(task.clone()));
-    same!(fake, client, Ingester, |s| s.patterns(task.clone()));
+    assert_same_response!(fake, client, Ingester, |s| s.pattern_streams(task.clone()));
+    assert_same_response!(fake, client, Ingester, |s| s.patterns(task.clone()));
     let task = TailTask { tenant: tenant(), query: "{app=\"a\"}".into() };
-    same!(fake, client, Ingester, |s| async { all(s.tail(task.clone()).await).await });
-    let names = spec(VolumeGroups::Names(vec!["app".into()]));
+    assert_same_response!(fake, client, Ingester, |s| async {
+        collect_tail(s.tail(task.clone()).await).await
+    });
+    let names = volume_spec(VolumeGroups::Names(vec!["app".into()]));
     let task = VolumesTask { streams: streams_task(), spec: names };
     let skip = Arc::new(HashSet::from([StreamId(3)]));
-    same!(fake, client, Ingester, |s| s.volumes(task.clone(), 5, skip.clone()));
-    same!(fake, client, Ingester, |s| s.flush(None));
-    same!(fake, client, Ingester, |s| s.flush(Some(tenant())));
+    assert_same_response!(fake, client, Ingester, |s| s.volumes(task.clone(), 5, skip.clone()));
+    assert_same_response!(fake, client, Ingester, |s| s.flush(None));
+    assert_same_response!(fake, client, Ingester, |s| s.flush(Some(tenant())));
 }
 
 #[tokio::test]
-async fn the_querier_answers_the_same_across_the_wire() {
-    let fake = Arc::new(Fake { entries: 1, ..Fake::default() });
-    let (connection, _serving) = serve(fake.clone(), &ClientConfig::default()).await;
+async fn querier_client_matches_local_service() {
+    let fake = Arc::new(FakeService { entry_count: 1, ..FakeService::default() });
+    let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = QuerierClient::new(connection);
-    same!(fake, client, Querier, |s| s.query_logs(log_task(), blocks()));
-    let shard = Shard { number: 1, count: 2 };
-    same!(fake, client, Querier, |s| s.query_metric(metric_task(), blocks(), shard));
-    same!(fake, client, Querier, |s| s.streams(streams_task(), blocks()));
-    same!(fake, client, Querier, |s| s.identities(identities_task(), blocks()));
+    assert_same_response!(fake, client, Querier, |s| s.query_logs(log_task(), blocks()));
+    let shard = Shard { index: 1, count: 2 };
+    assert_same_response!(fake, client, Querier, |s| s.query_metric(metric_task(), blocks(), shard));
+    assert_same_response!(fake, client, Querier, |s| s.streams(streams_task(), blocks()));
+    assert_same_response!(fake, client, Querier, |s| s.identities(identities_task(), blocks()));
     for groups in [VolumeGroups::Streams, VolumeGroups::Labels(vec!["app".into()])] {
-        let task = VolumesTask { streams: streams_task(), spec: spec(groups) };
-        same!(fake, client, Querier, |s| s.volumes(task.clone(), blocks()));
+        let task = VolumesTask { streams: streams_task(), spec: volume_spec(groups) };
+        assert_same_response!(fake, client, Querier, |s| s.volumes(task.clone(), blocks()));
     }
-    same!(fake, client, Querier, |s| s.field_columns(tenant(), blocks()));
+    assert_same_response!(fake, client, Querier, |s| s.field_columns(tenant(), blocks()));
 }
 
 #[tokio::test]
-async fn the_query_frontend_answers_the_same_across_the_wire() {
-    let fake = Arc::new(Fake { entries: 3000, ..Fake::default() });
-    let (connection, _serving) = serve(fake.clone(), &ClientConfig::default()).await;
+async fn frontend_client_matches_local_service() {
+    let fake = Arc::new(FakeService { entry_count: 3000, ..FakeService::default() });
+    let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = QueryFrontendClient::new(connection);
     for query in ["streams", "matrix", "empty"] {
-        same!(fake, client, QueryFrontend, |s| s.query_range(range_query(query)));
+        assert_same_response!(fake, client, QueryFrontend, |s| s.query_range(range_query(query)));
     }
     for query in ["scalar", "vector"] {
-        same!(fake, client, QueryFrontend, |s| s.query(instant_query(query)));
+        assert_same_response!(fake, client, QueryFrontend, |s| s.query(instant_query(query)));
     }
-    same!(fake, client, QueryFrontend, |s| s.label_names(metadata()));
-    same!(fake, client, QueryFrontend, |s| s.label_values(metadata(), "app"));
-    same!(fake, client, QueryFrontend, |s| s.series(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.label_names(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.label_values(metadata(), "app"));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.series(metadata()));
     let query = PatternsQuery { tenant: tenant(), query: "{a=\"b\"}".into(), start: -3, end: 4, step: 7 };
-    same!(fake, client, QueryFrontend, |s| s.patterns(query.clone()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.patterns(query.clone()));
     let query = TailQuery {
         tenant: tenant(),
         query: "{app=\"a\"}".into(),
@@ -619,18 +623,20 @@ async fn the_query_frontend_answers_the_same_across_the_wire() {
         limit: 10,
         delay: Duration::from_millis(1500),
     };
-    same!(fake, client, QueryFrontend, |s| async { all(s.tail(query.clone()).await).await });
-    same!(fake, client, QueryFrontend, |s| s.index_stats(metadata()));
-    same!(fake, client, QueryFrontend, |s| s.volume(volume_query()));
-    same!(fake, client, QueryFrontend, |s| s.detected_labels(metadata()));
-    same!(fake, client, QueryFrontend, |s| s.detected_fields(fields_query()));
-    same!(fake, client, QueryFrontend, |s| s.detected_field_values(fields_query(), "status"));
-    same!(fake, client, QueryFrontend, |s| s.field_columns(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| async {
+        collect_tail(s.tail(query.clone()).await).await
+    });
+    assert_same_response!(fake, client, QueryFrontend, |s| s.index_stats(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.volume(volume_query()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.detected_labels(metadata()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.detected_fields(fields_query()));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.detected_field_values(fields_query(), "status"));
+    assert_same_response!(fake, client, QueryFrontend, |s| s.field_columns(metadata()));
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_there_is_unavailable_and_named() {
-    // The port was free a moment ago, and nobody listens on it.
+async fn unreachable_peer_error_names_peer() {
+    // Bind and release a port to get an address with no listener.
     let server = Server::bind("grpc", "127.0.0.1", 0, "x").await.unwrap();
     let peer = server.address().to_string();
     drop(server);
@@ -641,18 +647,18 @@ async fn a_peer_that_is_not_there_is_unavailable_and_named() {
     assert!(error.message.contains(&peer), "{error}");
 }
 
-/// Ingesters that start anew may get each other's addresses. Then nobody takes one for the other.
+/// Restarted ingesters may swap addresses, and must not be mistaken for each other.
 #[tokio::test]
-async fn an_ingester_refuses_calls_for_another_one() {
-    let (connection, _serving) = serve(Arc::default(), &ClientConfig::default()).await;
+async fn rejects_call_for_different_ingester() {
+    let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
     IngesterClient::new(connection.clone(), "i").flush_progress().await.unwrap();
-    let refused = IngesterClient::new(connection, "j").flush_progress().await.unwrap_err();
-    assert_eq!(refused.kind, Kind::Unavailable);
-    assert_eq!(refused.message, "this is ingester i, not j");
+    let error = IngesterClient::new(connection, "j").flush_progress().await.unwrap_err();
+    assert_eq!(error.kind, Kind::Unavailable);
+    assert_eq!(error.message, "this is ingester i, not j");
 }
 
 #[tokio::test]
-async fn calls_end_at_their_deadline() {
+async fn call_times_out_at_deadline() {
     struct Stuck;
     #[async_trait]
     impl Distributor for Stuck {
@@ -675,24 +681,24 @@ async fn calls_end_at_their_deadline() {
 }
 
 #[tokio::test]
-async fn a_message_over_the_limit_names_the_setting() {
-    let fake = Arc::new(Fake { entries: 100, ..Fake::default() });
-    let (mut connection, _serving) = serve(fake, &ClientConfig::default()).await;
+async fn oversized_message_error_names_setting() {
+    let fake = Arc::new(FakeService { entry_count: 100, ..FakeService::default() });
+    let (mut connection, _server) = serve(fake, &ClientConfig::default()).await;
     connection.limits.receive = 1000;
     let error = Querier::query_logs(&QuerierClient::new(connection), log_task(), blocks()).await.unwrap_err();
     assert!(error.message.contains("server.grpc_server_max_recv_msg_size"), "{error}");
 }
 
 #[test]
-fn label_sets_are_sent_once_and_chunks_are_bounded() {
+fn deduplicates_label_sets_and_bounds_chunks() {
     let mut writer = EntryWriter::new(entries(5000));
     let (mut chunks, mut sets) = (0, 0);
     loop {
-        let (chunk, last) = writer.next_chunk();
+        let (chunk, is_last) = writer.next_chunk();
         chunks += 1;
         sets += chunk.labels.len();
         assert!(chunk.encoded_len() < CHUNK_BYTES + (64 << 10));
-        if last {
+        if is_last {
             break;
         }
     }
@@ -701,30 +707,30 @@ fn label_sets_are_sent_once_and_chunks_are_bounded() {
 }
 
 #[test]
-fn malformed_entries_are_refused() {
+fn rejects_malformed_entries() {
     let chunk = || EntryWriter::new(entries(3)).next_chunk().0;
-    let broken: [fn(&mut proto::EntryChunk); 4] = [
+    let corruptions: [fn(&mut proto::EntryChunk); 4] = [
         |c| c.label_rows[0] = 99,
         |c| c.identities = c.identities.slice(1..),
         |c| drop(c.lines.pop()),
         |c| c.labels[0].parsed = Bytes::from_static(&[9]),
     ];
-    for breaking in broken {
+    for corrupt in corruptions {
         let mut chunk = chunk();
-        breaking(&mut chunk);
+        corrupt(&mut chunk);
         assert!(EntryReader::default().add(chunk).is_err());
     }
 }
 
 #[test]
-fn a_batch_that_is_cut_or_lies_about_its_size_is_refused() {
-    let whole = EncodedBatch::of_batch(&batch()).encode_to_vec();
-    assert!(EncodedBatch::decode(&whole[..]).unwrap().into_batch().is_ok());
-    let inner = &whole[2..];
-    for cut in 0..inner.len() {
-        let mut message = vec![whole[0], cut as u8];
-        message.extend_from_slice(&inner[..cut]);
-        assert!(EncodedBatch::decode(&message[..]).unwrap().into_batch().is_err(), "{cut}");
+fn rejects_truncated_batch() {
+    let encoded = EncodedBatch::from_batch(&batch()).encode_to_vec();
+    assert!(EncodedBatch::decode(&encoded[..]).unwrap().into_batch().is_ok());
+    let inner = &encoded[2..];
+    for len in 0..inner.len() {
+        let mut message = vec![encoded[0], len as u8];
+        message.extend_from_slice(&inner[..len]);
+        assert!(EncodedBatch::decode(&message[..]).unwrap().into_batch().is_err(), "{len}");
     }
 }
 
@@ -752,9 +758,9 @@ proptest! {
         let mut writer = EntryWriter::new(entries.clone());
         let mut reader = EntryReader::default();
         loop {
-            let (chunk, last) = writer.next_chunk();
+            let (chunk, is_last) = writer.next_chunk();
             reader.add(proto::EntryChunk::decode(chunk.encode_to_vec().as_slice()).unwrap()).unwrap();
-            if last {
+            if is_last {
                 break;
             }
         }
@@ -764,15 +770,15 @@ proptest! {
     #[test]
     fn series_round_trip(labels in any_labels(), samples in proptest::collection::vec((any::<i64>(), any::<f64>()), 0..9)) {
         let series = Series { labels, samples };
-        let back = convert::series_from(&convert::series_to(&series)).unwrap();
-        prop_assert_eq!(format!("{back:?}"), format!("{series:?}"));
+        let decoded = convert::series_from_proto(&convert::series_to_proto(&series)).unwrap();
+        prop_assert_eq!(format!("{decoded:?}"), format!("{series:?}"));
     }
 
     #[test]
     fn streams_round_trip(labels in any_labels(), n in any::<[u64; 3]>(), t in any::<[i64; 2]>(), sum in any::<u128>()) {
-        let info = HeldStream { id: StreamId(n[0]), labels, min_ts: t[0], max_ts: t[1], entries: n[1], bytes: n[2],
+        let info = StreamStats { id: StreamId(n[0]), labels, min_ts: t[0], max_ts: t[1], entries: n[1], bytes: n[2],
             digest: if sum % 2 == 0 { Digest::default() } else { Digest { count: n[1].max(1), sum } } };
-        prop_assert_eq!(convert::stream_from(&convert::stream_to(&info)).unwrap(), info);
+        prop_assert_eq!(convert::stream_from_proto(&convert::stream_to_proto(&info)).unwrap(), info);
     }
 
     #[test]
@@ -783,11 +789,11 @@ proptest! {
             duplicates: n[9], entries_returned: n[10], ingesters: n[11], streams: n[12], subqueries: n[13],
             exec_seconds: f64::from(seconds[0]), queue_seconds: f64::from(seconds[1]),
         };
-        prop_assert_eq!(convert::stats_from(&convert::stats_to(&stats)), stats);
+        prop_assert_eq!(convert::stats_from_proto(&convert::stats_to_proto(&stats)), stats);
     }
 
     #[test]
-    fn any_bytes_are_read_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(batch) = EncodedBatch::decode(&bytes[..]) {
             let _ = batch.into_batch();
         }

@@ -1,4 +1,4 @@
-//! Connections to peers over TLS.
+//! TLS connector for gRPC clients.
 
 use std::io;
 
@@ -10,21 +10,24 @@ use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-/// The channel of `endpoint`, whose address has the scheme `http`: tonic's own idea of TLS stays out of this, so that
-/// there is one way to read certificates and one provider of cryptography. Its time to connect covers the handshake.
+/// Creates a TLS channel. `endpoint` must use the `http` scheme, which bypasses tonic's own TLS support so
+/// that the process has a single certificate loader and crypto provider. The connect timeout includes the
+/// handshake.
 pub(super) fn channel(endpoint: Endpoint, origin: Uri, tls: ClientTls) -> Channel {
-    // Requests do say `https`, for proxies that look.
+    // Requests still carry the `https` scheme, for proxies that check it.
     let endpoint = endpoint.origin(origin);
     endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| connect(uri, tls.clone())))
 }
 
 async fn connect(uri: Uri, tls: ClientTls) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
     let host = uri.host().unwrap_or_default();
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let stream = TcpStream::connect((bare, uri.port_u16().unwrap_or(443))).await?;
+    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
+    let stream = TcpStream::connect((unbracketed, uri.port_u16().unwrap_or(443))).await?;
     stream.set_nodelay(true)?;
-    let stream = tls.connect(bare, stream).await;
-    stream.map(TokioIo::new).map_err(|e| io::Error::new(e.kind(), format!("TLS with {host}: {e}")))
+    let stream = tls.connect(unbracketed, stream).await;
+    stream
+        .map(TokioIo::new)
+        .map_err(|e| io::Error::new(e.kind(), format!("TLS handshake with {host} failed: {e}")))
 }
 
 #[cfg(test)]
@@ -58,7 +61,7 @@ mod tests {
         }
     }
 
-    /// Serves only clients that `authority` signed.
+    /// Starts a server that requires a client certificate signed by `authority`.
     async fn serve(authority: &Authority, dir: &Path) -> (String, DropGuard) {
         let (cert_file, key_file) = authority.sign().write(dir, "server");
         let config = ServerTlsConfig {
@@ -95,7 +98,7 @@ mod tests {
         DistributorClient::new(connection).push(&TenantId::new("a")?, Push::default()).await
     }
 
-    async fn check_refused(peer: &str, config: &ClientTlsConfig, reason: &str) {
+    async fn assert_rejected(peer: &str, config: &ClientTlsConfig, reason: &str) {
         let tls = ClientTls::load(SECTION, config).unwrap();
         let error = push(peer, tls.as_ref()).await.unwrap_err();
         assert_eq!(error.kind, Kind::Unavailable, "{error}");
@@ -103,37 +106,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_go_through_when_both_sides_know_each_other() {
+    async fn requires_mutual_authentication() {
         let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
-        let (peer, _serving) = serve(&authority, dir.path()).await;
-        let known = config(&authority, dir.path(), &authority.sign());
-        push(&peer, ClientTls::load(SECTION, &known).unwrap().as_ref()).await.unwrap();
+        let (peer, _server) = serve(&authority, dir.path()).await;
+        let trusted = config(&authority, dir.path(), &authority.sign());
+        push(&peer, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
         let by_name = peer.replace("127.0.0.1", "localhost");
-        push(&by_name, ClientTls::load(SECTION, &known).unwrap().as_ref()).await.unwrap();
+        push(&by_name, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
 
-        let wrong_name = ClientTlsConfig { tls_server_name: "ingester.example".into(), ..known.clone() };
-        check_refused(&peer, &wrong_name, "ingester.example").await;
-        let any_name = ClientTlsConfig { tls_insecure_skip_verify: true, ..wrong_name };
-        push(&peer, ClientTls::load(SECTION, &any_name).unwrap().as_ref()).await.unwrap();
-        let plain = push(&peer, None).await.unwrap_err();
-        assert_eq!(plain.kind, Kind::Unavailable, "{plain}");
-        let nobody = ClientTlsConfig { tls_cert_path: "".into(), tls_key_path: "".into(), ..known };
-        check_refused(&peer, &nobody, "").await;
+        let wrong_name = ClientTlsConfig { tls_server_name: "ingester.example".into(), ..trusted.clone() };
+        assert_rejected(&peer, &wrong_name, "ingester.example").await;
+        let skip_verify = ClientTlsConfig { tls_insecure_skip_verify: true, ..wrong_name };
+        push(&peer, ClientTls::load(SECTION, &skip_verify).unwrap().as_ref()).await.unwrap();
+        let plaintext_error = push(&peer, None).await.unwrap_err();
+        assert_eq!(plaintext_error.kind, Kind::Unavailable, "{plaintext_error}");
+        let no_client_cert = ClientTlsConfig { tls_cert_path: "".into(), tls_key_path: "".into(), ..trusted };
+        assert_rejected(&peer, &no_client_cert, "").await;
     }
 
     #[tokio::test]
-    async fn servers_of_another_authority_are_refused() {
+    async fn rejects_server_from_untrusted_ca() {
         let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
-        let (peer, _serving) = serve(&authority, dir.path()).await;
+        let (peer, _server) = serve(&authority, dir.path()).await;
         let other = Authority::new("other");
-        let stranger = tempfile::tempdir().unwrap();
-        check_refused(&peer, &config(&other, stranger.path(), &authority.sign()), "UnknownIssuer").await;
+        let other_dir = tempfile::tempdir().unwrap();
+        assert_rejected(&peer, &config(&other, other_dir.path(), &authority.sign()), "UnknownIssuer").await;
     }
 
     #[tokio::test]
-    async fn a_new_certificate_of_the_client_counts_at_the_next_connection() {
+    async fn uses_reloaded_client_certificate() {
         let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("own"));
-        let (peer, _serving) = serve(&authority, dir.path()).await;
+        let (peer, _server) = serve(&authority, dir.path()).await;
         let config = config(&authority, dir.path(), &Authority::new("other").sign());
         let tls = ClientTls::load(SECTION, &config).unwrap().unwrap();
         let tasks = Tasks::new();

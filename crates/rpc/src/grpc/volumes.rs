@@ -1,54 +1,61 @@
-//! Volumes, detected labels, detected fields and their columns to and from their messages.
+//! Protobuf conversions for volumes, index stats, detected labels, detected fields and field columns.
 
 use std::collections::HashSet;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeGroups, VolumeSpec};
 
-use super::convert::{self, labels_from, tenant};
+use super::convert::{self, decode_labels, parse_tenant};
 use super::{proto, tasks};
 use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
 use crate::querier::BlockRef;
 use crate::tasks::{FieldColumns, VolumesTask};
 
-pub(super) fn volumes_of_memory_to(
+pub(super) fn ingester_volumes_to_proto(
     task: VolumesTask,
     version: i64,
     skip: &HashSet<StreamId>,
 ) -> proto::IngesterVolumesRequest {
     let VolumesTask { streams, spec } = task;
-    let streams = Some(tasks::streams_of_memory_to(streams, version));
-    proto::IngesterVolumesRequest { streams, spec: Some(spec_to(spec)), skip: convert::ids_to(skip.iter()) }
+    let streams = Some(tasks::ingester_streams_to_proto(streams, version));
+    proto::IngesterVolumesRequest {
+        streams,
+        spec: Some(spec_to_proto(spec)),
+        skip: convert::ids_to_proto(skip.iter()),
+    }
 }
 
-pub(super) fn volumes_of_memory_from(
+pub(super) fn ingester_volumes_from_proto(
     request: proto::IngesterVolumesRequest,
 ) -> Result<(VolumesTask, i64, HashSet<StreamId>)> {
     let proto::IngesterVolumesRequest { streams, spec, skip } = request;
-    let (streams, version) = tasks::streams_of_memory_from(streams.ok_or_else(incomplete)?)?;
-    let task = VolumesTask { streams, spec: spec_from(spec.ok_or_else(incomplete)?) };
-    Ok((task, version, convert::ids_from(&skip)))
+    let (streams, version) = tasks::ingester_streams_from_proto(streams.ok_or_else(missing_field)?)?;
+    let task = VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) };
+    Ok((task, version, convert::ids_from_proto(&skip)))
 }
 
-pub(super) fn volumes_of_blocks_to(task: VolumesTask, blocks: Vec<BlockRef>) -> proto::BlockVolumesRequest {
+pub(super) fn querier_volumes_to_proto(
+    task: VolumesTask,
+    blocks: Vec<BlockRef>,
+) -> proto::BlockVolumesRequest {
     let VolumesTask { streams, spec } = task;
-    let streams = Some(tasks::streams_of_blocks_to(streams, blocks));
-    proto::BlockVolumesRequest { streams, spec: Some(spec_to(spec)) }
+    let streams = Some(tasks::querier_streams_to_proto(streams, blocks));
+    proto::BlockVolumesRequest { streams, spec: Some(spec_to_proto(spec)) }
 }
 
-pub(super) fn volumes_of_blocks_from(
+pub(super) fn querier_volumes_from_proto(
     request: proto::BlockVolumesRequest,
 ) -> Result<(VolumesTask, Vec<BlockRef>)> {
     let proto::BlockVolumesRequest { streams, spec } = request;
-    let (streams, blocks) = tasks::streams_of_blocks_from(streams.ok_or_else(incomplete)?)?;
-    Ok((VolumesTask { streams, spec: spec_from(spec.ok_or_else(incomplete)?) }, blocks))
+    let (streams, blocks) = tasks::querier_streams_from_proto(streams.ok_or_else(missing_field)?)?;
+    Ok((VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) }, blocks))
 }
 
-fn incomplete() -> Error {
-    Error::invalid("the request for volumes does not say of what")
+fn missing_field() -> Error {
+    Error::invalid("volumes request is missing the streams or the spec")
 }
 
-fn spec_to(spec: VolumeSpec) -> proto::VolumeSpec {
-    let VolumeSpec { step, groups, whole_kib } = spec;
+fn spec_to_proto(spec: VolumeSpec) -> proto::VolumeSpec {
+    let VolumeSpec { step, groups, round_to_kib: whole_kib } = spec;
     let (grouping, names) = match groups {
         VolumeGroups::Streams => (proto::VolumeGrouping::Streams, Vec::new()),
         VolumeGroups::Labels(names) => (proto::VolumeGrouping::Labels, names),
@@ -57,16 +64,16 @@ fn spec_to(spec: VolumeSpec) -> proto::VolumeSpec {
     proto::VolumeSpec { step, grouping: grouping.into(), names, whole_kib }
 }
 
-fn spec_from(spec: proto::VolumeSpec) -> VolumeSpec {
+fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
     let groups = match spec.grouping() {
         proto::VolumeGrouping::Streams => VolumeGroups::Streams,
         proto::VolumeGrouping::Labels => VolumeGroups::Labels(spec.names),
         proto::VolumeGrouping::Names => VolumeGroups::Names(spec.names),
     };
-    VolumeSpec { step: spec.step, groups, whole_kib: spec.whole_kib }
+    VolumeSpec { step: spec.step, groups, round_to_kib: spec.whole_kib }
 }
 
-pub(super) fn group_to(group: &GroupVolume) -> proto::GroupVolume {
+pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
     let GroupVolume { labels, steps } = group;
     let mut previous = 0;
     let delta = |s: &StepVolume| {
@@ -83,51 +90,51 @@ pub(super) fn group_to(group: &GroupVolume) -> proto::GroupVolume {
     }
 }
 
-pub(super) fn group_from(group: &proto::GroupVolume) -> Result<GroupVolume> {
+pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume> {
     let proto::GroupVolume { labels, step_deltas, chunks, entries, bytes } = group;
     let n = step_deltas.len();
     if [chunks.len(), entries.len(), bytes.len()] != [n; 3] {
-        return Err(Error::internal("a peer sent a volume whose columns differ in length"));
+        return Err(Error::internal("peer sent a volume with mismatched column lengths"));
     }
     let mut step = 0i64;
     let steps = (0..n).map(|i| {
         step = step.wrapping_add(step_deltas[i]);
         StepVolume { step, chunks: chunks[i], entries: entries[i], bytes: bytes[i] }
     });
-    Ok(GroupVolume { steps: steps.collect(), labels: labels_from(labels)? })
+    Ok(GroupVolume { steps: steps.collect(), labels: decode_labels(labels)? })
 }
 
-pub(super) fn stats_to(stats: IndexStats) -> proto::IndexStatsResponse {
+pub(super) fn index_stats_to_proto(stats: IndexStats) -> proto::IndexStatsResponse {
     let IndexStats { streams, chunks, bytes, entries } = stats;
     proto::IndexStatsResponse { streams, chunks, bytes, entries }
 }
 
-pub(super) fn stats_from(stats: &proto::IndexStatsResponse) -> IndexStats {
+pub(super) fn index_stats_from_proto(stats: &proto::IndexStatsResponse) -> IndexStats {
     let proto::IndexStatsResponse { streams, chunks, bytes, entries } = *stats;
     IndexStats { streams, chunks, bytes, entries }
 }
 
-pub(super) fn volume_to(query: VolumeQuery) -> proto::VolumeRequest {
+pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest {
     let VolumeQuery { tenant, query, start, end, step, limit, target_labels, by_name } = query;
     let (tenant, limit) = (tenant.as_str().to_owned(), limit as u64);
     proto::VolumeRequest { tenant, query, start, end, step, limit, target_labels, by_name }
 }
 
-pub(super) fn volume_from(query: proto::VolumeRequest) -> Result<VolumeQuery> {
+pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
     let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name } = query;
-    let (tenant, limit) = (tenant(&id)?, limit as usize);
+    let (tenant, limit) = (parse_tenant(&id)?, limit as usize);
     Ok(VolumeQuery { tenant, query, start, end, step, limit, target_labels, by_name })
 }
 
-pub(super) fn label_to(label: DetectedLabel) -> proto::DetectedLabel {
+pub(super) fn label_to_proto(label: DetectedLabel) -> proto::DetectedLabel {
     proto::DetectedLabel { name: label.name, cardinality: label.cardinality }
 }
 
-pub(super) fn label_from(label: proto::DetectedLabel) -> DetectedLabel {
+pub(super) fn label_from_proto(label: proto::DetectedLabel) -> DetectedLabel {
     DetectedLabel { name: label.name, cardinality: label.cardinality }
 }
 
-pub(super) fn fields_query_to(query: DetectedFieldsQuery, name: &str) -> proto::DetectedFieldsRequest {
+pub(super) fn fields_query_to_proto(query: DetectedFieldsQuery, name: &str) -> proto::DetectedFieldsRequest {
     let DetectedFieldsQuery { tenant, query, start, end, line_limit, limit } = query;
     proto::DetectedFieldsRequest {
         tenant: tenant.as_str().to_owned(),
@@ -140,28 +147,28 @@ pub(super) fn fields_query_to(query: DetectedFieldsQuery, name: &str) -> proto::
     }
 }
 
-pub(super) fn fields_query_from(
+pub(super) fn fields_query_from_proto(
     query: proto::DetectedFieldsRequest,
 ) -> Result<(DetectedFieldsQuery, String)> {
     let proto::DetectedFieldsRequest { tenant: id, query, start, end, line_limit, limit, name } = query;
-    let (tenant, line_limit, limit) = (tenant(&id)?, line_limit as usize, limit as usize);
+    let (tenant, line_limit, limit) = (parse_tenant(&id)?, line_limit as usize, limit as usize);
     Ok((DetectedFieldsQuery { tenant, query, start, end, line_limit, limit }, name))
 }
 
-pub(super) fn field_to(field: DetectedField) -> proto::DetectedField {
+pub(super) fn field_to_proto(field: DetectedField) -> proto::DetectedField {
     let DetectedField { name, kind, cardinality, parsers, json_path } = field;
     proto::DetectedField { name, kind, cardinality, parsers, json_path }
 }
 
-pub(super) fn field_from(field: proto::DetectedField) -> DetectedField {
+pub(super) fn field_from_proto(field: proto::DetectedField) -> DetectedField {
     let proto::DetectedField { name, kind, cardinality, parsers, json_path } = field;
     DetectedField { name, kind, cardinality, parsers, json_path }
 }
 
-pub(super) fn columns_to(columns: FieldColumns) -> proto::FieldColumns {
+pub(super) fn columns_to_proto(columns: FieldColumns) -> proto::FieldColumns {
     proto::FieldColumns { entries: columns.entries, fields: columns.fields.into_iter().collect() }
 }
 
-pub(super) fn columns_from(columns: proto::FieldColumns) -> FieldColumns {
+pub(super) fn columns_from_proto(columns: proto::FieldColumns) -> FieldColumns {
     FieldColumns { entries: columns.entries, fields: columns.fields.into_iter().collect() }
 }

@@ -1,4 +1,4 @@
-//! Evaluates a group, one time after the other.
+//! The evaluation loop of a rule group, including backfill and query retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,164 +9,175 @@ use tokio::time::Instant;
 
 use super::Group;
 use crate::compiled::CompiledRule;
-use crate::findings::{Findings, Inquiry, may_pass};
+use crate::evaluator::{Evaluator, RuleOutput, is_retryable};
 use crate::metrics::GroupMetrics;
-use crate::notify::{Notice, Notifier};
-use crate::saver::Saver;
-use crate::schedule::Debt;
-use crate::write::Writer;
+use crate::notifier::{Notification, Notifier};
+use crate::remote_write::RemoteWriter;
+use crate::schedule::BackfillWindow;
+use crate::state_store::StateStore;
 
-/// The pauses before a query is repeated that nobody could answer.
+/// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
 
-/// Prometheus shows a series for so long after its last sample, in nanoseconds, unless a marker says that it has ended.
-const SERIES_SHOWN: i64 = 5 * 60 * skald_model::time::SECOND;
+/// How long Prometheus keeps returning a series after its last sample, unless it receives a stale marker. In
+/// nanoseconds.
+const PROMETHEUS_LOOKBACK_DELTA: i64 = 5 * 60 * skald_model::time::SECOND;
 
-/// Most steps by which a new rule looks back for the time of its `for`.
-const LOOK_BACK_STEPS: i64 = 60;
+/// Maximum number of steps into which [`Group::look_back`] divides the `for` duration.
+const MAX_LOOKBACK_STEPS: i64 = 60;
 
-/// The outcome of one rule at one time.
+/// The outcome of one rule evaluation.
 struct RuleEvaluation {
-    /// An alert began, fired or ended.
-    has_changed: bool,
-    /// Nobody could answer the query for a while.
-    has_waited: bool,
+    /// Whether an alert changed state.
+    state_changed: bool,
+    /// Whether the query was retried because the query path was unavailable.
+    hit_outage: bool,
     samples: usize,
 }
 
-/// The things that all groups work with.
+/// Services and settings shared by all rule groups. Durations are in nanoseconds.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct GroupContext {
     pub(crate) clock: Arc<dyn Clock>,
-    /// Lets tenants take turns.
+    /// Fair queue that limits concurrent rule queries across tenants.
     pub(crate) queue: FairQueue<TenantId>,
     pub(crate) max_concurrent: usize,
-    pub(crate) writer: Arc<Writer>,
+    pub(crate) writer: Arc<RemoteWriter>,
     pub(crate) notifier: Arc<Notifier>,
-    pub(crate) saver: Arc<Saver>,
-    /// The longest time for which evaluations are made up, in nanoseconds, as all that follow.
-    pub(crate) tolerance: i64,
+    pub(crate) state_store: Arc<StateStore>,
+    /// How far back missed evaluations are backfilled.
+    pub(crate) outage_tolerance: i64,
     pub(crate) resend_delay: i64,
-    /// The least `for` with which a new rule looks back.
-    pub(crate) grace: i64,
+    /// Minimum `for` duration at which a new rule looks back.
+    pub(crate) grace_period: i64,
 }
 
 impl Group {
-    /// Evaluates the group as long as it is polled. It may be dropped at any time: what was begun is done again, with the same
-    /// outcome.
-    pub(crate) async fn run(&self, inquiry: &Inquiry, around: &Surroundings, metrics: &GroupMetrics) {
-        let mut evaluated = self.state.lock().evaluated;
-        // Nobody evaluated the group until now.
-        let mut debt = Debt { owed_until: around.clock.now(), tolerance: around.tolerance };
+    /// Evaluates the group on its schedule until the future is dropped. Cancellation is safe at any point: an
+    /// interrupted evaluation is repeated later with the same result.
+    pub(crate) async fn run(&self, evaluator: &Evaluator, context: &GroupContext, metrics: &GroupMetrics) {
+        let mut last_evaluation = self.state.lock().last_evaluation;
+        // Treat the time before this call as an outage: the group was not being evaluated.
+        let mut backfill = BackfillWindow { until: context.clock.now(), tolerance: context.outage_tolerance };
         loop {
-            let now = around.clock.now();
-            let (time, missed) = self.schedule.due(evaluated, now, debt);
+            let now = context.clock.now();
+            let (time, missed) = self.schedule.next_due(last_evaluation, now, backfill);
             metrics.missed.inc_by(missed);
             if time > now {
                 tokio::time::sleep(Duration::from_nanos((time - now).unsigned_abs())).await;
-                // Sleeps end by another clock.
-                if around.clock.now() < time {
+                // The sleep uses the monotonic clock, so check the wall clock again.
+                if context.clock.now() < time {
                     continue;
                 }
             } else if now - time >= self.interval {
-                metrics.made_up.inc();
+                metrics.backfilled.inc();
             }
-            let begin = around.clock.now();
-            let has_waited = self.evaluate(inquiry, around, metrics, time).await;
-            evaluated = Some(time);
-            let end = around.clock.now();
-            if has_waited {
-                debt.owed_until = end;
+            let start = context.clock.now();
+            let hit_outage = self.evaluate(evaluator, context, metrics, time).await;
+            last_evaluation = Some(time);
+            let end = context.clock.now();
+            if hit_outage {
+                backfill.until = end;
             } else {
-                debt.grow(time, begin..end, self.interval);
+                backfill.extend(time, start..end, self.interval);
             }
         }
     }
 
-    /// Evaluates all rules at `time`. Returns true if it had to wait for the end of an outage.
+    /// Evaluates all rules at `time`. Returns `true` if a query had to wait out an outage.
     async fn evaluate(
         &self,
-        inquiry: &Inquiry,
-        around: &Surroundings,
+        evaluator: &Evaluator,
+        context: &GroupContext,
         metrics: &GroupMetrics,
         time: Timestamp,
     ) -> bool {
-        let begin = Instant::now();
-        let (mut has_changed, mut has_waited, mut samples) = (false, false, 0);
-        for (at, rule) in self.rules.iter().enumerate() {
-            let outcome = self.evaluate_rule(at, rule, inquiry, around, metrics, time).await;
-            has_changed |= outcome.has_changed;
-            has_waited |= outcome.has_waited;
+        let start = Instant::now();
+        let mut state_changed = false;
+        let mut hit_outage = false;
+        let mut samples = 0;
+        for (index, rule) in self.rules.iter().enumerate() {
+            let outcome = self.evaluate_rule(index, rule, evaluator, context, metrics, time).await;
+            state_changed |= outcome.state_changed;
+            hit_outage |= outcome.hit_outage;
             samples += outcome.samples;
         }
-        let seconds = begin.elapsed().as_secs_f64();
+        let seconds = start.elapsed().as_secs_f64();
         {
             let mut state = self.state.lock();
-            // Whoever comes after a crash shall know when the group began.
-            has_changed |= state.evaluated.is_none();
-            (state.evaluated, state.seconds) = (Some(time), seconds);
+            // Persist the first evaluation promptly, so that recovery after a crash can backfill from it.
+            state_changed |= state.last_evaluation.is_none();
+            state.last_evaluation = Some(time);
+            state.duration_seconds = seconds;
         }
         metrics.iterations.inc();
-        metrics.last_evaluation.set(around.clock.now() as f64 / 1e9);
+        metrics.last_evaluation.set(context.clock.now() as f64 / 1e9);
         metrics.last_duration.set(seconds);
         metrics.last_samples.set(samples as i64);
-        match has_changed {
-            true => around.saver.changed(&self.name.tenant),
-            false => around.saver.went_on(&self.name.tenant),
+        if state_changed {
+            context.state_store.mark_changed(&self.id.tenant);
+        } else {
+            context.state_store.mark_evaluated(&self.id.tenant);
         }
-        has_waited
+        hit_outage
     }
 
-    /// Evaluates one rule.
+    /// Evaluates the rule at `index`, writes its samples, and sends the alerts that are due.
     async fn evaluate_rule(
         &self,
-        at: usize,
+        index: usize,
         rule: &Arc<CompiledRule>,
-        inquiry: &Inquiry,
-        around: &Surroundings,
+        evaluator: &Evaluator,
+        context: &GroupContext,
         metrics: &GroupMetrics,
         time: Timestamp,
     ) -> RuleEvaluation {
-        let begin = Instant::now();
-        let asked = time - self.query_offset;
-        let had_waited = self.recall_series(at, rule, inquiry, around, time).await;
-        let (findings, has_waited) = self.find(at, rule, inquiry, around, asked).await;
-        let is_new = self.state.lock().rules[at].evaluated_at.is_none();
-        let looks_back = is_new && rule.alert_bounds(0).hold >= around.grace;
-        let earlier = match &findings {
-            Ok(Findings::Alerts(alerts)) if looks_back && !alerts.is_empty() => {
+        let start = Instant::now();
+        let query_time = time - self.query_offset;
+        let restore_hit_outage = self.restore_series(index, rule, evaluator, context, time).await;
+        let (output, hit_outage) = self.query_with_retries(index, rule, evaluator, context, query_time).await;
+        let is_new = self.state.lock().rules[index].evaluated_at.is_none();
+        let should_look_back = is_new && rule.alert_options(0).hold_duration >= context.grace_period;
+        let backdated = match &output {
+            Ok(RuleOutput::Alerts(alerts)) if should_look_back && !alerts.is_empty() => {
                 let series = alerts.iter().map(|alert| (alert.series.clone(), alert.labels.clone()));
-                self.look_back(rule, inquiry, series.collect(), asked).await
+                self.look_back(rule, evaluator, series.collect(), query_time).await
             }
             _ => vec![],
         };
 
-        let (mut notices, mut written, mut has_changed) = (vec![], vec![], false);
+        let mut notifications = vec![];
+        let mut samples_to_write = vec![];
+        let mut state_changed = false;
         {
             let mut group = self.state.lock();
-            let state = &mut group.rules[at];
-            let stages = |state: &crate::state::RuleState| -> Vec<_> {
-                state.alerts.stages().map(|(labels, state, at)| (labels.clone(), state, at)).collect()
+            let state = &mut group.rules[index];
+            let summarize = |state: &crate::state::RuleState| -> Vec<_> {
+                state
+                    .alerts
+                    .state_summary()
+                    .map(|(labels, state, active_at)| (labels.clone(), state, active_at))
+                    .collect()
             };
-            let before = stages(state);
-            let taken = findings.and_then(|findings| state.take_in(rule, findings, time, self.limit()));
-            for (labels, active_at) in earlier {
-                let shift = time - asked;
-                state.alerts.backdate(&labels, active_at + shift, rule.alert_bounds(0).hold, time);
+            let before = summarize(state);
+            let result = output.and_then(|output| state.update(rule, output, time, self.limit()));
+            for (labels, active_at) in backdated {
+                let shift = time - query_time;
+                state.alerts.backdate(&labels, active_at + shift, rule.alert_options(0).hold_duration, time);
             }
-            has_changed |= stages(state) != before;
-            state.evaluated_at = Some(around.clock.now());
-            state.seconds = begin.elapsed().as_secs_f64();
-            match taken {
+            state_changed |= summarize(state) != before;
+            state.evaluated_at = Some(context.clock.now());
+            state.duration_seconds = start.elapsed().as_secs_f64();
+            match result {
                 Ok(samples) => {
                     state.error.clear();
-                    written = samples;
-                    notices = state.alerts.take_due(time, around.resend_delay);
+                    samples_to_write = samples;
+                    notifications = state.alerts.take_due(time, context.resend_delay);
                 }
                 Err(error) => {
                     if state.error != error {
-                        let (tenant, group, rule) = (&self.name.tenant, &self.name.name, rule.rule.name());
-                        tracing::warn!(%tenant, group, rule, error, "a rule failed");
+                        let (tenant, group, rule) = (&self.id.tenant, &self.id.name, rule.rule.name());
+                        tracing::warn!(%tenant, group, rule, error, "failed to evaluate rule");
                     }
                     state.error = error;
                     metrics.failures.inc();
@@ -174,42 +185,42 @@ impl Group {
             }
         }
         metrics.evaluations.inc();
-        let count = written.len();
-        if !written.is_empty() {
-            around.writer.append(&self.name.tenant, &written, asked).await;
+        let count = samples_to_write.len();
+        if !samples_to_write.is_empty() {
+            context.writer.append(&self.id.tenant, &samples_to_write, query_time).await;
         }
-        if !notices.is_empty() {
-            // An alert ends by itself if its ruler does not tell of it any more.
-            let now = around.clock.now();
-            let told_at = if now - time >= self.interval { now } else { time };
-            let ends_at = told_at + 4 * self.interval.max(around.resend_delay);
-            let notices = notices.into_iter().map(|(labels, alert)| Notice {
+        if !notifications.is_empty() {
+            // Alertmanager resolves an alert at `ends_at` unless the ruler resends it before then.
+            let now = context.clock.now();
+            let sent_at = if now - time >= self.interval { now } else { time };
+            let ends_at = sent_at + 4 * self.interval.max(context.resend_delay);
+            let notifications = notifications.into_iter().map(|(labels, alert)| Notification {
                 labels,
                 annotations: alert.annotations,
                 starts_at: alert.fired_at.unwrap_or(alert.active_at),
                 ends_at: alert.resolved_at.unwrap_or(ends_at),
                 is_resolved: alert.resolved_at.is_some(),
-                query: rule.shown_query.clone(),
+                query: rule.display_query.clone(),
             });
-            around.notifier.send(&self.name.tenant, notices.collect());
+            context.notifier.send(&self.id.tenant, notifications.collect());
         }
-        RuleEvaluation { has_changed, has_waited: had_waited || has_waited, samples: count }
+        RuleEvaluation { state_changed, hit_outage: restore_hit_outage || hit_outage, samples: count }
     }
 
-    /// Finds out which series a rule wrote at the last evaluation before `time`, if an earlier process did that: those that end need
-    /// a marker. Returns true if nobody could answer for a while.
-    async fn recall_series(
+    /// Reconstructs the set of series that a previous process wrote in the rule's last evaluation, so that
+    /// series that disappear get a stale marker. Returns `true` if the query had to wait out an outage.
+    async fn restore_series(
         &self,
-        at: usize,
+        index: usize,
         rule: &Arc<CompiledRule>,
-        inquiry: &Inquiry,
-        around: &Surroundings,
+        evaluator: &Evaluator,
+        context: &GroupContext,
         time: Timestamp,
     ) -> bool {
         let last = {
             let mut group = self.state.lock();
-            let last = group.evaluated.filter(|last| time - last < SERIES_SHOWN);
-            let state = &mut group.rules[at];
+            let last = group.last_evaluation.filter(|last| time - last < PROMETHEUS_LOOKBACK_DELTA);
+            let state = &mut group.rules[index];
             if state.series.is_some() || state.evaluated_at.is_none() {
                 return false;
             }
@@ -217,66 +228,71 @@ impl Group {
             last
         };
         let Some(last) = last.filter(|_| !rule.rule.is_alerting()) else { return false };
-        let (findings, has_waited) = self.find(at, rule, inquiry, around, last - self.query_offset).await;
-        if let Ok(Findings::Series(found)) = findings {
-            let series = found.into_iter().map(|sample| sample.labels).collect();
-            self.state.lock().rules[at].series = Some(series);
+        let (output, hit_outage) =
+            self.query_with_retries(index, rule, evaluator, context, last - self.query_offset).await;
+        if let Ok(RuleOutput::Series(samples)) = output {
+            let series = samples.into_iter().map(|sample| sample.labels).collect();
+            self.state.lock().rules[index].series = Some(series);
         }
-        has_waited
+        hit_outage
     }
 
-    /// Asks what a rule finds, again and again while nobody can answer. Returns true, too, if nobody could for a while.
-    async fn find(
+    /// Evaluates the rule's query, retrying transient errors with backoff. The flag is `true` if it had to
+    /// wait out an outage.
+    async fn query_with_retries(
         &self,
-        at: usize,
+        index: usize,
         rule: &Arc<CompiledRule>,
-        inquiry: &Inquiry,
-        around: &Surroundings,
+        evaluator: &Evaluator,
+        context: &GroupContext,
         time: Timestamp,
-    ) -> (Result<Findings, String>, bool) {
-        let (begin, mut failures, mut has_waited) = (around.clock.now(), 0, false);
+    ) -> (Result<RuleOutput, String>, bool) {
+        let start = context.clock.now();
+        let mut failures = 0;
+        let mut hit_outage = false;
         loop {
-            let outcome = match around.queue.enter(&self.name.tenant, around.max_concurrent).await {
-                Ok((_slot, _)) => inquiry.find(rule, time).await,
+            let result = match context.queue.acquire(&self.id.tenant, context.max_concurrent).await {
+                Ok((_permit, _)) => evaluator.evaluate(rule, time).await,
                 Err(error) => Err(error),
             };
-            let error = match outcome {
-                Ok(findings) => return (Ok(findings), has_waited),
+            let error = match result {
+                Ok(output) => return (Ok(output), hit_outage),
                 Err(error) => error,
             };
-            // A query that is refused may be too expensive. One that nobody answers waits for the end of an outage.
+            // Retry through an outage for up to the outage tolerance. A rejected query may simply be too
+            // expensive, so retry it for only one interval.
             let is_outage = error.kind == Kind::Unavailable;
-            let patience = if is_outage { around.tolerance } else { self.interval };
-            if !may_pass(&error) || around.clock.now() - begin >= patience {
-                return (Err(error.message), has_waited);
+            let retry_timeout = if is_outage { context.outage_tolerance } else { self.interval };
+            if !is_retryable(&error) || context.clock.now() - start >= retry_timeout {
+                return (Err(error.message), hit_outage);
             }
             failures += 1;
-            has_waited |= is_outage;
-            self.state.lock().rules[at].error = error.message;
-            tokio::time::sleep(BACKOFF.pause(failures)).await;
+            hit_outage |= is_outage;
+            self.state.lock().rules[index].error = error.message;
+            tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
 
-    /// Returns for each of these alerts, by series and labels, since when there were results without a break, at most for the
-    /// time of `for`.
+    /// Determines since when each alert's condition has held continuously, looking back at most the `for`
+    /// duration. Takes `(series labels, alert labels)` pairs and returns `(alert labels, start)` pairs.
     async fn look_back(
         &self,
         rule: &CompiledRule,
-        inquiry: &Inquiry,
+        evaluator: &Evaluator,
         mut alerts: Vec<(Labels, Labels)>,
         time: Timestamp,
     ) -> Vec<(Labels, Timestamp)> {
-        let hold = rule.alert_bounds(0).hold;
-        let step = self.interval.max(hold / LOOK_BACK_STEPS).min(hold).max(1);
-        let mut found = std::collections::BTreeMap::new();
-        let mut back = 0;
-        while back < hold && !alerts.is_empty() {
-            back = (back + step).min(hold);
-            let Ok(samples) = inquiry.ask(rule, time - back).await else { break };
+        let hold_duration = rule.alert_options(0).hold_duration;
+        let step = self.interval.max(hold_duration / MAX_LOOKBACK_STEPS).min(hold_duration).max(1);
+        let mut active_since = std::collections::BTreeMap::new();
+        let mut lookback = 0;
+        while lookback < hold_duration && !alerts.is_empty() {
+            lookback = (lookback + step).min(hold_duration);
+            let Ok(samples) = evaluator.query(rule, time - lookback).await else { break };
             let series: std::collections::BTreeSet<_> = samples.into_iter().map(|s| s.labels).collect();
-            alerts.retain(|(of, _)| series.contains(of));
-            found.extend(alerts.iter().map(|(_, labels)| (labels.clone(), time - back)));
+            alerts.retain(|(alert_series, _)| series.contains(alert_series));
+            active_since.extend(alerts.iter().map(|(_, labels)| (labels.clone(), time - lookback)));
         }
-        found.into_iter().collect()
+        active_since.into_iter().collect()
     }
 }

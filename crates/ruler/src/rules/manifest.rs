@@ -1,66 +1,67 @@
-//! Rules in objects of Kubernetes: `PrometheusRule` of the Prometheus operator, `AlertingRule` and `RecordingRule` of Loki's.
+//! Rules in Kubernetes manifests: the Prometheus Operator's `PrometheusRule`, and the Loki Operator's
+//! `AlertingRule` and `RecordingRule`.
 
 use serde::Deserialize as _;
 use serde_yaml_ng::Value;
 
-use super::document::{check_keys, read_groups};
-use super::{RuleGroup, check_groups};
+use super::yaml::{groups_from_value, reject_unknown_fields};
+use super::{RuleGroup, validate_groups};
 
-/// The kinds of objects that have rules.
+/// The Kubernetes kinds that contain rules.
 const KINDS: [&str; 3] = ["PrometheusRule", "AlertingRule", "RecordingRule"];
 
-/// The groups of a file or an object.
+/// The rule groups of one YAML document: a rule file or a Kubernetes object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleDocument {
-    /// The namespace that the file names, or the name of the object.
+    /// The file's `namespace` key, or the object's name.
     pub namespace: Option<String>,
-    /// The tenant that the object names.
+    /// The object's `spec.tenantID`.
     pub tenant: Option<String>,
-    /// The groups.
+    /// The validated rule groups.
     pub groups: Vec<RuleGroup>,
 }
 
-/// Reads a rule file, or a file with objects of Kubernetes, whose other kinds are left out.
+/// Parses a rule file or a multi-document Kubernetes manifest. Skips objects of unrelated kinds.
 ///
 /// # Errors
-/// Says what is wrong with the file.
+/// Fails on malformed YAML or invalid rules.
 pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, String> {
-    let mut found = vec![];
+    let mut documents = vec![];
     for document in serde_yaml_ng::Deserializer::from_str(text) {
         let value = Value::deserialize(document).map_err(|e| e.to_string())?;
         let kind = value.get("kind").and_then(Value::as_str);
         match kind {
-            Some(kind) if KINDS.contains(&kind) => found.push(of_object(&value)?),
+            Some(kind) if KINDS.contains(&kind) => documents.push(parse_object(&value)?),
             Some(_) => {}
             None if value.is_null() => {}
-            None => found.push(of_file(&value)?),
+            None => documents.push(parse_file_document(&value)?),
         }
     }
-    Ok(found)
+    Ok(documents)
 }
 
-fn of_file(value: &Value) -> Result<RuleDocument, String> {
-    check_keys(value)?;
-    let groups = read_groups(value)?;
-    check_groups(&groups)?;
+fn parse_file_document(value: &Value) -> Result<RuleDocument, String> {
+    reject_unknown_fields(value)?;
+    let groups = groups_from_value(value)?;
+    validate_groups(&groups)?;
     let namespace = value.get("namespace").and_then(Value::as_str).map(str::to_owned);
     Ok(RuleDocument { namespace, tenant: None, groups })
 }
 
-/// Reads the groups of an object.
+/// Parses and validates the rule groups of a Kubernetes object.
 ///
 /// # Errors
-/// Says what is wrong with the object, by its name.
-pub fn of_object(object: &Value) -> Result<RuleDocument, String> {
-    let text = |parent: &str, key: &str| {
+/// Returns the parse or validation error, prefixed with the object's name.
+pub fn parse_object(object: &Value) -> Result<RuleDocument, String> {
+    let string_field = |parent: &str, key: &str| {
         object.get(parent).and_then(|p| p.get(key)).and_then(Value::as_str).map(str::to_owned)
     };
-    let name = text("metadata", "name").unwrap_or_default();
-    let failed = |error: String| format!("{name}: {error}");
+    let name = string_field("metadata", "name").unwrap_or_default();
+    let with_name = |error: String| format!("{name}: {error}");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let groups = read_groups(spec).map_err(failed)?;
-    check_groups(&groups).map_err(failed)?;
-    Ok(RuleDocument { namespace: Some(name), tenant: text("spec", "tenantID"), groups })
+    let groups = groups_from_value(spec).map_err(with_name)?;
+    validate_groups(&groups).map_err(with_name)?;
+    Ok(RuleDocument { namespace: Some(name), tenant: string_field("spec", "tenantID"), groups })
 }
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_and_files_have_the_same_groups() {
+    fn parses_files_and_objects_to_same_groups() {
         let groups = "groups:\n  - name: g\n    rules:\n    - {record: r, expr: '1', labels: {a: 1}}\n";
         let object =
             |kind: &str| format!("kind: {kind}\nmetadata: {{name: n}}\nspec:\n  tenantID: t\n  {groups}");
@@ -78,12 +79,14 @@ mod tests {
             (Some("ns"), "1")
         );
         let text = format!("{}---\n{}---\n", object("PrometheusRule"), object("ConfigMap"));
-        let [found] = &parse_documents(&text).unwrap()[..] else { panic!() };
-        assert_eq!((found.namespace.as_deref(), found.tenant.as_deref()), (Some("n"), Some("t")));
-        assert_eq!(found.groups, file.groups);
-        let wrong = object("AlertingRule").replace("expr: '1'", "expr: 'x'");
+        let [document] = &parse_documents(&text).unwrap()[..] else { panic!() };
+        assert_eq!((document.namespace.as_deref(), document.tenant.as_deref()), (Some("n"), Some("t")));
+        assert_eq!(document.groups, file.groups);
+        let invalid = object("AlertingRule").replace("expr: '1'", "expr: 'x'");
         assert!(
-            parse_documents(&wrong).unwrap_err().starts_with("n: could not parse expression for record 'r'")
+            parse_documents(&invalid)
+                .unwrap_err()
+                .starts_with("n: could not parse expression for record 'r'")
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Rules in files: a folder for each tenant, and in it a file for each namespace.
+//! Read-only rule store on the local file system: one directory per tenant, one file per namespace.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,57 +12,58 @@ use skald_model::{Error, Result, TenantId};
 use super::{NamespaceRules, RuleStore};
 use crate::rules::{RuleGroup, parse_file};
 
-/// A longer file is refused, in bytes.
-const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Larger rule files are rejected.
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Reads the rules below a directory. It never writes.
-pub struct FileRules {
+/// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
+pub struct LocalRuleStore {
     directory: PathBuf,
 }
 
-impl FileRules {
-    /// Reads the rules below `directory`. It need not exist yet.
+impl LocalRuleStore {
+    /// Creates a store rooted at `directory`, which need not exist yet.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    async fn read<T: Send + 'static>(
+    async fn read_blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let directory = self.directory.clone();
-        let shown = directory.display().to_string();
-        let failed = |error: &dyn std::fmt::Display| {
-            Error::unavailable(format!("failed to read the rules in {shown}: {error}"))
+        let display_path = directory.display().to_string();
+        let read_error = |error: &dyn std::fmt::Display| {
+            Error::unavailable(format!("failed to read rules from {display_path}: {error}"))
         };
-        let outcome = skald_runtime::blocking(move || read(&directory)).await;
-        outcome.map_err(|e| failed(&e))?.map_err(|e| failed(&e))
+        let result = skald_runtime::blocking(move || read(&directory)).await;
+        result.map_err(|e| read_error(&e))?.map_err(|e| read_error(&e))
     }
 }
 
 #[async_trait]
-impl RuleStore for FileRules {
+impl RuleStore for LocalRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         let read = |directory: &Path| {
-            let folders = visible(directory)?.into_iter().filter(|path| path.is_dir());
-            Ok(folders.filter_map(|path| TenantId::new(path.file_name()?.to_str()?).ok()).collect())
+            let tenant_dirs = list_visible(directory)?.into_iter().filter(|path| path.is_dir());
+            Ok(tenant_dirs.filter_map(|path| TenantId::new(path.file_name()?.to_str()?).ok()).collect())
         };
-        self.read(read).await
+        self.read_blocking(read).await
     }
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
         let tenant = tenant.clone();
         let read = move |directory: &Path| {
-            let files = visible(&directory.join(tenant.as_str()))?.into_iter().filter(|path| path.is_file());
-            let namespace = |path: PathBuf| {
+            let files =
+                list_visible(&directory.join(tenant.as_str()))?.into_iter().filter(|path| path.is_file());
+            let load_namespace = |path: PathBuf| {
                 let name = path.file_name()?.to_string_lossy().into_owned();
                 let rules =
                     read_file(&path).map_err(|error| format!("error parsing {}: {error}", path.display()));
                 Some((name, rules))
             };
-            Ok(files.filter_map(namespace).collect())
+            Ok(files.filter_map(load_namespace).collect())
         };
-        self.read(read).await
+        self.read_blocking(read).await
     }
 
     async fn group(&self, _: &TenantId, _: &str, _: &str) -> Result<Arc<RuleGroup>> {
@@ -74,23 +75,23 @@ impl RuleStore for FileRules {
     }
 
     async fn delete(&self, _: &TenantId, _: &str, group: Option<&str>) -> Result<()> {
-        let call = if group.is_some() { "DeleteRuleGroup" } else { "DeleteNamespace" };
-        Err(Error::internal(format!("{call} unsupported in rule local store")))
+        let method = if group.is_some() { "DeleteRuleGroup" } else { "DeleteNamespace" };
+        Err(Error::internal(format!("{method} unsupported in rule local store")))
     }
 }
 
 fn read_file(path: &Path) -> NamespaceRules {
     let length = fs::metadata(path).map_err(|e| e.to_string())?.len();
-    if length > FILE_BYTES_MAX {
-        return Err(format!("the file has {length} bytes; {FILE_BYTES_MAX} are allowed"));
+    if length > MAX_FILE_BYTES {
+        return Err(format!("rule file too large: {length} bytes, limit is {MAX_FILE_BYTES}"));
     }
     let text = fs::read_to_string(path).map_err(|e| e.to_string())?;
     Ok(parse_file(&text)?.into_iter().map(Arc::new).collect())
 }
 
-/// Returns what lies in a directory, without hidden names; nothing if there is no directory. Kubernetes mounts the files of a
-/// ConfigMap as links into a hidden folder.
-fn visible(directory: &Path) -> io::Result<Vec<PathBuf>> {
+/// Lists a directory in sorted order; a missing directory is empty. Skips hidden entries, because Kubernetes
+/// mounts a ConfigMap's files as symlinks into a hidden directory.
+fn list_visible(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
@@ -99,7 +100,7 @@ fn visible(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // Editors and those who replace files in one step leave names with a tilde for a moment.
+        // Editors and atomic file replacement create temporary files that end in a tilde.
         !name.starts_with('.') && !name.ends_with('~')
     });
     paths.sort();
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_is_a_namespace_and_a_bad_one_harms_no_other() {
+    async fn isolates_invalid_file_to_its_namespace() {
         let directory = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = directory.path().join(path);
@@ -122,7 +123,7 @@ mod tests {
         write("t/b", "groups: [");
         write("t/.hidden", "groups: [");
         write("t/folder/c.yml", "");
-        let rules = FileRules::new(directory.path().to_owned());
+        let rules = LocalRuleStore::new(directory.path().to_owned());
         let tenants = rules.tenants().await.unwrap();
         assert_eq!(tenants, [TenantId::new("t").unwrap()]);
         let groups = rules.groups(&tenants[0]).await.unwrap();
@@ -130,6 +131,6 @@ mod tests {
         assert_eq!(groups["a.yml"].as_ref().unwrap()[0].name, "g");
         assert!(groups["b"].as_ref().unwrap_err().starts_with("error parsing /"));
         assert!(rules.groups(&TenantId::new("u").unwrap()).await.unwrap().is_empty());
-        assert!(FileRules::new("/none".into()).tenants().await.unwrap().is_empty());
+        assert!(LocalRuleStore::new("/none".into()).tenants().await.unwrap().is_empty());
     }
 }

@@ -1,9 +1,10 @@
-//! Rules in objects of Kubernetes, which are watched: `PrometheusRule`, `AlertingRule` and `RecordingRule`.
+//! Watches Kubernetes custom resources that contain rules: `PrometheusRule`, `AlertingRule` and
+//! `RecordingRule`.
 //!
-//! Each object is a namespace of rules. What is wrong with one concerns no other.
+//! Each object is its own rule namespace, so an invalid object does not affect the others.
 
 mod language;
-mod report;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,75 +20,73 @@ use skald_model::{Result, TenantId};
 use skald_runtime::Clock;
 
 use super::{NamespaceRules, RuleStore};
-use crate::rules::{RuleGroup, of_object};
+use crate::rules::{RuleGroup, parse_object};
 
-/// A kind of objects.
+/// A custom resource kind that contains rules.
 struct ObjectKind {
-    /// The version of its API.
-    version: &'static str,
-    /// The name of its lists.
-    list: &'static str,
+    api_version: &'static str,
+    /// The resource name in API paths.
+    plural: &'static str,
     name: &'static str,
-    /// True if the status of its objects has conditions.
+    /// Whether the kind supports `status.conditions`.
     has_conditions: bool,
-    /// True if its objects may have rules for Prometheus.
+    /// Whether its objects may also contain PromQL rules.
     may_have_promql: bool,
 }
 
 static KINDS: [ObjectKind; 3] = [
     ObjectKind {
-        version: "monitoring.coreos.com/v1",
-        list: "prometheusrules",
+        api_version: "monitoring.coreos.com/v1",
+        plural: "prometheusrules",
         name: "PrometheusRule",
         has_conditions: false,
         may_have_promql: true,
     },
     ObjectKind {
-        version: "loki.grafana.com/v1",
-        list: "alertingrules",
+        api_version: "loki.grafana.com/v1",
+        plural: "alertingrules",
         name: "AlertingRule",
         has_conditions: true,
         may_have_promql: false,
     },
     ObjectKind {
-        version: "loki.grafana.com/v1",
-        list: "recordingrules",
+        api_version: "loki.grafana.com/v1",
+        plural: "recordingrules",
         name: "RecordingRule",
         has_conditions: true,
         may_have_promql: false,
     },
 ];
 
-/// The annotation that names the tenant of an object.
-const TENANT: &str = "skald/tenant";
+/// The annotation that sets an object's tenant, unless `spec.tenantID` does.
+const TENANT_ANNOTATION: &str = "skald/tenant";
 
-/// The label and the value that declare all rules of an object to be LogQL.
+/// The label that declares all rules in an object to be LogQL.
 const LOGQL_LABEL: (&str, &str) = ("rules", "logql");
 
-/// The time between looks whether the cluster knows a kind of objects.
-const KIND_LOOKED_FOR: Duration = Duration::from_secs(300);
+/// How often to check whether a missing CRD has been installed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Follows the rules in objects of Kubernetes.
-pub struct KubernetesRules {
+/// Watches Kubernetes objects and caches the rule groups that they contain.
+pub struct KubernetesRuleWatcher {
     client: Arc<Client>,
     clock: Arc<dyn Clock>,
-    /// A selector for the labels of the objects.
-    labels: String,
-    /// The tenant of objects that do not name one.
-    tenant: TenantId,
-    objects: Mutex<BTreeMap<ObjectName, KnownObject>>,
+    label_selector: String,
+    /// The tenant of objects that do not specify one.
+    default_tenant: TenantId,
+    objects: Mutex<BTreeMap<ObjectKey, CachedObject>>,
 }
 
-/// The kind, the namespace and the name of an object.
-type ObjectName = (&'static str, String, String);
+/// `(kind, namespace, name)`
+type ObjectKey = (&'static str, String, String);
 
 #[derive(Clone, Debug, PartialEq)]
-struct KnownObject {
+struct CachedObject {
     tenant: TenantId,
     rules: NamespaceRules,
 }
 
-/// An object with rules.
+/// A Kubernetes object of one of the [`KINDS`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct RuleObject {
@@ -97,7 +96,7 @@ struct RuleObject {
 }
 
 impl RuleObject {
-    /// Removes the groups that are for Prometheus. Returns false if the object has no other.
+    /// Removes PromQL groups. Returns `false` if no LogQL group remains.
     fn retain_log_groups(&mut self) -> bool {
         if self.metadata.labels.get(LOGQL_LABEL.0).is_some_and(|value| value == LOGQL_LABEL.1) {
             return true;
@@ -114,30 +113,36 @@ impl Object for RuleObject {
     }
 }
 
-impl KubernetesRules {
-    /// Prepares to follow the objects with labels that the selector `labels` matches.
-    pub fn new(client: Client, clock: Arc<dyn Clock>, labels: &str, tenant: TenantId) -> Self {
-        let (client, labels) = (Arc::new(client), labels.to_owned());
-        Self { client, clock, labels, tenant, objects: Mutex::default() }
+impl KubernetesRuleWatcher {
+    /// Creates a watcher for the objects that match `label_selector`. Objects that specify no tenant belong
+    /// to `default_tenant`.
+    pub fn new(
+        client: Client,
+        clock: Arc<dyn Clock>,
+        label_selector: &str,
+        default_tenant: TenantId,
+    ) -> Self {
+        let (client, label_selector) = (Arc::new(client), label_selector.to_owned());
+        Self { client, clock, label_selector, default_tenant, objects: Mutex::default() }
     }
 
-    /// Follows all kinds of objects as long as it is polled. `changed` is told of each tenant whose rules have changed.
-    pub(crate) async fn follow(&self, changed: impl Fn(&TenantId) + Sync) {
-        let follows = KINDS.iter().map(|kind| self.follow_kind(kind, &changed));
-        futures::future::join_all(follows).await;
+    /// Watches all kinds until the future is dropped. Calls `on_change` for each tenant whose rules change.
+    pub(crate) async fn watch_all(&self, on_change: impl Fn(&TenantId) + Sync) {
+        let watches = KINDS.iter().map(|kind| self.watch_kind(kind, &on_change));
+        futures::future::join_all(watches).await;
     }
 
-    async fn follow_kind(&self, kind: &'static ObjectKind, changed: &(impl Fn(&TenantId) + Sync)) {
-        while !self.knows(kind).await {
-            tokio::time::sleep(KIND_LOOKED_FOR).await;
+    async fn watch_kind(&self, kind: &'static ObjectKind, on_change: &(impl Fn(&TenantId) + Sync)) {
+        while !self.is_kind_served(kind).await {
+            tokio::time::sleep(DISCOVERY_INTERVAL).await;
         }
-        let path = format!("/apis/{}/{}", kind.version, kind.list);
-        let selection = Selection { path, labels: self.labels.clone(), fields: String::new() };
+        let path = format!("/apis/{}/{}", kind.api_version, kind.plural);
+        let selection = Selection { path, labels: self.label_selector.clone(), fields: String::new() };
         let mut watch = Watch::<RuleObject>::new(self.client.clone(), selection);
         loop {
             let tenants = match watch.next().await {
                 Change::All(objects) => {
-                    let mut tenants = self.keep_only(kind, &objects);
+                    let mut tenants = self.evict_deleted(kind, &objects);
                     for object in objects {
                         tenants.extend(self.apply(kind, object).await);
                     }
@@ -145,47 +150,48 @@ impl KubernetesRules {
                 }
                 Change::Applied(object) => self.apply(kind, object).await,
                 Change::Deleted(object) => {
-                    let known = self.objects.lock().remove(&object_name(kind, &object));
-                    known.into_iter().map(|known| known.tenant).collect()
+                    let cached = self.objects.lock().remove(&object_key(kind, &object));
+                    cached.into_iter().map(|cached| cached.tenant).collect()
                 }
             };
-            tenants.iter().for_each(changed);
+            tenants.iter().for_each(on_change);
         }
     }
 
-    /// Returns true if the cluster has such objects.
-    async fn knows(&self, kind: &ObjectKind) -> bool {
-        let path = format!("/apis/{}", kind.version);
+    /// Returns `true` if the API server serves `kind`, that is, if its CRD is installed.
+    async fn is_kind_served(&self, kind: &ObjectKind) -> bool {
+        let path = format!("/apis/{}", kind.api_version);
         match self.client.request::<Value>(Method::GET, &path, None::<&()>).await {
-            Ok(answer) => {
-                answer["resources"].as_array().into_iter().flatten().any(|r| r["name"] == kind.list)
+            Ok(response) => {
+                response["resources"].as_array().into_iter().flatten().any(|r| r["name"] == kind.plural)
             }
             Err(error) => {
                 if error.status() != Some(StatusCode::NOT_FOUND) {
-                    tracing::warn!(path, %error, "failed to ask Kubernetes for its kinds of objects");
+                    tracing::warn!(path, %error, "failed to discover Kubernetes API resources");
                 }
                 false
             }
         }
     }
 
-    /// Forgets the objects of a kind that are gone. Returns their tenants.
-    fn keep_only(&self, kind: &'static ObjectKind, objects: &[RuleObject]) -> BTreeSet<TenantId> {
-        let names: BTreeSet<_> = objects.iter().map(|object| object_name(kind, object)).collect();
-        let mut known = self.objects.lock();
-        let gone = known.extract_if(.., |name, _| name.0 == kind.name && !names.contains(name));
-        gone.map(|(_, object)| object.tenant).collect()
+    /// Evicts cached objects of `kind` that are missing from the full listing `objects`. Returns their
+    /// tenants.
+    fn evict_deleted(&self, kind: &'static ObjectKind, objects: &[RuleObject]) -> BTreeSet<TenantId> {
+        let keys: BTreeSet<_> = objects.iter().map(|object| object_key(kind, object)).collect();
+        let mut cached = self.objects.lock();
+        let evicted = cached.extract_if(.., |key, _| key.0 == kind.name && !keys.contains(key));
+        evicted.map(|(_, object)| object.tenant).collect()
     }
 
-    /// Takes in an object. Returns the tenants whose rules have changed.
+    /// Handles a created or updated object and reports its status. Returns the tenants whose rules changed.
     async fn apply(&self, kind: &'static ObjectKind, mut object: RuleObject) -> BTreeSet<TenantId> {
-        let name = object_name(kind, &object);
+        let key = object_key(kind, &object);
         if kind.may_have_promql && !object.retain_log_groups() {
-            return self.objects.lock().remove(&name).into_iter().map(|known| known.tenant).collect();
+            return self.objects.lock().remove(&key).into_iter().map(|cached| cached.tenant).collect();
         }
-        let next = self.read(&object);
-        let before = self.objects.lock().insert(name, next.clone());
-        if before.as_ref() == Some(&next) {
+        let next = self.parse(&object);
+        let previous = self.objects.lock().insert(key, next.clone());
+        if previous.as_ref() == Some(&next) {
             return BTreeSet::new();
         }
         let error = next.rules.as_ref().err();
@@ -195,38 +201,40 @@ impl KubernetesRules {
         if let Some(error) = error {
             self.write_event(kind, &object.metadata, error).await;
         }
-        before.into_iter().map(|before| before.tenant).chain([next.tenant]).collect()
+        previous.into_iter().map(|previous| previous.tenant).chain([next.tenant]).collect()
     }
 
-    fn read(&self, object: &RuleObject) -> KnownObject {
-        let document = serde_yaml_ng::to_value(object).map_err(|e| e.to_string()).and_then(|o| of_object(&o));
-        let annotated = object.metadata.annotations.get(TENANT).cloned();
-        let named = document.as_ref().ok().and_then(|document| document.tenant.clone()).or(annotated);
-        let (tenant, wrong) = match named.as_deref().map(TenantId::new) {
-            None => (self.tenant.clone(), None),
+    fn parse(&self, object: &RuleObject) -> CachedObject {
+        let document =
+            serde_yaml_ng::to_value(object).map_err(|e| e.to_string()).and_then(|o| parse_object(&o));
+        let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).cloned();
+        let declared_tenant =
+            document.as_ref().ok().and_then(|document| document.tenant.clone()).or(annotated);
+        let (tenant, tenant_error) = match declared_tenant.as_deref().map(TenantId::new) {
+            None => (self.default_tenant.clone(), None),
             Some(Ok(tenant)) => (tenant, None),
-            Some(Err(error)) => (self.tenant.clone(), Some(error.message)),
+            Some(Err(error)) => (self.default_tenant.clone(), Some(error.message)),
         };
-        let rules = match (wrong, document) {
+        let rules = match (tenant_error, document) {
             (Some(error), _) | (None, Err(error)) => Err(error),
             (None, Ok(document)) => Ok(document.groups.into_iter().map(Arc::new).collect()),
         };
-        KnownObject { tenant, rules }
+        CachedObject { tenant, rules }
     }
 }
 
-fn object_name(kind: &'static ObjectKind, object: &RuleObject) -> ObjectName {
+fn object_key(kind: &'static ObjectKind, object: &RuleObject) -> ObjectKey {
     (kind.name, object.metadata.namespace.clone(), object.metadata.name.clone())
 }
 
-/// Rules of a store that people write to, and those of Kubernetes beside them.
-pub(crate) struct WithKubernetes {
+/// Merges the rules from Kubernetes into another store's. Writes go to that store.
+pub(crate) struct MergedRuleStore {
     pub(crate) store: Arc<dyn RuleStore>,
-    pub(crate) kubernetes: Arc<KubernetesRules>,
+    pub(crate) kubernetes: Arc<KubernetesRuleWatcher>,
 }
 
 #[async_trait]
-impl RuleStore for WithKubernetes {
+impl RuleStore for MergedRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         let mut tenants = self.store.tenants().await?;
         tenants.extend(self.kubernetes.objects.lock().values().map(|object| object.tenant.clone()));
@@ -234,17 +242,17 @@ impl RuleStore for WithKubernetes {
     }
 
     async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
-        let mut all = self.store.groups(tenant).await?;
+        let mut namespaces = self.store.groups(tenant).await?;
         let objects = self.kubernetes.objects.lock();
         for ((_, namespace, name), object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
-            all.insert(format!("{namespace}/{name}"), object.rules.clone());
+            namespaces.insert(format!("{namespace}/{name}"), object.rules.clone());
         }
-        Ok(all)
+        Ok(namespaces)
     }
 
     async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
-        let of_object = self.groups(tenant).await?.remove(namespace).and_then(std::result::Result::ok);
-        let found = of_object.into_iter().flatten().find(|group| group.name == name);
+        let groups = self.groups(tenant).await?.remove(namespace).and_then(std::result::Result::ok);
+        let found = groups.into_iter().flatten().find(|group| group.name == name);
         match found {
             Some(group) => Ok(group),
             None => self.store.group(tenant, namespace, name).await,
@@ -267,7 +275,7 @@ mod tests {
     use skald_runtime::SystemClock;
 
     use super::*;
-    use crate::store::FileRules;
+    use crate::store::LocalRuleStore;
 
     fn object(name: &str, expr: &str) -> Value {
         json!({
@@ -277,7 +285,7 @@ mod tests {
     }
 
     async fn client(server: &TestServer) -> Client {
-        let http = skald_push::HttpClient::of_settings(
+        let http = skald_push::HttpClient::from_settings(
             http::HeaderMap::new(),
             &skald_push::settings::TlsConfig { insecure_skip_verify: true, ..Default::default() },
             "",
@@ -287,10 +295,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_prometheus_rule_without_the_label_contributes_its_logql_groups() {
+    async fn loads_logql_groups_of_unlabeled_prometheus_rule() {
         let server = TestServer::start().await;
         let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRules::new(client(&server).await, Arc::new(SystemClock), "", tenant);
+        let kubernetes = KubernetesRuleWatcher::new(client(&server).await, Arc::new(SystemClock), "", tenant);
         let groups_after = async |exprs: &[&str]| {
             let group = |expr| json!({ "name": expr, "rules": [{ "alert": "A", "expr": expr }] });
             let groups: Vec<_> = exprs.iter().map(group).collect();
@@ -304,20 +312,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_come_change_and_go_and_a_wrong_one_is_told() {
+    async fn tracks_object_lifecycle_and_reports_invalid_rules() {
         let server = TestServer::start().await;
         let kind = &KINDS[1];
-        let api = format!("/apis/{}", kind.version);
-        let good = "count_over_time({a=\"b\"}[5m]) > 0";
-        server.apply(&api, kind.list, object("one", good));
+        let api = format!("/apis/{}", kind.api_version);
+        let valid_expr = "count_over_time({a=\"b\"}[5m]) > 0";
+        server.apply(&api, kind.plural, object("one", valid_expr));
         let tenant = TenantId::new("fake").unwrap();
         let kubernetes =
-            KubernetesRules::new(client(&server).await, Arc::new(SystemClock), "", tenant.clone());
+            KubernetesRuleWatcher::new(client(&server).await, Arc::new(SystemClock), "", tenant.clone());
         let kubernetes = Arc::new(kubernetes);
-        let store = Arc::new(FileRules::new("/none".into()));
-        let rules = WithKubernetes { store, kubernetes: kubernetes.clone() };
-        // The test moves the watch, so that it knows when a change was taken in.
-        let selection = Selection { path: format!("{api}/{}", kind.list), ..Selection::default() };
+        let store = Arc::new(LocalRuleStore::new("/none".into()));
+        let rules = MergedRuleStore { store, kubernetes: kubernetes.clone() };
+        // Drive the watch manually, so that each change is applied before it is asserted on.
+        let selection = Selection { path: format!("{api}/{}", kind.plural), ..Selection::default() };
         let mut watch = Watch::<RuleObject>::new(kubernetes.client.clone(), selection);
         let Change::All(objects) = watch.next().await else { panic!() };
         for object in objects {
@@ -327,13 +335,13 @@ mod tests {
         assert_eq!(rules.group(&tenant, "logging/one", "g").await.unwrap().rules[0].alert, "A");
         let condition = |name: &str| server.find(name)[0]["status"]["conditions"][0].clone();
         assert_eq!(condition("/one")["status"], "True");
-        // That the status has changed does not matter.
-        let Change::Applied(same) = watch.next().await else { panic!() };
-        assert!(kubernetes.apply(kind, same).await.is_empty());
+        // A status-only update does not change any rules.
+        let Change::Applied(unchanged) = watch.next().await else { panic!() };
+        assert!(kubernetes.apply(kind, unchanged).await.is_empty());
 
-        server.apply(&api, kind.list, object("two", "up == 0"));
-        let Change::Applied(wrong) = watch.next().await else { panic!() };
-        kubernetes.apply(kind, wrong).await;
+        server.apply(&api, kind.plural, object("two", "up == 0"));
+        let Change::Applied(invalid) = watch.next().await else { panic!() };
+        kubernetes.apply(kind, invalid).await;
         let groups = rules.groups(&tenant).await.unwrap();
         assert!(groups["logging/one"].is_ok());
         let error = groups["logging/two"].as_ref().unwrap_err();
@@ -342,7 +350,7 @@ mod tests {
         assert_eq!(events[0]["message"], *error);
         let condition = condition("rules/two");
         assert_eq!((&condition["status"], &condition["message"]), (&json!("False"), &json!(error)));
-        assert!(kubernetes.keep_only(kind, &[]).contains(&tenant));
+        assert!(kubernetes.evict_deleted(kind, &[]).contains(&tenant));
         assert!(rules.groups(&tenant).await.unwrap().is_empty());
     }
 }

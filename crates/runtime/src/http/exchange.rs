@@ -1,4 +1,7 @@
-//! The requests of one connection, and whose turn it is: the client's to send or to take bytes, or ours.
+//! Per-connection request tracking and the memory budget for responses.
+//!
+//! Each request is waiting either on the client, to send or read data, or on the server. A client accumulates
+//! lag only while none of its requests is waiting on the server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,36 +17,36 @@ use tokio_util::sync::CancellationToken;
 
 use super::PeerAddress;
 use crate::memory::{MemoryBudget, Reservation};
-use crate::patience::{Ended, Patience, Wait};
+use crate::slow_clients::{DisconnectReason, SlowClients, Transfer};
 
-/// The time that a client has to go on with a request before it is late.
-const LEAD: Duration = Duration::from_secs(1);
+/// Time after the start or end of a request before the client begins to lag.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time between looks whether the last requests of a connection are answered.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Polling interval while an evicted or timed-out connection finishes its last requests.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The largest piece in which an answer is handed over, in bytes. What is handed over waits in buffers where nobody sees that
-/// the client does not take it.
-const PIECE_BYTES: usize = 64 << 10;
+/// Maximum size of a chunk passed to hyper. Data in hyper's buffers counts as transferred, so large chunks
+/// would hide a stalled client.
+const MAX_CHUNK_BYTES: usize = 64 << 10;
 
-/// Answers up to this size need no room in the budget for answers, in bytes.
-const SMALL_ANSWER_BYTES: usize = 16 << 10;
+/// Responses up to this size bypass the [`ResponseBudget`].
+const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 
-/// The longest time that an answer waits for memory.
-const ROOM_WAIT: Duration = Duration::from_secs(5);
+/// How long a response waits for memory before it is rejected.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The size of an answer before it was compressed, in bytes, as an extension of a response.
+/// Response extension with the size of the body before compression, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct AnswerBytes(pub usize);
+pub struct UncompressedSize(pub usize);
 
-/// The longest times for which a client may be late.
+/// Maximum client lag in each phase of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Delays {
+pub(super) struct LagLimits {
     /// Before the first request.
-    pub(super) first: Duration,
-    /// While a request is open.
-    pub(super) open: Duration,
-    /// Between two requests.
+    pub(super) first_request: Duration,
+    /// While a request is in flight.
+    pub(super) active: Duration,
+    /// Between requests.
     pub(super) idle: Duration,
 }
 
@@ -51,200 +54,206 @@ pub(super) struct Delays {
 #[derive(Debug)]
 pub(super) struct Peer {
     address: Option<PeerAddress>,
-    wait: Wait,
-    /// Cancelled when the connection has to end at once, because the client does not take an answer.
-    cut: CancellationToken,
-    requests: Mutex<Requests>,
+    transfer: Transfer,
+    /// Cancelled to close the connection immediately, because the client is not reading a response.
+    abort: CancellationToken,
+    requests: Mutex<RequestState>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Requests {
-    seen: bool,
-    open: usize,
-    /// The open requests for which it is our turn.
-    ours: usize,
+struct RequestState {
+    has_started: bool,
+    inflight: usize,
+    /// The number of in-flight requests that are waiting on the server.
+    waiting_on_server: usize,
 }
 
 impl Peer {
-    /// Begins to wait for the first request. Until it comes, the client is late.
-    pub(super) fn new(patience: &Patience, address: Option<PeerAddress>) -> Arc<Self> {
-        let wait = patience.wait(CancellationToken::new());
-        wait.renew(Duration::ZERO);
-        Arc::new(Self { address, wait, cut: CancellationToken::new(), requests: Mutex::default() })
+    /// Starts tracking a client. It lags until its first request arrives.
+    pub(super) fn new(slow_clients: &SlowClients, address: Option<PeerAddress>) -> Arc<Self> {
+        let transfer = slow_clients.track(CancellationToken::new());
+        transfer.reset(Duration::ZERO);
+        Arc::new(Self { address, transfer, abort: CancellationToken::new(), requests: Mutex::default() })
     }
 
     pub(super) fn address(&self) -> Option<PeerAddress> {
         self.address
     }
 
-    /// Returns once the connection has to end, because the client was late for too long or others need its place.
-    pub(super) async fn ended(&self, delays: Delays) -> Ended {
-        let longest = || match *self.requests.lock() {
-            Requests { seen: false, .. } => delays.first,
-            Requests { open: 0, .. } => delays.idle,
-            _ => delays.open,
+    /// Waits until the connection must be closed, because the client timed out or was evicted.
+    pub(super) async fn disconnected(&self, limits: LagLimits) -> DisconnectReason {
+        let max_lag = || match *self.requests.lock() {
+            RequestState { has_started: false, .. } => limits.first_request,
+            RequestState { inflight: 0, .. } => limits.idle,
+            _ => limits.active,
         };
-        let ended = tokio::select! {
+        let reason = tokio::select! {
             biased;
-            () = self.cut.cancelled() => return Ended::NoRoom,
-            ended = self.wait.ended(longest) => ended,
+            () = self.abort.cancelled() => return DisconnectReason::Evicted,
+            reason = self.transfer.disconnected(max_lag) => reason,
         };
-        // A request may have come just before, and is still answered.
-        while self.is_served() {
-            sleep(LOOK_EVERY).await;
+        // A request may have arrived just before the eviction or timeout. Let it finish.
+        while self.has_active_request() {
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
-        ended
+        reason
     }
 
-    /// Returns true while a request is open and the client is not late with its part.
-    fn is_served(&self) -> bool {
-        self.requests.lock().open > 0 && !self.wait.is_late()
+    /// Returns `true` while a request is in flight and the client is keeping up.
+    fn has_active_request(&self) -> bool {
+        self.requests.lock().inflight > 0 && !self.transfer.is_lagging()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Requests)) {
+    fn update_requests(&self, update: impl FnOnce(&mut RequestState)) {
         let mut requests = self.requests.lock();
         let before = *requests;
-        change(&mut requests);
-        if requests.open != before.open {
-            self.wait.renew(LEAD);
+        update(&mut requests);
+        if requests.inflight != before.inflight {
+            self.transfer.reset(GRACE_PERIOD);
         }
-        match requests.ours {
-            0 => self.wait.resume(),
-            _ => self.wait.pause(),
+        match requests.waiting_on_server {
+            0 => self.transfer.resume(),
+            _ => self.transfer.pause(),
         }
     }
 }
 
-/// An open request. It ends when the last part of it is dropped: the handler, the body of the request, that of the answer.
+/// An in-flight request. The handler, the request body and the response body share it, and it ends when all
+/// of them are dropped.
 #[derive(Debug)]
 pub(super) struct Exchange {
     peer: Arc<Peer>,
-    is_ours: Mutex<bool>,
+    is_waiting_on_server: Mutex<bool>,
 }
 
 impl Exchange {
-    /// Begins a request, which is our turn.
-    pub(super) fn begin(peer: &Arc<Peer>) -> Arc<Self> {
-        peer.change(|requests| {
-            requests.seen = true;
-            requests.open += 1;
-            requests.ours += 1;
+    /// Starts a request, initially waiting on the server.
+    pub(super) fn start(peer: &Arc<Peer>) -> Arc<Self> {
+        peer.update_requests(|requests| {
+            requests.has_started = true;
+            requests.inflight += 1;
+            requests.waiting_on_server += 1;
         });
-        Arc::new(Self { peer: peer.clone(), is_ours: Mutex::new(true) })
+        Arc::new(Self { peer: peer.clone(), is_waiting_on_server: Mutex::new(true) })
     }
 
     pub(super) fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    fn turn(&self, ours: bool) {
-        let mut is_ours = self.is_ours.lock();
-        if *is_ours != ours {
-            *is_ours = ours;
-            self.peer.change(|requests| {
-                if ours {
-                    requests.ours += 1;
+    fn set_waiting_on_server(&self, waiting: bool) {
+        let mut current = self.is_waiting_on_server.lock();
+        if *current != waiting {
+            *current = waiting;
+            self.peer.update_requests(|requests| {
+                if waiting {
+                    requests.waiting_on_server += 1;
                 } else {
-                    requests.ours -= 1;
+                    requests.waiting_on_server -= 1;
                 }
             });
         }
     }
 
-    /// Returns the body of a request, which tells while it waits for the client.
-    pub(super) fn incoming(self: &Arc<Self>, body: hyper::body::Incoming) -> Body {
-        Body::new(Incoming { body, exchange: self.clone() })
+    /// Wraps a request body to report the client's progress.
+    pub(super) fn wrap_request_body(self: &Arc<Self>, body: hyper::body::Incoming) -> Body {
+        Body::new(RequestBody { body, exchange: self.clone() })
     }
 
-    /// Returns an answer that tells while it waits for the client. `held` is the memory that it has until the client has it.
-    pub(super) fn outgoing(
+    /// Wraps a response body to report the client's progress. `reservation` is held until the body is
+    /// dropped.
+    pub(super) fn wrap_response(
         self: &Arc<Self>,
         response: Response<Body>,
-        held: Option<HeldAnswer>,
+        reservation: Option<ResponseReservation>,
     ) -> Response<Body> {
-        response.map(|body| Body::new(Outgoing { body, rest: Bytes::new(), held, exchange: self.clone() }))
+        response.map(|body| {
+            Body::new(ResponseBody { body, remaining: Bytes::new(), reservation, exchange: self.clone() })
+        })
     }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let ours = usize::from(*self.is_ours.lock());
-        self.peer.change(|requests| {
-            requests.ours -= ours;
-            requests.open -= 1;
+        let waiting = usize::from(*self.is_waiting_on_server.lock());
+        self.peer.update_requests(|requests| {
+            requests.waiting_on_server -= waiting;
+            requests.inflight -= 1;
         });
     }
 }
 
-/// Returns the size of an answer in memory, in bytes; `None` if it is made while the client takes it.
-pub(super) fn size_of_answer(response: &Response<Body>) -> Option<usize> {
-    let told = response.extensions().get::<AnswerBytes>().map(|size| size.0);
-    told.or(response.body().size_hint().exact().map(|size| size as usize))
+/// Returns the in-memory size of a response in bytes, or `None` if it is streamed.
+pub(super) fn response_size(response: &Response<Body>) -> Option<usize> {
+    let uncompressed = response.extensions().get::<UncompressedSize>().map(|size| size.0);
+    uncompressed.or(response.body().size_hint().exact().map(|size| size as usize))
 }
 
-/// The memory of answers on their way to clients.
+/// Bounds the memory of responses that clients have not yet read.
 #[derive(Debug)]
-pub(super) struct Answers {
-    /// For answers that clients are taking.
-    memory: MemoryBudget,
-    /// For answers that wait for such memory.
-    waiting: MemoryBudget,
-    clients: Patience,
+pub(super) struct ResponseBudget {
+    /// For responses that are being sent.
+    sending: MemoryBudget,
+    /// For responses that are waiting for capacity in `sending`.
+    queued: MemoryBudget,
+    slow_readers: SlowClients,
 }
 
-/// The memory of one answer, and the wait for the client that has to take it.
+/// The memory reserved for one response, and the progress of the client that reads it.
 #[derive(Debug)]
-pub(super) struct HeldAnswer {
-    /// `None` if the answer is made while the client takes it. Then others know what it takes.
+pub(super) struct ResponseReservation {
+    /// `None` for a streamed response, whose producer accounts for its memory.
     _memory: Option<Reservation>,
-    wait: Wait,
+    transfer: Transfer,
 }
 
-/// There is no memory for an answer, because clients don't take theirs.
+/// The response budget is exhausted by responses that clients have not read.
 #[derive(Debug)]
-pub(super) struct NoRoom;
+pub(super) struct BudgetExhausted;
 
-impl Answers {
-    /// Creates a budget of `bytes`. `clients` are those who have to take answers.
-    pub(super) fn new(bytes: usize, clients: Patience) -> Self {
-        let half = MemoryBudget::new(bytes / 2);
-        Self { memory: half, waiting: MemoryBudget::new(bytes / 2), clients }
+impl ResponseBudget {
+    /// Creates a budget of `bytes`, split evenly between sending and queued responses.
+    pub(super) fn new(bytes: usize, slow_readers: SlowClients) -> Self {
+        Self { sending: MemoryBudget::new(bytes / 2), queued: MemoryBudget::new(bytes / 2), slow_readers }
     }
 
-    /// Takes memory for an answer of `size` bytes, or all of it if the answer is larger. While none is free, the slowest
-    /// clients lose their connections. Small answers need none.
-    pub(super) async fn hold(
+    /// Reserves memory for a response of `size` bytes, clamped to the budget. Evicts the slowest readers
+    /// until it is available. Returns `None` for a small response.
+    pub(super) async fn reserve(
         &self,
         size: Option<usize>,
         exchange: &Exchange,
-    ) -> Result<Option<HeldAnswer>, NoRoom> {
+    ) -> Result<Option<ResponseReservation>, BudgetExhausted> {
         let memory = match size {
-            Some(size) if size <= SMALL_ANSWER_BYTES => return Ok(None),
-            Some(size) => Some(self.reserve(size.min(self.memory.total())).await?),
+            Some(size) if size <= SMALL_RESPONSE_BYTES => return Ok(None),
+            Some(size) => Some(self.reserve_bytes(size.min(self.sending.total())).await?),
             None => None,
         };
-        Ok(Some(HeldAnswer { _memory: memory, wait: self.clients.wait(exchange.peer.cut.clone()) }))
+        Ok(Some(ResponseReservation {
+            _memory: memory,
+            transfer: self.slow_readers.track(exchange.peer.abort.clone()),
+        }))
     }
 
-    async fn reserve(&self, size: usize) -> Result<Reservation, NoRoom> {
-        let mut held = self.memory.reserve_none();
-        if !held.try_grow_to(size) {
-            let _waits = self.waiting.try_reserve(size).ok_or(NoRoom)?;
-            if !self.clients.make_room(&mut held, size, ROOM_WAIT).await {
-                return Err(NoRoom);
+    async fn reserve_bytes(&self, size: usize) -> Result<Reservation, BudgetExhausted> {
+        let mut reservation = self.sending.empty_reservation();
+        if !reservation.try_grow_to(size) {
+            let _queued = self.queued.try_reserve(size).ok_or(BudgetExhausted)?;
+            if !self.slow_readers.grow_with_eviction(&mut reservation, size, RESERVE_TIMEOUT).await {
+                return Err(BudgetExhausted);
             }
         }
-        Ok(held)
+        Ok(reservation)
     }
 }
 
-/// The body of a request.
-struct Incoming {
+/// A request body that reports the client's progress.
+struct RequestBody {
     body: hyper::body::Incoming,
     exchange: Arc<Exchange>,
 }
 
-impl HttpBody for Incoming {
+impl HttpBody for RequestBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -254,9 +263,9 @@ impl HttpBody for Incoming {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            self.exchange.peer.wait.moved(frame.data_ref().map_or(0, Bytes::len));
+            self.exchange.peer.transfer.record_bytes(frame.data_ref().map_or(0, Bytes::len));
         }
-        self.exchange.turn(polled.is_ready());
+        self.exchange.set_waiting_on_server(polled.is_ready());
         polled
     }
 
@@ -269,27 +278,27 @@ impl HttpBody for Incoming {
     }
 }
 
-/// The body of an answer. It is handed over in pieces, so that it is known how much the client has taken.
-struct Outgoing {
+/// A response body that is emitted in chunks, to measure how fast the client reads.
+struct ResponseBody {
     body: Body,
-    /// The rest of the last frame.
-    rest: Bytes,
-    held: Option<HeldAnswer>,
+    /// The unsent part of the current frame.
+    remaining: Bytes,
+    reservation: Option<ResponseReservation>,
     exchange: Arc<Exchange>,
 }
 
-impl Outgoing {
-    fn next_piece(&mut self) -> Frame<Bytes> {
-        let piece = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
-        self.exchange.peer.wait.moved(piece.len());
-        if let Some(held) = &self.held {
-            held.wait.moved(piece.len());
+impl ResponseBody {
+    fn next_chunk(&mut self) -> Frame<Bytes> {
+        let chunk = self.remaining.split_to(self.remaining.len().min(MAX_CHUNK_BYTES));
+        self.exchange.peer.transfer.record_bytes(chunk.len());
+        if let Some(reservation) = &self.reservation {
+            reservation.transfer.record_bytes(chunk.len());
         }
-        Frame::data(piece)
+        Frame::data(chunk)
     }
 }
 
-impl HttpBody for Outgoing {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -297,16 +306,16 @@ impl HttpBody for Outgoing {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        if !self.rest.is_empty() {
-            return Poll::Ready(Some(Ok(self.next_piece())));
+        if !self.remaining.is_empty() {
+            return Poll::Ready(Some(Ok(self.next_chunk())));
         }
         let polled = Pin::new(&mut self.body).poll_frame(context);
-        self.exchange.turn(polled.is_pending());
+        self.exchange.set_waiting_on_server(polled.is_pending());
         match polled {
             Poll::Ready(Some(Ok(frame))) => Poll::Ready(Some(Ok(match frame.into_data() {
                 Ok(data) => {
-                    self.rest = data;
-                    self.next_piece()
+                    self.remaining = data;
+                    self.next_chunk()
                 }
                 Err(trailers) => trailers,
             }))),
@@ -315,15 +324,15 @@ impl HttpBody for Outgoing {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
+        self.remaining.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (inner, rest) = (self.body.size_hint(), self.rest.len() as u64);
+        let (inner, remaining) = (self.body.size_hint(), self.remaining.len() as u64);
         let mut hint = SizeHint::new();
-        hint.set_lower(inner.lower() + rest);
+        hint.set_lower(inner.lower() + remaining);
         if let Some(upper) = inner.upper() {
-            hint.set_upper(upper + rest);
+            hint.set_upper(upper + remaining);
         }
         hint
     }
@@ -335,11 +344,11 @@ mod tests {
     use tokio::time::advance;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const DELAYS: Delays =
-        Delays { first: SECOND, open: Duration::from_secs(30), idle: Duration::from_secs(120) };
+    const LIMITS: LagLimits =
+        LagLimits { first_request: SECOND, active: Duration::from_secs(30), idle: Duration::from_secs(120) };
 
-    /// Polls a body once, and returns the length of the frame that it gives.
-    fn next(body: &mut Body) -> Option<usize> {
+    /// Polls `body` once and returns the length of the data frame, if any.
+    fn poll_frame_len(body: &mut Body) -> Option<usize> {
         let mut context = Context::from_waker(std::task::Waker::noop());
         match Pin::new(body).poll_frame(&mut context) {
             Poll::Ready(Some(Ok(frame))) => frame.data_ref().map(Bytes::len),
@@ -348,53 +357,54 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_no_answer_goes_when_others_need_the_memory() {
-        let (patience, answers) = (Patience::default(), Answers::new(200 << 10, Patience::default()));
-        let slow = Peer::new(&patience, None);
-        let exchange = Exchange::begin(&slow);
-        let held = answers.hold(Some(90 << 10), &exchange).await.unwrap();
-        let mut answer = exchange.outgoing(Response::new(Body::from(vec![0; 90 << 10])), held);
+    async fn evicts_slow_reader_under_memory_pressure() {
+        let (slow_clients, budget) =
+            (SlowClients::default(), ResponseBudget::new(200 << 10, SlowClients::default()));
+        let slow = Peer::new(&slow_clients, None);
+        let exchange = Exchange::start(&slow);
+        let reservation = budget.reserve(Some(90 << 10), &exchange).await.unwrap();
+        let mut response = exchange.wrap_response(Response::new(Body::from(vec![0; 90 << 10])), reservation);
         drop(exchange);
-        assert_eq!(answer.body().size_hint().exact(), Some(90 << 10));
-        assert_eq!(next(answer.body_mut()), Some(PIECE_BYTES));
+        assert_eq!(response.body().size_hint().exact(), Some(90 << 10));
+        assert_eq!(poll_frame_len(response.body_mut()), Some(MAX_CHUNK_BYTES));
         let connection = tokio::spawn(async move {
-            let ended = slow.ended(DELAYS).await;
-            drop(answer);
-            ended
+            let reason = slow.disconnected(LIMITS).await;
+            drop(response);
+            reason
         });
-        let other = Exchange::begin(&Peer::new(&patience, None));
-        assert!(answers.hold(Some(90 << 10), &other).await.unwrap().is_some());
-        assert_eq!(connection.await.unwrap(), Ended::NoRoom);
+        let other = Exchange::start(&Peer::new(&slow_clients, None));
+        assert!(budget.reserve(Some(90 << 10), &other).await.unwrap().is_some());
+        assert_eq!(connection.await.unwrap(), DisconnectReason::Evicted);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_comes_when_its_connection_has_to_go_is_answered() {
-        let patience = Patience::default();
-        let peer = Peer::new(&patience, None);
+    async fn serves_request_that_races_with_eviction() {
+        let slow_clients = SlowClients::default();
+        let peer = Peer::new(&slow_clients, None);
         advance(SECOND / 2).await;
-        assert!(patience.send_latest_away());
-        let exchange = Exchange::begin(&peer);
-        assert!(tokio::time::timeout(100 * SECOND, peer.ended(DELAYS)).await.is_err());
+        assert!(slow_clients.evict_slowest());
+        let exchange = Exchange::start(&peer);
+        assert!(tokio::time::timeout(100 * SECOND, peer.disconnected(LIMITS)).await.is_err());
         drop(exchange);
-        assert_eq!(peer.ended(DELAYS).await, Ended::NoRoom);
+        assert_eq!(peer.disconnected(LIMITS).await, DisconnectReason::Evicted);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_may_be_late_as_long_as_its_phase_says() {
-        let patience = Patience::default();
+    async fn lag_limit_depends_on_connection_phase() {
+        let slow_clients = SlowClients::default();
         let start = tokio::time::Instant::now();
-        let peer = Peer::new(&patience, None);
-        assert_eq!(peer.ended(DELAYS).await, Ended::TooLate);
+        let peer = Peer::new(&slow_clients, None);
+        assert_eq!(peer.disconnected(LIMITS).await, DisconnectReason::TimedOut);
         assert_eq!(start.elapsed(), SECOND);
-        let exchange = Exchange::begin(&peer);
+        let exchange = Exchange::start(&peer);
         advance(1000 * SECOND).await;
-        exchange.turn(false);
+        exchange.set_waiting_on_server(false);
         let start = tokio::time::Instant::now();
-        assert_eq!(peer.ended(DELAYS).await, Ended::TooLate);
-        assert_eq!(start.elapsed(), LEAD + DELAYS.open);
+        assert_eq!(peer.disconnected(LIMITS).await, DisconnectReason::TimedOut);
+        assert_eq!(start.elapsed(), GRACE_PERIOD + LIMITS.active);
         drop(exchange);
         let start = tokio::time::Instant::now();
-        assert_eq!(peer.ended(DELAYS).await, Ended::TooLate);
-        assert_eq!(start.elapsed(), LEAD + DELAYS.idle);
+        assert_eq!(peer.disconnected(LIMITS).await, DisconnectReason::TimedOut);
+        assert_eq!(start.elapsed(), GRACE_PERIOD + LIMITS.idle);
     }
 }

@@ -1,4 +1,4 @@
-//! A socket that has a place among the connections of a server, whoever holds it.
+//! A socket wrapper that holds a connection permit for as long as the socket is open.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,43 +8,43 @@ use prometheus::IntGauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A place among the connections of a server.
+/// Counts one connection against the server's limit.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    is_spare: bool,
-    open: IntGauge,
+    is_overflow: bool,
+    open_connections: IntGauge,
 }
 
-impl Place {
-    /// Counts a connection in `open` as long as it lives.
-    pub(super) fn new(permit: OwnedSemaphorePermit, is_spare: bool, open: IntGauge) -> Self {
-        open.inc();
-        Self { _permit: permit, is_spare, open }
+impl ConnectionPermit {
+    /// Increments `open_connections` until the permit is dropped.
+    pub(super) fn new(permit: OwnedSemaphorePermit, is_overflow: bool, open_connections: IntGauge) -> Self {
+        open_connections.inc();
+        Self { _permit: permit, is_overflow, open_connections }
     }
 
-    /// Returns true if the place is one of those for vital requests only.
-    pub(super) fn is_spare(&self) -> bool {
-        self.is_spare
+    /// Returns `true` for an overflow permit, which admits only priority requests.
+    pub(super) fn is_overflow(&self) -> bool {
+        self.is_overflow
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.open.dec();
+        self.open_connections.dec();
     }
 }
 
-/// A connection with its place. After an upgrade, to WebSocket for example, it still has it.
+/// A stream with its permit. The permit survives protocol upgrades such as WebSocket.
 #[derive(Debug)]
 pub(super) struct Socket<S> {
     stream: S,
-    _place: Place,
+    _permit: ConnectionPermit,
 }
 
 impl<S> Socket<S> {
-    pub(super) fn new(stream: S, place: Place) -> Self {
-        Self { stream, _place: place }
+    pub(super) fn new(stream: S, permit: ConnectionPermit) -> Self {
+        Self { stream, _permit: permit }
     }
 }
 

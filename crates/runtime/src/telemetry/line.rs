@@ -1,4 +1,4 @@
-//! Events as lines of logfmt or JSON.
+//! Tracing layer that formats events as logfmt or JSON lines.
 
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
@@ -16,7 +16,7 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
-/// The form of a log line.
+/// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -27,38 +27,38 @@ pub enum Format {
     Json,
 }
 
-/// Takes finished lines, each with its line break.
+/// Receives formatted lines, including the trailing newline.
 pub type Sink = Box<dyn Fn(&str) + Send + Sync>;
 
-/// Returns a sink that writes to standard error. A line that cannot be written is lost, because there is nobody left to
-/// tell.
+/// Returns a sink that writes to standard error. Write errors are ignored, because there is nowhere to report
+/// them.
 pub(super) fn stderr() -> Sink {
     Box::new(|line| {
         let _ = std::io::stderr().lock().write_all(line.as_bytes());
     })
 }
 
-/// Writes each event as one line, with the fields of the spans it happened in.
+/// Writes each event as one line, with the fields of its enclosing spans.
 pub(super) struct LineLayer {
     format: Format,
     sink: Sink,
     counters: [IntCounter; 5],
-    /// The subscriber that knows trace ids; set when the layer is installed.
+    /// Used to look up trace IDs. Set when the layer is installed.
     dispatch: OnceLock<WeakDispatch>,
 }
 
-/// Fields of a span, kept until it closes.
+/// A span's fields, stored in its extensions.
 struct SpanFields(Vec<(&'static str, Value)>);
 
 enum Value {
-    Text(String),
+    String(String),
     /// Numbers and booleans, which need no quotes.
-    Bare(String),
+    Literal(String),
 }
 
 impl Value {
     fn is_empty(&self) -> bool {
-        matches!(self, Value::Text(text) if text.is_empty())
+        matches!(self, Value::String(text) if text.is_empty())
     }
 }
 
@@ -75,7 +75,7 @@ impl LineLayer {
         Self { format, sink, counters, dispatch: OnceLock::new() }
     }
 
-    /// Returns the id of the trace that `span` belongs to, if traces are exported.
+    /// Returns the trace ID of `span` if traces are exported.
     fn trace_id(&self, span: &Id) -> Option<String> {
         let dispatch = self.dispatch.get()?.upgrade()?;
         let context = tracing_opentelemetry::get_otel_context(span, &dispatch)?;
@@ -125,28 +125,28 @@ where
         let mut line = Line::new(self.format);
         let mut time = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-        line.bare_text("ts", &time);
-        line.bare_text("level", name);
-        line.quoted("msg", &collected.message);
+        line.write_string("ts", &time);
+        line.write_string("level", name);
+        line.write_quoted("msg", &collected.message);
         for (key, value) in &collected.fields {
-            line.value(key, value);
+            line.write_value(key, value);
         }
         let trace_id = context.event_span(event).and_then(|span| self.trace_id(&span.id()));
         if let Some(scope) = context.event_scope(event) {
             for span in scope.from_root() {
                 if let Some(SpanFields(fields)) = span.extensions().get() {
-                    // Fields without a value are left out. If there are two trace ids, the exported one stays, because
-                    // people search for it.
-                    let hidden = |key: &str, value: &Value| {
+                    // Omit empty fields. The exported trace ID overrides a `trace_id` field, because it is
+                    // the one that users search for.
+                    let is_hidden = |key: &str, value: &Value| {
                         value.is_empty() || (trace_id.is_some() && key == "trace_id")
                     };
-                    let shown = fields.iter().filter(|(key, value)| !hidden(key, value));
-                    shown.for_each(|(key, value)| line.value(key, value));
+                    let visible = fields.iter().filter(|(key, value)| !is_hidden(key, value));
+                    visible.for_each(|(key, value)| line.write_value(key, value));
                 }
             }
         }
         if let Some(trace_id) = trace_id {
-            line.bare_text("trace_id", &trace_id);
+            line.write_string("trace_id", &trace_id);
         }
         (self.sink)(&line.finish());
     }
@@ -157,14 +157,14 @@ impl Visit for EventFields {
         if field.name() == "message" {
             let _ = write!(self.message, "{value:?}");
         } else {
-            self.fields.push((field.name(), Value::Text(format!("{value:?}"))));
+            self.fields.push((field.name(), Value::String(format!("{value:?}"))));
         }
     }
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             self.message.push_str(value);
         } else {
-            self.fields.push((field.name(), Value::Text(value.to_owned())));
+            self.fields.push((field.name(), Value::String(value.to_owned())));
         }
     }
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
@@ -174,26 +174,26 @@ impl Visit for EventFields {
             let _ = write!(text, ": {cause}");
             source = cause.source();
         }
-        self.fields.push((field.name(), Value::Text(text)));
+        self.fields.push((field.name(), Value::String(text)));
     }
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.fields.push((field.name(), Value::Bare(value.to_string())));
+        self.fields.push((field.name(), Value::Literal(value.to_string())));
     }
     fn record_f64(&mut self, field: &Field, value: f64) {
-        // JSON has no number for infinity and NaN.
+        // JSON cannot represent infinity or NaN as numbers.
         let text = value.to_string();
         self.fields
-            .push((field.name(), if value.is_finite() { Value::Bare(text) } else { Value::Text(text) }));
+            .push((field.name(), if value.is_finite() { Value::Literal(text) } else { Value::String(text) }));
     }
 }
 
-/// One line that is being written. Line breaks inside values are escaped, so an event is always one line.
+/// Builds one log line. Newlines in values are escaped, so an event never spans lines.
 struct Line {
     format: Format,
     out: String,
@@ -204,7 +204,7 @@ impl Line {
         Self { format, out: String::with_capacity(256) }
     }
 
-    fn key(&mut self, key: &str) {
+    fn write_key(&mut self, key: &str) {
         match self.format {
             Format::Logfmt => {
                 if !self.out.is_empty() {
@@ -221,30 +221,30 @@ impl Line {
         }
     }
 
-    fn value(&mut self, key: &str, value: &Value) {
+    fn write_value(&mut self, key: &str, value: &Value) {
         match value {
-            Value::Bare(text) => {
-                self.key(key);
+            Value::Literal(text) => {
+                self.write_key(key);
                 self.out.push_str(text);
             }
-            Value::Text(text) => self.bare_text(key, text),
+            Value::String(text) => self.write_string(key, text),
         }
     }
 
-    /// Writes text that logfmt can have without quotes where it is unambiguous.
-    fn bare_text(&mut self, key: &str, text: &str) {
-        let plain = !text.is_empty()
+    /// Writes a string field. In logfmt it is quoted only if necessary.
+    fn write_string(&mut self, key: &str, text: &str) {
+        let is_bare = !text.is_empty()
             && text.chars().all(|c| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '=' | '\\'));
-        if self.format == Format::Logfmt && plain {
-            self.key(key);
+        if self.format == Format::Logfmt && is_bare {
+            self.write_key(key);
             self.out.push_str(text);
         } else {
-            self.quoted(key, text);
+            self.write_quoted(key, text);
         }
     }
 
-    fn quoted(&mut self, key: &str, text: &str) {
-        self.key(key);
+    fn write_quoted(&mut self, key: &str, text: &str) {
+        self.write_key(key);
         escape(&mut self.out, text);
     }
 
@@ -254,7 +254,7 @@ impl Line {
     }
 }
 
-/// Writes a JSON string, which is what logfmt's quoted values are, too.
+/// Writes `text` as a JSON string, which is also the syntax of quoted logfmt values.
 fn escape(out: &mut String, text: &str) {
     out.push('"');
     for c in text.chars() {
@@ -275,22 +275,22 @@ fn escape(out: &mut String, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LogConfig, lines_to, memory_sink};
+    use super::super::{LogConfig, dispatch_to_sink, memory_sink};
     use super::*;
 
     #[track_caller]
     fn check(format: Format, log: impl FnOnce(), expected: &str) {
         let (sink, lines) = memory_sink();
-        let (dispatch, _) = lines_to(sink, &LogConfig { level: "info".into(), format }).unwrap();
+        let (dispatch, _) = dispatch_to_sink(sink, &LogConfig { level: "info".into(), format }).unwrap();
         tracing::dispatcher::with_default(&dispatch, log);
         let lines = lines.lock();
-        // The time differs from run to run, so the comparison begins behind it.
+        // Skip the timestamp, which differs between runs.
         let rest: Vec<_> = lines.lines().map(|l| &l[l.find("level").unwrap()..]).collect();
         assert_eq!(rest.join("\n"), expected);
     }
 
     #[test]
-    fn logfmt_quotes_only_what_needs_it() {
+    fn logfmt_quotes_only_when_needed() {
         check(
             Format::Logfmt,
             || {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_same_keys() {
+    fn formats_json() {
         check(
             Format::Json,
             || tracing::warn!(n = 3, ok = true, ratio = f64::NAN, "odd"),
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_spans_follow() {
+    fn appends_span_fields() {
         check(
             Format::Logfmt,
             || {
@@ -336,25 +336,25 @@ mod tests {
     }
 
     #[test]
-    fn the_level_can_be_changed() {
+    fn changes_level_at_run_time() {
         let (sink, lines) = memory_sink();
         let (dispatch, level) =
-            lines_to(sink, &LogConfig { level: "warn".into(), ..Default::default() }).unwrap();
+            dispatch_to_sink(sink, &LogConfig { level: "warn".into(), ..Default::default() }).unwrap();
         tracing::dispatcher::with_default(&dispatch, || {
-            let say = |text: &str| tracing::debug!(text, "said");
-            say("too early");
+            let log = |text: &str| tracing::debug!(text, "said");
+            log("too early");
             level.set("debug").unwrap();
-            say("now");
+            log("now");
             assert!(level.set("loud").is_err());
             level.set("error").unwrap();
-            say("too late");
+            log("too late");
         });
         assert_eq!(level.get(), "error");
         assert!(lines.lock().contains("text=now") && lines.lock().lines().count() == 1);
     }
 
     #[test]
-    fn errors_are_written_with_their_causes() {
+    fn formats_error_chain() {
         #[derive(Debug, thiserror::Error)]
         #[error("outer")]
         struct Outer(#[source] std::io::Error);

@@ -1,4 +1,4 @@
-//! Traces over OTLP.
+//! Trace export over OTLP/gRPC.
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
@@ -14,18 +14,18 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::Error;
 
-/// The `tracing` section.
+/// The `tracing` configuration section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// Exports traces if there is an endpoint.
+    /// Whether to export traces when an endpoint is configured.
     pub enabled: bool,
-    /// The address to which spans are sent by gRPC, for example `http://localhost:4317`. If it is empty, the environment
-    /// variables `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and `OTEL_EXPORTER_OTLP_ENDPOINT` count. Without any of them nothing
-    /// is traced, which costs nothing.
+    /// The OTLP/gRPC endpoint, for example `http://localhost:4317`. If empty, falls back to the environment
+    /// variables `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and `OTEL_EXPORTER_OTLP_ENDPOINT`. Without an endpoint,
+    /// tracing is off and has no overhead.
     pub endpoint: String,
-    /// The share of the traces begun by this process that is kept, from 0 to 1. For other traces the choice of the caller
-    /// counts.
+    /// The fraction of root traces to sample, from 0 to 1. Other traces follow the caller's sampling
+    /// decision.
     pub sample_ratio: f64,
 }
 
@@ -36,7 +36,7 @@ impl Default for Config {
 }
 
 impl Config {
-    #[expect(clippy::disallowed_methods, reason = "OpenTelemetry names these variables")]
+    #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variables")]
     fn endpoint(&self) -> Option<String> {
         if !self.enabled {
             return None;
@@ -57,7 +57,7 @@ pub(super) fn provider(config: &Config) -> Result<Option<SdkTracerProvider>, Err
         .with_endpoint(&endpoint)
         .build()
         .map_err(|e| Error::Otlp { endpoint, reason: e.to_string() })?;
-    #[expect(clippy::disallowed_methods, reason = "OpenTelemetry names this variable")]
+    #[expect(clippy::disallowed_methods, reason = "standard OpenTelemetry environment variable")]
     let name = std::env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "skald".into());
     let resource = Resource::builder()
         .with_service_name(name)
@@ -73,14 +73,14 @@ pub(super) fn provider(config: &Config) -> Result<Option<SdkTracerProvider>, Err
     ))
 }
 
-/// Creates the layer that hands spans of Skald's own crates to the exporter. It leaves out spans of libraries, which include
+/// Creates the layer that exports spans from Skald's crates. Library spans are excluded, including those of
 /// the exporter's own connection.
 pub(super) fn layer<S>(provider: &SdkTracerProvider) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let ours = |m: &Metadata<'_>| m.target().starts_with("skald") && *m.level() <= LevelFilter::INFO;
-    tracing_opentelemetry::layer().with_tracer(provider.tracer("skald")).with_filter(filter_fn(ours))
+    let is_skald_span = |m: &Metadata<'_>| m.target().starts_with("skald") && *m.level() <= LevelFilter::INFO;
+    tracing_opentelemetry::layer().with_tracer(provider.tracer("skald")).with_filter(filter_fn(is_skald_span))
 }
 
 #[cfg(test)]
@@ -88,8 +88,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_endpoint_means_no_traces() {
-        let off = Config { enabled: false, endpoint: "http://localhost:4317".into(), ..Config::default() };
-        assert!(provider(&off).unwrap().is_none());
+    fn disabled_config_has_no_provider() {
+        let disabled =
+            Config { enabled: false, endpoint: "http://localhost:4317".into(), ..Config::default() };
+        assert!(provider(&disabled).unwrap().is_none());
     }
 }

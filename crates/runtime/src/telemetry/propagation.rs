@@ -1,14 +1,15 @@
-//! Passes traces from process to process in the W3C header `traceparent`.
+//! Trace context propagation through the W3C `traceparent` header.
 
 use http::HeaderMap;
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
-/// The name of the HTTP header and of the gRPC metadata that names the caller's span.
+/// The HTTP header and gRPC metadata key that identifies the caller's span.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Returns the value of `traceparent` for the current span; `None` if the span is not part of an exported trace.
+/// Returns the `traceparent` value for the current span, or `None` if the span is not part of an exported
+/// trace.
 pub fn current_traceparent() -> Option<String> {
     let context = tracing::Span::current().context();
     let span = context.span().span_context().clone();
@@ -16,8 +17,8 @@ pub fn current_traceparent() -> Option<String> {
     span.is_valid().then(|| format!("00-{}-{}-{flags:02x}", span.trace_id(), span.span_id()))
 }
 
-/// Returns the caller's span, which becomes the parent of all spans that begin while it is attached; `None` without a valid
-/// header.
+/// Extracts the caller's span context, or returns `None` if the header is missing or invalid. While the
+/// context is attached, it is the parent of new spans.
 pub(crate) fn remote_parent(headers: &HeaderMap) -> Option<Context> {
     let text = headers.get(TRACEPARENT)?.to_str().ok()?;
     let mut parts = text.split('-');
@@ -45,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_names_trace_and_span() {
+    fn parses_traceparent() {
         let context = parent("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap();
         let span = context.span().span_context().clone();
         assert_eq!(span.trace_id().to_string(), "0af7651916cd43dd8448eb211c80319c");
@@ -54,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_header_is_as_none() {
+    fn ignores_malformed_traceparent() {
         for text in [
             "",
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",

@@ -1,5 +1,5 @@
 //! A certificate authority for tests.
-#![allow(dead_code, reason = "each crate that includes this uses a part of it")]
+#![allow(dead_code, reason = "each crate that includes this file uses only part of it")]
 
 use std::path::{Path, PathBuf};
 
@@ -8,13 +8,13 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 
-/// An authority with its key.
+/// A self-signed CA and its private key.
 pub(crate) struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate and its key, in PEM form.
+/// A PEM-encoded certificate and private key.
 pub(crate) struct SignedCertificate {
     pub(crate) certificate: String,
     pub(crate) key: String,
@@ -31,12 +31,12 @@ impl Authority {
         Self { certificate, issuer: Issuer::new(parameters, key) }
     }
 
-    /// Signs a certificate for `localhost` and 127.0.0.1, which suits servers and clients.
+    /// Issues a server and client certificate for `localhost` and 127.0.0.1.
     pub(crate) fn sign(&self) -> SignedCertificate {
         self.sign_with(|_| {})
     }
 
-    /// Signs a certificate that was valid for a year long ago.
+    /// Issues a certificate that expired in 2002.
     pub(crate) fn sign_expired(&self) -> SignedCertificate {
         self.sign_with(|parameters| {
             parameters.not_before = date_time_ymd(2001, 1, 1);
@@ -44,18 +44,18 @@ impl Authority {
         })
     }
 
-    fn sign_with(&self, change: impl FnOnce(&mut CertificateParams)) -> SignedCertificate {
+    fn sign_with(&self, customize: impl FnOnce(&mut CertificateParams)) -> SignedCertificate {
         let names = ["localhost", "127.0.0.1"].map(str::to_owned);
         let mut parameters = CertificateParams::new(names).unwrap();
         parameters.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        change(&mut parameters);
+        customize(&mut parameters);
         let key = KeyPair::generate().unwrap();
         let certificate = parameters.signed_by(&key, &self.issuer).unwrap().pem();
         SignedCertificate { certificate, key: key.serialize_pem() }
     }
 
-    /// Writes the authority's certificate into `dir`.
+    /// Writes the CA certificate to `dir` and returns its path.
     pub(crate) fn write(&self, dir: &Path, name: &str) -> PathBuf {
         let path = dir.join(name);
         std::fs::write(&path, &self.certificate).unwrap();
@@ -64,7 +64,7 @@ impl Authority {
 }
 
 impl SignedCertificate {
-    /// Writes the certificate and the key into `dir`.
+    /// Writes the certificate and the key to `dir` and returns their paths.
     pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
         let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
         std::fs::write(&certificate, &self.certificate).unwrap();

@@ -1,4 +1,4 @@
-//! TLS of outgoing connections.
+//! TLS for outgoing connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,29 +19,29 @@ use super::{Pem, TlsError, provider, system_roots};
 use crate::Tasks;
 use crate::reload::{FileSource, FileWatcher};
 
-/// The settings of TLS for calls to other processes.
+/// TLS settings for gRPC clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientTlsConfig {
-    /// Enables TLS for all calls.
+    /// Enables TLS for all connections.
     pub tls_enabled: bool,
-    /// A file with the certificate that this process shows, and with those between it and the authority, in PEM form.
+    /// A PEM file with the client certificate and any intermediates.
     pub tls_cert_path: PathBuf,
-    /// A file with the secret key of the certificate, in PEM form.
+    /// A PEM file with the client's private key.
     pub tls_key_path: PathBuf,
-    /// A file with the authorities that this process trusts, in PEM form. Without it those of the system count.
+    /// A PEM file with the trusted CA certificates. Defaults to the system roots.
     pub tls_ca_path: PathBuf,
-    /// The name that certificates must have. Without it they must have the name of the host that is called.
+    /// The name to verify the server certificate against. Defaults to the host being connected to.
     pub tls_server_name: String,
-    /// Accepts any certificate.
+    /// Disables verification of the server certificate.
     pub tls_insecure_skip_verify: bool,
 }
 
 impl ClientTlsConfig {
-    /// Checks the section without looking at its files.
+    /// Validates the settings without reading any files. `section` prefixes setting names in errors.
     ///
     /// # Errors
-    /// Fails if a key is missing, or if the name of the server is none.
+    /// Fails if only one of certificate and key is set, or if the server name is invalid.
     pub fn validate(&self, section: &str) -> Result<(), TlsError> {
         if !self.tls_enabled {
             return Ok(());
@@ -53,7 +53,7 @@ impl ClientTlsConfig {
             (false, true) => "tls_key_path",
             _ => return Ok(()),
         };
-        Err(TlsError(format!("{section}.{missing} is not set; a certificate and its key go together")))
+        Err(TlsError(format!("{section}.{missing} is not set; certificate and key must be set together")))
     }
 
     fn server_name(&self, section: &str) -> Result<Option<ServerName<'static>>, TlsError> {
@@ -62,14 +62,16 @@ impl ClientTlsConfig {
             return Ok(None);
         }
         let parsed = ServerName::try_from(name.clone());
-        parsed.map(Some).map_err(|_| TlsError(format!("{section}.tls_server_name: {name:?} is not a name")))
+        parsed
+            .map(Some)
+            .map_err(|_| TlsError(format!("{section}.tls_server_name: invalid server name {name:?}")))
     }
 }
 
-/// TLS for calls to other processes, made from the files that the configuration names.
+/// A TLS connector with reloadable certificates.
 #[derive(Clone)]
 pub struct ClientTls {
-    files: Arc<FileWatcher<Files>>,
+    watcher: Arc<FileWatcher<ClientTlsSource>>,
     server_name: Option<ServerName<'static>>,
 }
 
@@ -80,29 +82,29 @@ impl std::fmt::Debug for ClientTls {
 }
 
 impl ClientTls {
-    /// Reads the files of `section` for the first time. Returns `None` while TLS is off.
+    /// Loads the certificates. Returns `None` if TLS is disabled.
     ///
     /// # Errors
-    /// Fails if the section or a file is not valid.
+    /// Fails if the settings or a file are invalid.
     pub fn load(section: &'static str, config: &ClientTlsConfig) -> Result<Option<Self>, TlsError> {
         config.validate(section)?;
         if !config.tls_enabled {
             return Ok(None);
         }
         let server_name = config.server_name(section)?;
-        let files = Arc::new(FileWatcher::load(Files { section, config: config.clone() })?);
-        Ok(Some(Self { files, server_name }))
+        let watcher = Arc::new(FileWatcher::load(ClientTlsSource { section, config: config.clone() })?);
+        Ok(Some(Self { watcher, server_name }))
     }
 
-    /// Reads the files again when they change, as long as `tasks` live.
+    /// Spawns a task that reloads the certificates within `period` of a change.
     pub fn watch(&self, tasks: &Tasks, period: Duration) {
-        self.files.clone().watch(tasks, period);
+        self.watcher.clone().watch(tasks, period);
     }
 
-    /// Makes the handshake with `host` over a connection to it. The caller sets the deadline.
+    /// Performs the TLS handshake with `host` on `stream`. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Fails if the certificate of the other side is not trusted, or if the other side refuses ours.
+    /// Fails if the server certificate is untrusted, or if the server rejects the client certificate.
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = match &self.server_name {
             Some(name) => name.clone(),
@@ -111,23 +113,23 @@ impl ClientTls {
                 ServerName::try_from(host).map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?
             }
         };
-        TlsConnector::from(self.files.current()).connect(name, stream).await
+        TlsConnector::from(self.watcher.current()).connect(name, stream).await
     }
 }
 
-struct Files {
+struct ClientTlsSource {
     section: &'static str,
     config: ClientTlsConfig,
 }
 
 #[derive(PartialEq)]
-struct Contents {
-    authority: Option<Pem>,
+struct PemFiles {
+    ca: Option<Pem>,
     identity: Option<(Pem, Pem)>,
 }
 
-impl FileSource for Files {
-    type Files = Contents;
+impl FileSource for ClientTlsSource {
+    type Files = PemFiles;
     type Value = ClientConfig;
     type Error = TlsError;
 
@@ -139,25 +141,25 @@ impl FileSource for Files {
         "certificates".to_owned()
     }
 
-    fn read(&self) -> Result<Contents, TlsError> {
-        let read = |key: &str, file: &PathBuf| match file.as_os_str().is_empty() {
-            true => Ok(None),
-            false => Pem::read(&format!("{}.{key}", self.section), file).map(Some),
+    fn read(&self) -> Result<PemFiles, TlsError> {
+        let read = |key: &str, file: &PathBuf| {
+            if file.as_os_str().is_empty() {
+                Ok(None)
+            } else {
+                Pem::read(&format!("{}.{key}", self.section), file).map(Some)
+            }
         };
         let certificate = read("tls_cert_path", &self.config.tls_cert_path)?;
         let key = read("tls_key_path", &self.config.tls_key_path)?;
-        Ok(Contents {
-            authority: read("tls_ca_path", &self.config.tls_ca_path)?,
-            identity: certificate.zip(key),
-        })
+        Ok(PemFiles { ca: read("tls_ca_path", &self.config.tls_ca_path)?, identity: certificate.zip(key) })
     }
 
-    fn make(&self, files: &Contents) -> Result<ClientConfig, TlsError> {
-        let trust = match &files.authority {
-            _ if self.config.tls_insecure_skip_verify => Trust::Anybody,
-            Some(authority) => {
+    fn build(&self, files: &PemFiles) -> Result<ClientConfig, TlsError> {
+        let trust = match &files.ca {
+            _ if self.config.tls_insecure_skip_verify => Trust::SkipVerification,
+            Some(ca) => {
                 let mut roots = RootCertStore::empty();
-                authority.add_to(&mut roots)?;
+                ca.add_to(&mut roots)?;
                 Trust::SignedBy(roots)
             }
             None => Trust::SignedBy(system_roots()),
@@ -169,63 +171,70 @@ impl FileSource for Files {
     }
 }
 
-/// The servers whose certificates a client accepts.
+/// How a client verifies server certificates.
 pub enum Trust {
-    /// All servers.
-    Anybody,
-    /// Servers with a certificate for their name that one of these authorities signed.
+    /// Accept any certificate. This is insecure.
+    SkipVerification,
+    /// Require a certificate for the server's host name, signed by one of these CAs.
     SignedBy(RootCertStore),
-    /// Servers with a certificate for this name that one of these authorities signed, whatever their address is.
-    Named(RootCertStore, ServerName<'static>),
+    /// Require a certificate for the given name, signed by one of these CAs, regardless of the server's
+    /// address.
+    SignedForName(RootCertStore, ServerName<'static>),
 }
 
-/// The certificate that a client shows, with its key.
+/// A client certificate chain and its private key.
 pub struct Identity {
     certificates: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
 impl Identity {
-    /// Reads the certificate and the key.
+    /// Parses the certificate chain and the key.
     ///
     /// # Errors
-    /// Fails if one of them is not what it should be.
+    /// Fails if either is missing or malformed.
     pub fn new(certificate: &Pem, key: &Pem) -> Result<Self, TlsError> {
         Ok(Self { certificates: certificate.certificates()?, key: key.private_key()? })
     }
 }
 
-/// Creates the configuration of a client.
+/// Builds a rustls client configuration.
 ///
 /// # Errors
-/// Fails if key and certificate do not go together.
+/// Fails if the key does not match the certificate, or if the verifier cannot be built.
 pub fn client_config(trust: Trust, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
     let provider = provider();
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(|e| TlsError(format!("no version of TLS can be used: {e}")))?;
+        .map_err(|e| TlsError(format!("no usable TLS version: {e}")))?;
     let builder = match trust {
-        Trust::Anybody => builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody(provider))),
+        Trust::SkipVerification => {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
+        }
         Trust::SignedBy(roots) => builder.with_root_certificates(roots),
-        Trust::Named(roots, name) => {
+        Trust::SignedForName(roots, name) => {
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            let verifier = verifier.map_err(|e| TlsError(format!("no certificate can be checked: {e}")))?;
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(Named { name, verifier }))
+            let verifier =
+                verifier.map_err(|e| TlsError(format!("failed to build certificate verifier: {e}")))?;
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(FixedNameVerifier { name, verifier }))
         }
     };
     match identity {
         None => Ok(builder.with_no_client_auth()),
         Some(Identity { certificates, key }) => builder
             .with_client_auth_cert(certificates, key)
-            .map_err(|e| TlsError(format!("the client's certificate and its key do not go together: {e}"))),
+            .map_err(|e| TlsError(format!("client key does not match the certificate: {e}"))),
     }
 }
 
-/// Accepts every certificate. It still checks signatures, so that the other side must have the key of its certificate.
+/// Accepts any certificate. Handshake signatures are still verified, so the server must hold the
+/// certificate's key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct NoVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -260,14 +269,14 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// Accepts certificates for one name, whatever the address of the server is.
+/// Verifies certificates against a fixed name instead of the server's address.
 #[derive(Debug)]
-struct Named {
+struct FixedNameVerifier {
     name: ServerName<'static>,
     verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for FixedNameVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Certificates and keys in files.
+//! Loading of PEM certificates and private keys.
 
 use std::path::Path;
 
@@ -8,83 +8,85 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
 
-/// The content of a file in PEM form, which may hold a secret key.
+/// Unparsed PEM data. It may contain a private key.
 #[derive(PartialEq, Eq)]
 pub struct Pem {
-    /// The setting and the file, for errors.
+    /// The setting and path, for error messages.
     origin: String,
-    text: Vec<u8>,
+    contents: Vec<u8>,
 }
 
 impl Pem {
-    /// Reads the file that `setting` names.
+    /// Reads `path`. `setting` identifies it in error messages.
     ///
     /// # Errors
-    /// Fails if it cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read(setting: &str, path: &Path) -> Result<Self, TlsError> {
-        let text = std::fs::read(path)
+        let contents = std::fs::read(path)
             .map_err(|e| TlsError(format!("{setting}: failed to read {}: {e}", path.display())))?;
-        Ok(Self { origin: format!("{setting}: {}", path.display()), text })
+        Ok(Self { origin: format!("{setting}: {}", path.display()), contents })
     }
 
-    /// Takes a text that stands in the configuration itself, as `setting`.
-    pub fn inline(setting: &str, text: Vec<u8>) -> Self {
-        Self { origin: setting.to_owned(), text }
+    /// Wraps PEM data that is given inline in `setting`.
+    pub fn inline(setting: &str, contents: Vec<u8>) -> Self {
+        Self { origin: setting.to_owned(), contents }
     }
 
-    /// Returns the certificates, at least one.
+    /// Parses all certificates.
     ///
     /// # Errors
-    /// Fails if the file has no certificate, or one that is not PEM.
+    /// Fails if the data is malformed or contains no certificate.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let read: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(&self.text).collect();
-        let certificates = read.map_err(|e| self.wrong(&format!("not in PEM form: {e}")))?;
+        let parsed: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(&self.contents).collect();
+        let certificates = parsed.map_err(|e| self.error(&format!("invalid PEM: {e}")))?;
         if certificates.is_empty() {
-            return Err(self.wrong("no certificate in PEM form"));
+            return Err(self.error("no certificate in PEM form"));
         }
         Ok(certificates)
     }
 
-    /// Returns the secret key.
+    /// Parses the private key.
     ///
     /// # Errors
-    /// Fails if the file has no key.
+    /// Fails if the data is malformed or contains no unencrypted key.
     pub fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        match PrivateKeyDer::from_pem_slice(&self.text) {
+        match PrivateKeyDer::from_pem_slice(&self.contents) {
             Ok(key) => Ok(key),
-            Err(pem::Error::NoItemsFound) if self.is_encrypted() => Err(self
-                .wrong("the key is encrypted; there is nobody to ask for its password, so store it plain")),
-            Err(pem::Error::NoItemsFound) => Err(self.wrong("no private key in PEM form")),
-            Err(e) => Err(self.wrong(&format!("not in PEM form: {e}"))),
+            Err(pem::Error::NoItemsFound) if self.is_encrypted() => {
+                Err(self.error("encrypted private keys are not supported; store the key unencrypted"))
+            }
+            Err(pem::Error::NoItemsFound) => Err(self.error("no private key in PEM form")),
+            Err(e) => Err(self.error(&format!("invalid PEM: {e}"))),
         }
     }
 
-    /// Adds all certificates to the trusted ones.
+    /// Adds all certificates to `roots`.
     ///
     /// # Errors
-    /// Fails if the file has no certificate, or one that rustls does not understand.
+    /// Fails if there is no certificate, or if rustls rejects one.
     pub fn add_to(&self, roots: &mut RootCertStore) -> Result<(), TlsError> {
         for certificate in self.certificates()? {
-            roots.add(certificate).map_err(|e| self.wrong(&format!("a certificate is not usable: {e}")))?;
+            roots.add(certificate).map_err(|e| self.error(&format!("invalid certificate: {e}")))?;
         }
         Ok(())
     }
 
     fn is_encrypted(&self) -> bool {
-        // Encrypted keys in PKCS #8 and in the form of old OpenSSL both have a line that says so.
-        String::from_utf8_lossy(&self.text).contains("ENCRYPTED")
+        // Both PKCS #8 and legacy OpenSSL encrypted keys have this word in a header line.
+        String::from_utf8_lossy(&self.contents).contains("ENCRYPTED")
     }
 
-    /// Creates an error about this file.
-    pub(super) fn wrong(&self, reason: &str) -> TlsError {
+    /// Creates an error prefixed with the setting and path.
+    pub(super) fn error(&self, reason: &str) -> TlsError {
         TlsError(format!("{}: {reason}", self.origin))
     }
 }
 
-/// Returns the certificates that the system trusts.
+/// Returns the system's root certificates.
 pub fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    // Systems have certificates that rustls cannot read. If a server needs one of these, its connections are refused later.
+    // Skip certificates that rustls cannot parse. Connections to servers that depend on them will fail
+    // verification.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
 }

@@ -1,4 +1,4 @@
-//! The versions of TLS and the ciphers that servers speak.
+//! TLS versions and cipher suites that servers accept.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use super::{TlsError, provider};
 
 static TLS13_ONLY: [&SupportedProtocolVersion; 1] = [&version::TLS13];
 
-/// The versions and ciphers for all servers of a process.
+/// The TLS versions and cipher suites for all servers of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsPolicy {
-    /// The lowest version.
+    /// The minimum TLS version.
     pub min_version: MinVersion,
-    /// The ciphers of TLS 1.2 by Go's names, separated by commas. All ciphers are allowed if this is empty.
+    /// Comma-separated TLS 1.2 cipher suites, named as in Go's `crypto/tls`. Empty allows all.
     pub cipher_suites: String,
 }
 
-/// The lowest version of TLS that servers speak, by Go's names.
+/// The minimum TLS version, named as in Go's `crypto/tls`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MinVersion {
-    /// TLS 1.2, which is also the lowest version for those who configure an older one.
+    /// TLS 1.2. Also used if an older version is configured.
     #[default]
     #[serde(rename = "VersionTLS12", alias = "VersionTLS10", alias = "VersionTLS11", alias = "")]
     Tls12,
@@ -41,38 +41,40 @@ impl MinVersion {
 }
 
 impl TlsPolicy {
-    /// Checks the names of the ciphers.
+    /// Validates the cipher suite names.
     ///
     /// # Errors
-    /// Fails if a cipher is not known.
+    /// Fails if a cipher suite is not supported.
     pub fn validate(&self) -> Result<(), TlsError> {
         self.provider().map(drop)
     }
 
-    /// Returns the cryptography with the allowed ciphers. As in Go, those of TLS 1.3 cannot be chosen.
+    /// Returns a crypto provider restricted to the allowed cipher suites. As in Go, TLS 1.3 suites are not
+    /// configurable.
     pub(super) fn provider(&self) -> Result<Arc<CryptoProvider>, TlsError> {
-        let wanted: Vec<&str> =
+        let requested: Vec<&str> =
             self.cipher_suites.split(',').map(str::trim).filter(|n| !n.is_empty()).collect();
-        let all = provider();
-        if wanted.is_empty() {
-            return Ok(all);
+        let default_provider = provider();
+        if requested.is_empty() {
+            return Ok(default_provider);
         }
-        let known: Vec<String> = all.cipher_suites.iter().map(go_name).collect();
-        if let Some(unknown) = wanted.iter().find(|name| !known.iter().any(|k| k == *name)) {
+        let supported: Vec<String> = default_provider.cipher_suites.iter().map(go_name).collect();
+        if let Some(unknown) = requested.iter().find(|name| !supported.iter().any(|k| k == *name)) {
             return Err(TlsError(format!(
-                "server.tls_cipher_suites: {unknown:?} is not among the ciphers there are: {}",
-                known.join(", ")
+                "server.tls_cipher_suites: unsupported cipher suite {unknown:?}, expected one of: {}",
+                supported.join(", ")
             )));
         }
-        let mut chosen = (*all).clone();
-        chosen
+        let mut restricted = (*default_provider).clone();
+        restricted
             .cipher_suites
-            .retain(|suite| suite.tls13().is_some() || wanted.contains(&go_name(suite).as_str()));
-        Ok(Arc::new(chosen))
+            .retain(|suite| suite.tls13().is_some() || requested.contains(&go_name(suite).as_str()));
+        Ok(Arc::new(restricted))
     }
 }
 
-/// Returns Go's name of a cipher. Go writes `TLS_AES_128_GCM_SHA256` where rustls writes `TLS13_AES_128_GCM_SHA256`.
+/// Returns Go's name for a cipher suite, such as `TLS_AES_128_GCM_SHA256` for rustls'
+/// `TLS13_AES_128_GCM_SHA256`.
 fn go_name(suite: &SupportedCipherSuite) -> String {
     suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }

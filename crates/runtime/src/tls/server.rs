@@ -1,4 +1,4 @@
-//! TLS of incoming connections.
+//! TLS for incoming connections.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,89 +16,90 @@ use super::{Pem, TlsError, TlsPolicy};
 use crate::Tasks;
 use crate::reload::{FileSource, FileWatcher};
 
-/// The first byte of every TLS connection: a handshake record.
-const HANDSHAKE: u8 = 22;
-/// The protocols that the handshake offers: HTTP/2, which gRPC uses, and HTTP/1.1.
-const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
-/// The answer to a client that speaks HTTP/1 without TLS.
-const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\n\
-    connection: close\r\n\r\nthis port speaks TLS only; use https://\n";
-/// The first bytes of HTTP/2, and so of gRPC.
-const HTTP2: &[u8] = b"PRI ";
-/// The answer to a client that speaks HTTP/2 without TLS: an empty frame of settings, then GOAWAY with
+/// The first byte of every TLS connection.
+const HANDSHAKE_RECORD_TYPE: u8 = 22;
+/// gRPC requires `h2`.
+const ALPN_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+/// Sent to a client that uses HTTP/1 without TLS.
+const PLAINTEXT_HTTP1_RESPONSE: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\n\
+    connection: close\r\n\r\nthis port requires TLS; use https://\n";
+/// The start of the HTTP/2 connection preface, which gRPC clients also send.
+const HTTP2_PREFACE_PREFIX: &[u8] = b"PRI ";
+/// Sent to a client that uses HTTP/2 without TLS: an empty SETTINGS frame, then GOAWAY with
 /// `INADEQUATE_SECURITY`.
-const PLAIN_HTTP2_ANSWER: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x0c";
+const PLAINTEXT_HTTP2_RESPONSE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x0c";
 
-/// The settings of TLS for a server. TLS is off while no file is named.
+/// TLS settings of a server. TLS is disabled if none of them is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerTlsConfig {
-    /// A file with the certificate of the server, and with those between it and the authority, in PEM form.
+    /// A PEM file with the server certificate and any intermediates.
     pub cert_file: PathBuf,
-    /// A file with the secret key of the certificate, in PEM form.
+    /// A PEM file with the server's private key.
     pub key_file: PathBuf,
-    /// The certificate that clients must show.
+    /// The policy for client certificates (mutual TLS).
     pub client_auth_type: ClientAuth,
-    /// A file with the authorities that sign the certificates of clients, in PEM form.
+    /// A PEM file with the CA certificates for verifying clients.
     pub client_ca_file: PathBuf,
 }
 
-/// The certificate that clients must show, by Go's names.
+/// The policy for client certificates, named as in Go's `tls.ClientAuthType`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientAuth {
-    /// Clients need no certificate.
+    /// No client certificate is requested.
     #[default]
     #[serde(alias = "")]
     NoClientCert,
-    /// Clients may show any certificate, which nobody verifies. Skald refuses this setting, because it protects nothing.
+    /// A certificate is optional and unverified. Skald rejects this setting, because it provides no security.
     RequestClientCert,
-    /// Clients must show a certificate, which nobody verifies. Skald refuses this setting, because everybody can make one.
+    /// A certificate is required but unverified. Skald rejects this setting, because anyone can create one.
     RequireAnyClientCert,
-    /// Clients may show a certificate, which the authority must have signed.
+    /// A certificate is optional, but must be signed by the client CA if presented.
     VerifyClientCertIfGiven,
-    /// Clients must show a certificate that the authority signed.
+    /// A certificate signed by the client CA is required.
     RequireAndVerifyClientCert,
 }
 
 impl ServerTlsConfig {
-    /// Returns true if the server speaks TLS.
-    pub fn is_on(&self) -> bool {
+    /// Returns `true` if TLS is enabled.
+    pub fn is_enabled(&self) -> bool {
         *self != Self::default()
     }
 
-    /// Returns true if only clients with a certificate are let in.
-    pub fn requires_certificates(&self) -> bool {
+    /// Returns `true` if clients must present a verified certificate.
+    pub fn requires_client_cert(&self) -> bool {
         self.client_auth_type == ClientAuth::RequireAndVerifyClientCert
     }
 
-    /// Checks the section without looking at its files.
+    /// Validates the settings without reading any files. `section` prefixes setting names in errors.
     ///
     /// # Errors
-    /// Fails if a key is missing, or contradicts another.
+    /// Fails if a required setting is missing, or if settings conflict.
     pub fn validate(&self, section: &str) -> Result<(), TlsError> {
         let Self { cert_file, key_file, client_auth_type, client_ca_file } = self;
-        if !self.is_on() {
+        if !self.is_enabled() {
             return Ok(());
         }
         for (key, file) in [("cert_file", cert_file), ("key_file", key_file)] {
             if file.as_os_str().is_empty() {
                 return Err(TlsError(format!(
-                    "{section}.{key} is not set; TLS needs a certificate and its key"
+                    "{section}.{key} is not set; TLS requires a certificate and a key"
                 )));
             }
         }
-        let has_authority = !client_ca_file.as_os_str().is_empty();
+        let has_client_ca = !client_ca_file.as_os_str().is_empty();
         let reason = match client_auth_type {
             ClientAuth::RequestClientCert | ClientAuth::RequireAnyClientCert => {
-                "asks for certificates that nobody verifies; use VerifyClientCertIfGiven or RequireAndVerifyClientCert"
+                "does not verify client certificates; use VerifyClientCertIfGiven or RequireAndVerifyClientCert"
             }
-            ClientAuth::NoClientCert if has_authority => {
-                "lets everybody in although client_ca_file is set; use RequireAndVerifyClientCert, or remove client_ca_file"
+            ClientAuth::NoClientCert if has_client_ca => {
+                "accepts all clients although client_ca_file is set; use RequireAndVerifyClientCert, or remove client_ca_file"
             }
             ClientAuth::VerifyClientCertIfGiven | ClientAuth::RequireAndVerifyClientCert
-                if !has_authority =>
+                if !has_client_ca =>
             {
-                "needs client_ca_file, the authority that signs the certificates of clients"
+                "requires client_ca_file, the CA that signs client certificates"
             }
             _ => return Ok(()),
         };
@@ -106,77 +107,82 @@ impl ServerTlsConfig {
     }
 }
 
-/// TLS of a server, made from the files that the configuration names.
-pub struct ServerTls(Arc<FileWatcher<Files>>);
+/// A TLS acceptor with reloadable certificates.
+pub struct ServerTls(Arc<FileWatcher<ServerTlsSource>>);
 
 impl ServerTls {
-    /// Reads the files of `section` for the first time. Returns `None` while TLS is off.
+    /// Loads the certificates. Returns `None` if TLS is disabled.
     ///
     /// # Errors
-    /// Fails if the section or a file is not valid.
+    /// Fails if the settings or a file are invalid.
     pub fn load(
         section: &'static str,
         config: &ServerTlsConfig,
         policy: &TlsPolicy,
     ) -> Result<Option<Self>, TlsError> {
         config.validate(section)?;
-        if !config.is_on() {
+        if !config.is_enabled() {
             return Ok(None);
         }
-        let source = Files { section, config: config.clone(), policy: policy.clone() };
+        let source = ServerTlsSource { section, config: config.clone(), policy: policy.clone() };
         Ok(Some(Self(Arc::new(FileWatcher::load(source)?))))
     }
 
-    /// Reads the files again when they change, as long as `tasks` live.
+    /// Spawns a task that reloads the certificates within `period` of a change.
     pub fn watch(&self, tasks: &Tasks, period: Duration) {
         self.0.clone().watch(tasks, period);
     }
 
-    /// Makes the handshake over a connection of which nothing was read. The caller sets the deadline.
+    /// Performs the TLS handshake on a stream that has not been read from. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Fails if the client does not speak TLS, or shows no certificate that is trusted.
+    /// Fails if the client does not use TLS or fails client authentication.
     pub async fn handshake(&self, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.0.current()).accept(stream).await
     }
 
-    /// Makes the handshake over a connection that begins with the byte `first`. The caller sets the deadline.
+    /// Like [`Self::handshake`], but sends an HTTP error if the peeked `first_byte` shows that the client is
+    /// not using TLS.
     pub(crate) async fn accept(
         &self,
         mut stream: TcpStream,
-        first: u8,
+        first_byte: u8,
     ) -> std::io::Result<TlsStream<TcpStream>> {
-        if first != HANDSHAKE {
-            // TCP would drop the answer if the connection ended with unread bytes.
-            let mut begin = [0; 4096];
-            let read = stream.read(&mut begin).await?;
-            let answer = if begin[..read].starts_with(HTTP2) { PLAIN_HTTP2_ANSWER } else { PLAIN_ANSWER };
-            stream.write_all(answer).await?;
+        if first_byte != HANDSHAKE_RECORD_TYPE {
+            // Closing a socket with unread data sends a TCP reset, which could discard the response.
+            let mut buffer = [0; 4096];
+            let read = stream.read(&mut buffer).await?;
+            let response = if buffer[..read].starts_with(HTTP2_PREFACE_PREFIX) {
+                PLAINTEXT_HTTP2_RESPONSE
+            } else {
+                PLAINTEXT_HTTP1_RESPONSE
+            };
+            stream.write_all(response).await?;
             stream.shutdown().await?;
             return Err(std::io::Error::new(
                 std::io::ErrorKind::InvalidData,
-                "the client does not speak TLS",
+                "client did not start a TLS handshake",
             ));
         }
         TlsAcceptor::from(self.0.current()).accept(stream).await
     }
 }
 
-struct Files {
+struct ServerTlsSource {
     section: &'static str,
     config: ServerTlsConfig,
     policy: TlsPolicy,
 }
 
 #[derive(PartialEq)]
-struct Contents {
+struct PemFiles {
     certificate: Pem,
     key: Pem,
-    authority: Option<Pem>,
+    client_ca: Option<Pem>,
 }
 
-impl FileSource for Files {
-    type Files = Contents;
+impl FileSource for ServerTlsSource {
+    type Files = PemFiles;
     type Value = ServerConfig;
     type Error = TlsError;
 
@@ -188,44 +194,44 @@ impl FileSource for Files {
         "certificates".to_owned()
     }
 
-    fn read(&self) -> Result<Contents, TlsError> {
+    fn read(&self) -> Result<PemFiles, TlsError> {
         let ServerTlsConfig { cert_file, key_file, client_auth_type: _, client_ca_file } = &self.config;
         let read = |key: &str, file| Pem::read(&format!("{}.{key}", self.section), file);
-        let authority = match client_ca_file.as_os_str().is_empty() {
-            true => None,
-            false => Some(read("client_ca_file", client_ca_file)?),
+        let client_ca = if client_ca_file.as_os_str().is_empty() {
+            None
+        } else {
+            Some(read("client_ca_file", client_ca_file)?)
         };
-        Ok(Contents {
+        Ok(PemFiles {
             certificate: read("cert_file", cert_file)?,
             key: read("key_file", key_file)?,
-            authority,
+            client_ca,
         })
     }
 
-    fn make(&self, files: &Contents) -> Result<ServerConfig, TlsError> {
-        let Contents { certificate, key, authority } = files;
-        let wrong = |e: &dyn std::fmt::Display| TlsError(format!("{}: {e}", self.section));
+    fn build(&self, files: &PemFiles) -> Result<ServerConfig, TlsError> {
+        let PemFiles { certificate, key, client_ca } = files;
+        let config_error = |e: &dyn std::fmt::Display| TlsError(format!("{}: {e}", self.section));
         let provider = self.policy.provider()?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(self.policy.min_version.versions())
-            .map_err(|e| wrong(&e))?;
-        let builder = match authority {
+            .map_err(|e| config_error(&e))?;
+        let builder = match client_ca {
             None => builder.with_no_client_auth(),
-            Some(authority) => {
+            Some(client_ca) => {
                 let mut roots = RootCertStore::empty();
-                authority.add_to(&mut roots)?;
+                client_ca.add_to(&mut roots)?;
                 let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-                if !self.config.requires_certificates() {
+                if !self.config.requires_client_cert() {
                     verifier = verifier.allow_unauthenticated();
                 }
-                builder.with_client_cert_verifier(verifier.build().map_err(|e| wrong(&e))?)
+                builder.with_client_cert_verifier(verifier.build().map_err(|e| config_error(&e))?)
             }
         };
-        let mut config =
-            builder.with_single_cert(certificate.certificates()?, key.private_key()?).map_err(|e| {
-                key.wrong(&format!("the key and the certificate of cert_file do not go together: {e}"))
-            })?;
-        config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+        let mut config = builder
+            .with_single_cert(certificate.certificates()?, key.private_key()?)
+            .map_err(|e| key.error(&format!("key does not match the certificate in cert_file: {e}")))?;
+        config.alpn_protocols = ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
         Ok(config)
     }
 }

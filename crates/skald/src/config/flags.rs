@@ -1,7 +1,7 @@
-//! The flags of Loki, as keys.
+//! Maps Loki's command-line flags to configuration keys.
 //!
-//! Most flags are their key with other separators: `-server.http-listen-port`. A table has the others, and those that have no
-//! effect in Skald.
+//! Most flags differ from their key only in the separators: `-server.http-listen-port`. `loki_flags.txt`
+//! lists the exceptions and the flags that Skald ignores.
 
 use std::sync::LazyLock;
 
@@ -9,84 +9,85 @@ use serde_json::Value;
 
 use super::{Flag, keys};
 
-/// See the head of the file.
-static FLAGS: LazyLock<Vec<Entry>> = LazyLock::new(|| parse(include_str!("loki_flags.txt")));
+/// The parsed `loki_flags.txt`, whose header describes the format.
+static FLAGS: LazyLock<Vec<FlagMapping>> = LazyLock::new(|| parse(include_str!("loki_flags.txt")));
 
-/// A line of the table.
-struct Entry {
-    /// The name of a flag, or the beginning of several.
+/// One line of `loki_flags.txt`.
+struct FlagMapping {
+    /// A flag name, or a name prefix if `is_prefix` is set.
     name: &'static str,
     is_prefix: bool,
-    /// The key, or its beginning; `None` if the flag has no effect.
+    /// The key or key prefix. `None` if the flag is ignored.
     key: Option<&'static str>,
 }
 
-impl Entry {
-    fn fits(&self, flag: &str) -> bool {
+impl FlagMapping {
+    fn matches(&self, flag: &str) -> bool {
         if self.is_prefix { flag.starts_with(self.name) } else { flag == self.name }
     }
 
-    fn key_of(&self, flag: &str) -> Option<String> {
+    fn map_to_key(&self, flag: &str) -> Option<String> {
         let rest = flag[self.name.len()..].replace('-', "_");
         Some(format!("{}{rest}", self.key?))
     }
 }
 
-fn parse(table: &'static str) -> Vec<Entry> {
+fn parse(table: &'static str) -> Vec<FlagMapping> {
     let lines = table.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
     let entries = lines.map(|line| {
         let (name, key) = match line.split_once(' ') {
             Some((name, key)) => (name, Some(key.trim().trim_end_matches('*'))),
             None => (line, None),
         };
-        Entry { name: name.trim_end_matches('*'), is_prefix: name.ends_with('*'), key }
+        FlagMapping { name: name.trim_end_matches('*'), is_prefix: name.ends_with('*'), key }
     });
     entries.collect()
 }
 
-/// Returns the key that a flag sets, or `None` if the flag is one of Loki without effect in Skald. The key may be unknown.
-pub(super) fn key_of(flag: &Flag, defaults: &Value) -> Option<String> {
+/// Returns the key that `flag` sets, or `None` for a Loki flag that Skald ignores. The returned key may be
+/// unknown.
+pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
         return Some(key.clone());
     }
     let name = flag.name.trim_start_matches('-');
-    let alike = name.replace('-', "_");
-    let fitting = || FLAGS.iter().filter(|entry| entry.fits(name));
-    if let Some(exact) = fitting().find(|entry| !entry.is_prefix) {
-        return exact.key_of(name);
+    let direct_key = name.replace('-', "_");
+    let matching = || FLAGS.iter().filter(|entry| entry.matches(name));
+    if let Some(exact) = matching().find(|entry| !entry.is_prefix) {
+        return exact.map_to_key(name);
     }
-    if keys::is_known(&alike, defaults) {
-        return Some(alike);
+    if keys::is_known(&direct_key, defaults) {
+        return Some(direct_key);
     }
-    match fitting().max_by_key(|entry| entry.name.len()) {
-        Some(entry) => entry.key_of(name),
-        None => Some(alike),
+    match matching().max_by_key(|entry| entry.name.len()) {
+        Some(entry) => entry.map_to_key(name),
+        None => Some(direct_key),
     }
 }
 
-/// Returns true if Loki has a flag of this name that has no dot. All others with a dot are taken for flags of Loki.
+/// Returns `true` if `name` is treated as a Loki flag: it contains a dot, or `loki_flags.txt` lists it.
 pub(crate) fn is_known(name: &str) -> bool {
     name.contains('.') || FLAGS.iter().any(|entry| !entry.is_prefix && entry.name == name)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Config, as_tree};
+    use super::super::{Config, to_tree};
     use super::*;
 
     #[track_caller]
     fn check(name: &str, expected: Option<&str>) {
-        let defaults = as_tree(&Config::default());
+        let defaults = to_tree(&Config::default());
         let flag = Flag { name: format!("-{name}"), key: None, value: String::new() };
-        assert_eq!(key_of(&flag, &defaults).as_deref(), expected, "{name}");
+        assert_eq!(resolve_key(&flag, &defaults).as_deref(), expected, "{name}");
         assert!(
             expected.is_none_or(|key| keys::is_known(key, &defaults)),
-            "{name}: nobody knows {expected:?}"
+            "{name}: unknown key {expected:?}"
         );
     }
 
     #[test]
-    fn flags_set_the_keys_that_they_set_in_loki() {
+    fn maps_loki_flags_to_keys() {
         check("server.http-listen-port", Some("server.http_listen_port"));
         check("log.level", Some("server.log_level"));
         check("s3.force-path-style", Some("common.storage.s3.s3forcepathstyle"));
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_without_effect_are_known() {
+    fn recognizes_ignored_flags() {
         for name in [
             "legacy-read-mode",
             "ingester.tokens-file-path",
@@ -115,8 +116,8 @@ mod tests {
     }
 
     #[test]
-    fn every_line_of_the_table_names_a_key_that_there_is() {
-        let defaults = as_tree(&Config::default());
+    fn table_maps_only_to_known_keys() {
+        let defaults = to_tree(&Config::default());
         for entry in FLAGS.iter().filter(|entry| !entry.is_prefix) {
             if let Some(key) = entry.key {
                 assert!(keys::is_known(key, &defaults), "{}: {key}", entry.name);

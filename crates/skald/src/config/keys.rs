@@ -1,72 +1,73 @@
-//! The keys of the configuration: the defaults have Skald's, and a table has the others that Loki knows.
+//! Key validation. The default configuration defines Skald's keys, and `loki_keys.txt` lists the other keys
+//! of Loki.
 
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::storage::Moved;
-use super::unused::{Loss, Unused};
+use super::ignored::{IgnoreReason, IgnoredSetting};
+use super::storage::MovedSection;
 
-/// Loki's short form of an S3 section. It becomes single keys before these are checked.
+/// Loki's URL shorthand for an S3 section. It is expanded into individual keys before they are checked.
 const S3_URL: &str = "common.storage.s3.s3";
 
-/// Loki's keys that Skald does not read; see the head of the file.
+/// The parsed `loki_keys.txt`, whose header describes the format.
 static LOKI_KEYS: LazyLock<LokiKeys> = LazyLock::new(|| LokiKeys::parse(include_str!("loki_keys.txt")));
 
 #[derive(Default)]
 struct LokiKeys {
-    /// Keys without effect, and what a user loses with each. A star at the end stands for anything.
-    unused: Vec<(&'static str, Loss)>,
-    /// Keys that are refused, with the reason: it would be worse to start without what they ask for.
-    refused: Vec<(&'static str, &'static str)>,
+    /// Keys that Skald ignores, with the reason. A trailing `*` is a wildcard.
+    ignored: Vec<(&'static str, IgnoreReason)>,
+    /// Keys that prevent startup because ignoring them would be harmful, with the error message.
+    rejected: Vec<(&'static str, &'static str)>,
 }
 
 impl LokiKeys {
     fn parse(table: &'static str) -> Self {
         let mut keys = Self::default();
         for line in table.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
-            let with_text = || line[1..].split_once(' ').expect("a key with a mark has a text");
+            let key_and_message = || line[1..].split_once(' ').expect("`!` and `?` lines have a message");
             match line.as_bytes()[0] {
-                b'!' => keys.refused.push(with_text()),
+                b'!' => keys.rejected.push(key_and_message()),
                 b'?' => {
-                    let (key, text) = with_text();
-                    keys.unused.push((key, Loss::Feature(text)));
+                    let (key, message) = key_and_message();
+                    keys.ignored.push((key, IgnoreReason::Unsupported(message)));
                 }
-                b'~' => keys.unused.push((&line[1..], Loss::Speed)),
-                _ => keys.unused.push((line, Loss::Nothing)),
+                b'~' => keys.ignored.push((&line[1..], IgnoreReason::Tuning)),
+                _ => keys.ignored.push((line, IgnoreReason::Unneeded)),
             }
         }
         keys
     }
 
-    /// Returns what a user loses with `path`, if Loki knows the key and it has no effect in Skald. The longest entry of the
-    /// table that fits decides.
-    fn loss(&self, path: &str) -> Option<Loss> {
-        let fits = |key: &str| match key.strip_suffix('*') {
-            Some(start) => path.starts_with(start) || start.strip_suffix('.') == Some(path),
+    /// Returns why `path` is ignored, or `None` if it is not an ignored Loki key. The longest matching
+    /// pattern wins.
+    fn ignore_reason(&self, path: &str) -> Option<IgnoreReason> {
+        let matches = |key: &str| match key.strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('.') == Some(path),
             None => key == path,
         };
-        let fitting = self.unused.iter().filter(|(key, _)| fits(key));
-        fitting.max_by_key(|(key, _)| key.len()).map(|(_, loss)| *loss)
+        let matching = self.ignored.iter().filter(|(key, _)| matches(key));
+        matching.max_by_key(|(key, _)| key.len()).map(|(_, reason)| *reason)
     }
 
-    /// Returns the reason why `path`, or the section that it stands in, is refused.
-    fn refusal(&self, path: &str) -> Option<&'static str> {
-        let within =
+    /// Returns the error message if `path` or one of its parent sections is rejected.
+    fn rejection_reason(&self, path: &str) -> Option<&'static str> {
+        let is_within =
             |key: &str| path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        self.refused.iter().find(|(key, _)| within(key)).map(|(_, reason)| *reason)
+        self.rejected.iter().find(|(key, _)| is_within(key)).map(|(_, reason)| *reason)
     }
 
-    /// Returns true if the table tells apart what is below `path`.
-    fn has_below(&self, path: &str) -> bool {
-        let is_below =
+    /// Returns `true` if keys under `path` are listed individually, not just as `path.*`.
+    fn has_children(&self, path: &str) -> bool {
+        let is_child =
             |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.') && rest != ".*");
-        self.unused.iter().any(|(key, _)| is_below(key))
+        self.ignored.iter().any(|(key, _)| is_child(key))
     }
 }
 
-/// Returns true if a value asks for nothing: it is empty, or switched off. A section does if all of it does, or if it has a
-/// switch that is off.
+/// Returns `true` if `value` is empty, zero or false. A section is off if its `enabled` key is, or if all its
+/// values are.
 pub(super) fn is_off(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -78,109 +79,111 @@ pub(super) fn is_off(value: &Value) -> bool {
     }
 }
 
-/// Checks the keys of a file and removes those without effect, which it returns. `moved` is a section that stands elsewhere in
-/// the file.
+/// Validates the keys of a file, then removes and returns the ignored ones. `moved` maps a relocated section
+/// back to its original path for messages.
 ///
 /// # Errors
-/// Fails if a key is unknown or refused. The error lists all such keys, the unknown ones with the nearest key there is.
+/// Fails if any key is unknown or rejected. The error lists all such keys and suggests the closest match for
+/// unknown ones.
 pub(super) fn check(
     tree: &mut Value,
     defaults: &Value,
-    moved: Option<&Moved>,
-) -> Result<Vec<Unused>, String> {
-    let mut found = KeyCheck { root: defaults, moved, unused: Vec::new(), wrong: Vec::new() };
+    moved: Option<&MovedSection>,
+) -> Result<Vec<IgnoredSetting>, String> {
+    let mut checker = KeyChecker { root: defaults, moved, ignored: Vec::new(), errors: Vec::new() };
     if let Value::Object(map) = tree {
-        found.walk(map, defaults, "");
+        checker.walk(map, defaults, "");
     }
-    let KeyCheck { unused, wrong, .. } = found;
-    if wrong.is_empty() { Ok(unused) } else { Err(wrong.join("; ")) }
+    let KeyChecker { ignored, errors, .. } = checker;
+    if errors.is_empty() { Ok(ignored) } else { Err(errors.join("; ")) }
 }
 
 /// The effect of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// Skald reads it.
-    Read,
-    /// Only Loki reads it.
-    Unused(Loss),
+    /// Skald uses the key.
+    Applied,
+    /// Only Loki uses the key.
+    Ignored(IgnoreReason),
 }
 
-/// Returns the effect of a key with dots, which is no section and has the text `value`.
+/// Returns the effect of setting the dotted `key` to the unparsed `value`.
 ///
 /// # Errors
-/// Fails if nobody knows the key, or if what it asks for is refused.
+/// Fails if the key is unknown, names a section, or enables a rejected setting.
 pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect, String> {
-    let mut at = Some(defaults);
+    let mut node = Some(defaults);
     for part in key.split('.') {
-        at = at.and_then(|v| v.get(part));
+        node = node.and_then(|v| v.get(part));
     }
-    match at {
+    match node {
         Some(Value::Object(_)) => Err(format!("{key} is a section, not a key")),
-        Some(_) => Ok(Effect::Read),
-        None if key == S3_URL => Ok(Effect::Read),
-        None => match (LOKI_KEYS.refusal(key), LOKI_KEYS.loss(key)) {
+        Some(_) => Ok(Effect::Applied),
+        None if key == S3_URL => Ok(Effect::Applied),
+        None => match (LOKI_KEYS.rejection_reason(key), LOKI_KEYS.ignore_reason(key)) {
             (Some(reason), _) if !is_off(&value.into()) => Err(format!("{key}: {reason}")),
-            (Some(_), _) => Ok(Effect::Unused(Loss::Nothing)),
-            (None, Some(loss)) => Ok(Effect::Unused(loss)),
-            (None, None) => Err(unknown(key, defaults)),
+            (Some(_), _) => Ok(Effect::Ignored(IgnoreReason::Unneeded)),
+            (None, Some(reason)) => Ok(Effect::Ignored(reason)),
+            (None, None) => Err(unknown_key_message(key, defaults)),
         },
     }
 }
 
-/// Returns true if Skald or Loki knows a key with dots.
+/// Returns `true` if the dotted `key` is a Skald or Loki key.
 pub(super) fn is_known(key: &str, defaults: &Value) -> bool {
     effect(key, "", defaults).is_ok()
 }
 
-struct KeyCheck<'a> {
-    /// The defaults as a whole, in which the nearest key is searched.
+struct KeyChecker<'a> {
+    /// The complete defaults, which are searched for suggestions.
     root: &'a Value,
-    moved: Option<&'a Moved>,
-    unused: Vec<Unused>,
-    wrong: Vec<String>,
+    moved: Option<&'a MovedSection>,
+    ignored: Vec<IgnoredSetting>,
+    errors: Vec<String>,
 }
 
-impl KeyCheck<'_> {
+impl KeyChecker<'_> {
     fn walk(&mut self, map: &mut Map<String, Value>, defaults: &Value, parent: &str) {
         map.retain(|key, value| {
             let path = if parent.is_empty() { key.clone() } else { format!("{parent}.{key}") };
-            if let Some(reason) = LOKI_KEYS.refusal(&path) {
+            if let Some(reason) = LOKI_KEYS.rejection_reason(&path) {
                 if !is_off(value) {
-                    self.wrong.push(format!("{}: {reason}", self.shown(&path)));
+                    self.errors.push(format!("{}: {reason}", self.original_path(&path)));
                 }
                 return false;
             }
             match (defaults.get(key), value) {
-                // This is a map whose keys are names that users choose.
-                (Some(Value::Object(free)), _) if free.is_empty() => true,
+                // An empty default marks a map with user-defined keys.
+                (Some(Value::Object(default)), _) if default.is_empty() => true,
                 (Some(default @ Value::Object(_)), Value::Object(inner)) => {
                     self.walk(inner, default, &path);
                     true
                 }
                 (Some(_), _) => true,
                 (None, value) => {
-                    self.not_ours(&path, value);
+                    self.check_non_skald_key(&path, value);
                     false
                 }
             }
         });
     }
 
-    /// Handles a key that the defaults do not have. Its section may be Loki's, with only some of its keys in the table.
-    fn not_ours(&mut self, path: &str, value: &mut Value) {
+    /// Checks a key that is missing from the defaults. It may be a Loki section whose keys are listed
+    /// individually.
+    fn check_non_skald_key(&mut self, path: &str, value: &mut Value) {
         match value {
-            Value::Object(map) if LOKI_KEYS.has_below(path) => self.walk(map, &Value::Null, path),
-            value => match LOKI_KEYS.loss(path) {
+            Value::Object(map) if LOKI_KEYS.has_children(path) => self.walk(map, &Value::Null, path),
+            value => match LOKI_KEYS.ignore_reason(path) {
                 Some(_) if is_off(value) => {}
-                Some(loss) => self.unused.push(Unused { name: self.shown(path), loss }),
-                None => self.wrong.push(unknown(&self.shown(path), self.root)),
+                Some(reason) => self.ignored.push(IgnoredSetting { name: self.original_path(path), reason }),
+                None => self.errors.push(unknown_key_message(&self.original_path(path), self.root)),
             },
         }
     }
 
-    /// Returns the place of a key as the file has it.
-    fn shown(&self, path: &str) -> String {
-        let moved = self.moved.and_then(|Moved { from, to }| {
+    /// Returns `path` as the user wrote it, before its section was moved.
+    fn original_path(&self, path: &str) -> String {
+        let moved = self.moved.and_then(|MovedSection { from, to }| {
             let rest =
                 path.strip_prefix(to.as_str()).filter(|rest| rest.is_empty() || rest.starts_with('.'))?;
             Some(format!("{from}{rest}"))
@@ -189,38 +192,39 @@ impl KeyCheck<'_> {
     }
 }
 
-/// Returns the message about an unknown key, with the nearest key there is.
-fn unknown(path: &str, defaults: &Value) -> String {
+/// Formats the error for an unknown key and suggests the closest known key, if any is close enough.
+fn unknown_key_message(path: &str, defaults: &Value) -> String {
     let mut known = Vec::new();
-    collect(defaults, "", &mut known);
-    known.extend(LOKI_KEYS.unused.iter().map(|(key, _)| key.trim_end_matches(['*', '.', '_']).to_owned()));
+    collect_paths(defaults, "", &mut known);
+    known.extend(LOKI_KEYS.ignored.iter().map(|(key, _)| key.trim_end_matches(['*', '.', '_']).to_owned()));
     let nearest = known.iter().map(|k| (similarity(path, k), k)).max_by(|a, b| a.0.total_cmp(&b.0));
     match nearest {
         Some((score, nearest)) if score > 0.6 => format!("unknown key {path}; did you mean {nearest}?"),
-        _ => format!("unknown key {path}; `skald config show` lists the keys there are"),
+        _ => format!("unknown key {path}; run `skald config show` to list all keys"),
     }
 }
 
-/// Returns a similarity from 0 to 1. A key in the wrong section counts nearly as much as one with a typing error.
+/// Returns a similarity score from 0 to 1. A key in the wrong section scores almost as high as a key with a
+/// typo.
 fn similarity(a: &str, b: &str) -> f64 {
     let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
-    let whole = strsim::normalized_damerau_levenshtein(a, b);
-    let names = strsim::normalized_damerau_levenshtein(&last(a), &last(b));
-    // If two names are equally near, the one in the nearer section is meant.
-    whole.max(0.9 * names + 0.05 * whole)
+    let path_score = strsim::normalized_damerau_levenshtein(a, b);
+    let name_score = strsim::normalized_damerau_levenshtein(&last(a), &last(b));
+    // The full path breaks ties between equally similar names.
+    path_score.max(0.9 * name_score + 0.05 * path_score)
 }
 
-fn collect(tree: &Value, parent: &str, out: &mut Vec<String>) {
+fn collect_paths(tree: &Value, parent: &str, out: &mut Vec<String>) {
     let Value::Object(map) = tree else { return };
     for (key, value) in map {
         let path = if parent.is_empty() { key.clone() } else { format!("{parent}.{key}") };
-        collect(value, &path, out);
+        collect_paths(value, &path, out);
         out.push(path);
     }
 }
 
-/// Returns the section `key`, which is made if it is not there.
-pub(super) fn object<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
+/// Returns the section `key`, creating it if it is missing or not an object.
+pub(super) fn ensure_object<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
     let slot = &mut tree[key];
     if !slot.is_object() {
         *slot = Value::Object(Map::new());

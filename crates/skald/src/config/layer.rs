@@ -1,4 +1,5 @@
-//! The layers of the configuration: the file, the environment, the flags. Each is checked against the known keys.
+//! Configuration layers: the file, environment variables and flags. Each layer is validated against the known
+//! keys.
 
 use std::path::Path;
 
@@ -7,94 +8,96 @@ use figment::value::{Dict, Map as Profiles};
 use figment::{Metadata, Profile, Provider};
 use serde_json::{Map, Value};
 
+use super::ignored::{IgnoreReason, IgnoredSetting};
 use super::keys::Effect;
-use super::unused::{Loss, Unused};
-use super::{Error, Flag, expand, flags, keys, loki_file, read, storage, yaml};
+use super::{Error, Flag, expand, flags, keys, loki_file, read_file, storage, yaml};
 
-/// One layer: a tree of keys, and its origin.
+/// A tree of keys from a single source.
 pub(super) struct Layer {
-    /// The origin of a key, for errors.
+    /// The source, for error messages.
     origin: Origin,
     tree: Value,
-    /// True for a file of Loki's that does not choose a prefix for Skald's tables.
-    pub(super) names_loki_store: bool,
+    /// Whether this is a Loki configuration file that sets no prefix for Skald's tables.
+    pub(super) shares_loki_store: bool,
 }
 
 #[derive(Clone)]
 enum Origin {
     File(String),
-    /// Variables that begin like this.
+    /// Environment variables with this prefix.
     Environment(&'static str),
     /// The flags, each with the key that it sets.
     Flags(Vec<(String, String)>),
 }
 
-/// The beginning of the name of a variable that sets a key. Two underscores separate sections.
+/// The prefix of variables that set keys. A double underscore separates sections.
 const VARIABLE_PREFIX: &str = "SKALD_";
-/// The same for variables that are weaker than the file: the defaults of an image or a package.
+/// The prefix of variables with lower precedence than the file, for the defaults of a container image or
+/// package.
 const DEFAULT_PREFIX: &str = "SKALD_DEFAULT_";
 
 /// The JSON pointer of `common.storage.prefix`.
 pub(super) const PREFIX_POINTER: &str = "/common/storage/prefix";
 
 impl Layer {
-    /// Returns true if this layer is not the file and sets the key at a JSON pointer.
+    /// Returns `true` if this layer is not the file and sets the key at the JSON `pointer`.
     pub(super) fn overrides(&self, pointer: &str) -> bool {
         !matches!(self.origin, Origin::File(_)) && self.tree.pointer(pointer).is_some()
     }
 
-    /// Returns true if this layer sets a key with dots.
+    /// Returns `true` if this layer sets the dotted `key`.
     pub(super) fn sets(&self, key: &str) -> bool {
         !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
     }
 
-    /// Reads a file. Returns the layer and the keys of Loki that have no effect.
-    pub(super) fn file(
+    /// Reads a file. Returns the layer and the ignored Loki keys.
+    pub(super) fn from_file(
         path: &Path,
         expand_env: bool,
         environment: &[(String, String)],
         defaults: &Value,
-    ) -> Result<(Self, Vec<Unused>), Error> {
+    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
         let name = path.display().to_string();
-        let fail = |text: String| Error(format!("{name}: {text}"));
-        let mut text = read(path)?;
+        let fail = |message: String| Error(format!("{name}: {message}"));
+        let mut text = read_file(path)?;
         if expand_env {
             text = expand::expand(&text, environment).map_err(|e| fail(e.0))?;
         }
         let mut tree = yaml::parse(&text).map_err(fail)?;
-        let names_loki_store = loki_file::is_for_loki(&tree) && tree.pointer(PREFIX_POINTER).is_none();
-        let moved = loki_file::adopt(&mut tree).map_err(fail)?;
-        let unused = keys::check(&mut tree, defaults, moved.as_ref()).map_err(fail)?;
+        let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
+        let moved = loki_file::normalize(&mut tree).map_err(fail)?;
+        let ignored = keys::check(&mut tree, defaults, moved.as_ref()).map_err(fail)?;
         coerce(&mut tree, defaults, false);
-        Ok((Self { origin: Origin::File(name), tree, names_loki_store }, unused))
+        Ok((Self { origin: Origin::File(name), tree, shares_loki_store }, ignored))
     }
 
-    /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`. Returns the layer and the variables without effect.
+    /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`. Returns the layer and the ignored Loki
+    /// settings.
     ///
-    /// It ignores variables without two underscores that name no key at the top, because Kubernetes sets some
-    /// (`SKALD_SERVICE_HOST`) beside every service of that name.
-    pub(super) fn environment(
+    /// A variable without a double underscore is skipped unless it names a top-level key, because Kubernetes
+    /// injects variables such as `SKALD_SERVICE_HOST` for a service named `skald`.
+    pub(super) fn from_environment(
         variables: &[(String, String)],
         defaults: &Value,
-    ) -> Result<(Self, Vec<Unused>), Error> {
-        let ours = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
-        Self::variables(ours, VARIABLE_PREFIX, defaults)
+    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+        let overrides = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
+        Self::from_variables(overrides, VARIABLE_PREFIX, defaults)
     }
 
-    /// Reads variables such as `SKALD_DEFAULT_SERVER__HTTP_LISTEN_PORT`, as [`Layer::environment`] does.
-    pub(super) fn default_environment(
+    /// Like [`Layer::from_environment`], for variables such as `SKALD_DEFAULT_SERVER__HTTP_LISTEN_PORT`.
+    pub(super) fn from_default_environment(
         variables: &[(String, String)],
         defaults: &Value,
-    ) -> Result<(Self, Vec<Unused>), Error> {
-        Self::variables(variables.iter(), DEFAULT_PREFIX, defaults)
+    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+        Self::from_variables(variables.iter(), DEFAULT_PREFIX, defaults)
     }
 
-    fn variables<'a>(
+    fn from_variables<'a>(
         variables: impl Iterator<Item = &'a (String, String)>,
         prefix: &'static str,
         defaults: &Value,
-    ) -> Result<(Self, Vec<Unused>), Error> {
-        let mut texts = Texts::default();
+    ) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+        let mut builder = LayerBuilder::default();
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
             let key = rest.to_ascii_lowercase().replace("__", ".");
@@ -102,58 +105,60 @@ impl Layer {
                 continue;
             }
             let fail = |e| Error(format!("environment variable {name}: {e}"));
-            texts.set(name, &key, value, defaults).map_err(fail)?;
+            builder.set(name, &key, value, defaults).map_err(fail)?;
         }
-        let (tree, unused) = texts.finish(defaults).map_err(|e| Error(format!("environment: {e}")))?;
-        Ok((Self { origin: Origin::Environment(prefix), tree, names_loki_store: false }, unused))
+        let (tree, ignored) = builder.finish(defaults).map_err(|e| Error(format!("environment: {e}")))?;
+        Ok((Self { origin: Origin::Environment(prefix), tree, shares_loki_store: false }, ignored))
     }
 
-    /// Reads keys from the command line. Returns the layer and the flags without effect.
-    pub(super) fn flags(given: &[Flag], defaults: &Value) -> Result<(Self, Vec<Unused>), Error> {
-        let mut texts = Texts::default();
-        let mut known = Vec::new();
+    /// Reads command-line flags. Returns the layer and the ignored Loki flags.
+    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> Result<(Self, Vec<IgnoredSetting>), Error> {
+        let mut builder = LayerBuilder::default();
+        let mut flag_keys = Vec::new();
         for flag in given {
             let fail = |e| Error(format!("flag {}: {e}", flag.name));
-            match flags::key_of(flag, defaults) {
+            match flags::resolve_key(flag, defaults) {
                 Some(key) => {
-                    texts.set(&flag.name, &key, &flag.value, defaults).map_err(fail)?;
-                    known.push((flag.name.clone(), key));
+                    builder.set(&flag.name, &key, &flag.value, defaults).map_err(fail)?;
+                    flag_keys.push((flag.name.clone(), key));
                 }
-                None => texts.unused.push(Unused { name: flag.name.clone(), loss: Loss::Nothing }),
+                None => builder
+                    .ignored
+                    .push(IgnoredSetting { name: flag.name.clone(), reason: IgnoreReason::Unneeded }),
             }
         }
-        let (tree, unused) = texts.finish(defaults).map_err(|e| Error(format!("flags: {e}")))?;
-        Ok((Self { origin: Origin::Flags(known), tree, names_loki_store: false }, unused))
+        let (tree, ignored) = builder.finish(defaults).map_err(|e| Error(format!("flags: {e}")))?;
+        Ok((Self { origin: Origin::Flags(flag_keys), tree, shares_loki_store: false }, ignored))
     }
 }
 
-/// Keys that come one by one, with values as text.
-struct Texts {
+/// Builds a layer's tree from individual keys with string values.
+struct LayerBuilder {
     tree: Value,
-    unused: Vec<Unused>,
+    ignored: Vec<IgnoredSetting>,
 }
 
-impl Default for Texts {
+impl Default for LayerBuilder {
     fn default() -> Self {
-        Self { tree: Value::Object(Map::new()), unused: Vec::new() }
+        Self { tree: Value::Object(Map::new()), ignored: Vec::new() }
     }
 }
 
-impl Texts {
+impl LayerBuilder {
     fn set(&mut self, name: &str, key: &str, value: &str, defaults: &Value) -> Result<(), String> {
         match keys::effect(key, value, defaults)? {
-            Effect::Read => insert(&mut self.tree, key, Value::String(value.to_owned())),
-            Effect::Unused(loss) => self.unused.push(Unused { name: name.to_owned(), loss }),
+            Effect::Applied => insert(&mut self.tree, key, Value::String(value.to_owned())),
+            Effect::Ignored(reason) => self.ignored.push(IgnoredSetting { name: name.to_owned(), reason }),
         }
         Ok(())
     }
 
-    fn finish(mut self, defaults: &Value) -> Result<(Value, Vec<Unused>), String> {
+    fn finish(mut self, defaults: &Value) -> Result<(Value, Vec<IgnoredSetting>), String> {
         if let Some(Value::Object(s3)) = self.tree.pointer_mut("/common/storage/s3") {
-            storage::unify("s3", s3)?;
+            storage::normalize_keys("s3", s3)?;
         }
         coerce(&mut self.tree, defaults, true);
-        Ok((self.tree, self.unused))
+        Ok((self.tree, self.ignored))
     }
 }
 
@@ -169,7 +174,10 @@ impl Provider for Layer {
                     format!("environment variable {prefix}{variable}: {key}")
                 }
                 Origin::Flags(flags) => {
-                    let flag = flags.iter().rfind(|(_, of)| *of == key).map_or("", |(name, _)| name.as_str());
+                    let flag = flags
+                        .iter()
+                        .rfind(|(_, flag_key)| *flag_key == key)
+                        .map_or("", |(name, _)| name.as_str());
                     format!("flag {flag}: {key}")
                 }
             }
@@ -183,63 +191,63 @@ impl Provider for Layer {
     }
 }
 
-/// Describes each wrong value and its origin, one line per value.
-pub(super) fn explain(errors: figment::Error) -> String {
-    let explained = errors.into_iter().map(|error| {
+/// Formats one line per invalid value, prefixed with its source.
+pub(super) fn format_errors(errors: figment::Error) -> String {
+    let lines = errors.into_iter().map(|error| {
         let path: Vec<&str> = error.path.iter().map(String::as_str).collect();
-        let place = match &error.metadata {
+        let source = match &error.metadata {
             Some(metadata) => metadata.interpolate(&Profile::Default, &path),
             None => path.join("."),
         };
         match &error.kind {
             Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
-                format!("{place}: expected {expected}, found {found}")
+                format!("{source}: expected {expected}, found {found}")
             }
             Kind::UnknownVariant(found, expected) => {
-                format!("{place}: expected one of {}, found {found:?}", expected.join(", "))
+                format!("{source}: expected one of {}, found {found:?}", expected.join(", "))
             }
-            Kind::Message(text) => format!("{place}: {text}"),
-            other => format!("{place}: {other}"),
+            Kind::Message(message) => format!("{source}: {message}"),
+            other => format!("{source}: {other}"),
         }
     });
-    explained.collect::<Vec<_>>().join("\n")
+    lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Sets the key with dots to `value`, and creates the maps on the way.
+/// Sets the dotted `key` to `value`, creating parent sections as needed.
 fn insert(tree: &mut Value, key: &str, value: Value) {
-    let mut at = tree;
+    let mut node = tree;
     for part in key.split('.') {
-        if !at.is_object() {
-            *at = Value::Object(Map::new());
+        if !node.is_object() {
+            *node = Value::Object(Map::new());
         }
-        at = &mut at[part];
+        node = &mut node[part];
     }
-    *at = value;
+    *node = value;
 }
 
-/// Gives scalars the type that the defaults have, where that is meant: `region: 1` is text. With `from_text` all values are
-/// text, and numbers, booleans and lists are read from them.
-fn coerce(tree: &mut Value, defaults: &Value, from_text: bool) {
+/// Coerces scalars to the type of their default, so that `region: 1` becomes a string. With `parse_strings`,
+/// also parses numbers, booleans and comma-separated lists from strings.
+fn coerce(tree: &mut Value, defaults: &Value, parse_strings: bool) {
     match (&mut *tree, defaults) {
         (Value::Object(map), Value::Object(defaults)) => {
             for (key, value) in map {
                 if let Some(default) = defaults.get(key) {
-                    coerce(value, default, from_text);
+                    coerce(value, default, parse_strings);
                 }
             }
         }
         (Value::Number(n), Value::String(_)) => *tree = n.to_string().into(),
         (Value::Bool(b), Value::String(_)) => *tree = b.to_string().into(),
-        (Value::String(text), Value::Array(_)) if from_text => {
+        (Value::String(text), Value::Array(_)) if parse_strings => {
             let parts = text.split(',').map(str::trim).filter(|p| !p.is_empty());
             *tree = parts.map(Value::from).collect();
         }
-        (Value::String(text), Value::Number(_) | Value::Bool(_)) if from_text => {
+        (Value::String(text), Value::Number(_) | Value::Bool(_)) if parse_strings => {
             if let Ok(value @ (Value::Number(_) | Value::Bool(_))) = serde_json::from_str(text.trim()) {
                 *tree = value;
             }
         }
-        // Loki reads YAML 1.1, in which these are truth values.
+        // Loki parses YAML 1.1, in which these are booleans.
         (Value::String(text), Value::Bool(_)) => {
             let text = text.to_ascii_lowercase();
             match text.as_str() {

@@ -1,15 +1,16 @@
-//! Gives a file for Loki the meaning that it has there: keys in older or more general places, and defaults of Loki's that
-//! decide who reaches the process and whose logs it stores.
+//! Compatibility with Loki configuration files: resolves legacy and aliased keys, and applies Loki's defaults
+//! for listen addresses and multi-tenancy.
 
 use serde_json::{Value, json};
 
-use super::keys::{is_off, object};
+use super::keys::{ensure_object, is_off};
 use super::rule_storage;
 use super::sections::{Common, Storage};
-use super::storage::{self, Moved};
+use super::storage::{self, MovedSection};
 
-/// Keys that Loki has, or once had, in other places than Skald. The key in Skald's place wins; of several others, the first.
-const ELSEWHERE: [(&str, &str); 13] = [
+/// Pairs of a current or legacy Loki key and its Skald key. The Skald key takes precedence, then the first
+/// alias.
+const KEY_ALIASES: [(&str, &str); 13] = [
     // Only the zone of ingesters matters.
     ("common.ring.instance_availability_zone", "ingester.lifecycler.availability_zone"),
     ("ingester.lifecycler.ring.replication_factor", "common.replication_factor"),
@@ -26,42 +27,44 @@ const ELSEWHERE: [(&str, &str); 13] = [
     ("chunk_store_config.max_look_back_period", "limits_config.max_query_lookback"),
 ];
 
-/// The attributes of OpenTelemetry that become labels in Loki unless a tenant says otherwise.
+/// The OpenTelemetry resource attributes that Loki converts to labels unless a tenant overrides them.
 const OTLP_LABELS: &str = "distributor.otlp_config.default_resource_attributes_as_index_labels";
 
-/// Rewrites the tree of a file in place. Returns the section that was moved as a whole, for messages.
+/// Rewrites a parsed file to Skald's layout in place. Returns the storage section that was moved, if any, for
+/// error messages.
 ///
 /// # Errors
-/// Fails if the file asks for a store that Skald does not have.
-pub(super) fn adopt(tree: &mut Value) -> Result<Option<Moved>, String> {
-    if is_for_loki(tree) {
-        set_defaults(tree);
+/// Fails if the file selects an unsupported object store.
+pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>, String> {
+    if is_loki_config(tree) {
+        apply_loki_defaults(tree);
     }
-    for (from, to) in ELSEWHERE {
-        if let Some(value) = take(tree, from).filter(|value| !is_off(value)) {
-            put(tree, to, value);
+    for (from, to) in KEY_ALIASES {
+        if let Some(value) = remove_path(tree, from).filter(|value| !is_off(value)) {
+            insert_if_absent(tree, to, value);
         }
     }
-    if let Some(attributes) = take(tree, OTLP_LABELS) {
-        adopt_otlp_labels(tree, &attributes);
+    if let Some(attributes) = remove_path(tree, OTLP_LABELS) {
+        convert_otlp_labels(tree, &attributes);
     }
-    rule_storage::adopt(tree)?;
-    let moved = storage::adopt(tree)?;
-    // The store that it names has been found, and it says nothing else that Skald needs.
-    drop(take(tree, "schema_config"));
+    rule_storage::normalize(tree)?;
+    let moved = storage::normalize(tree)?;
+    // Skald only needs the schema to select the object store, which is done by now.
+    drop(remove_path(tree, "schema_config"));
     Ok(moved)
 }
 
-/// Returns true if a file is meant for Loki. Loki does not start without this section, and Skald has no use for it.
-pub(super) fn is_for_loki(tree: &Value) -> bool {
+/// Returns `true` for a Loki configuration file. Loki requires `schema_config`, and Skald does not need it.
+pub(super) fn is_loki_config(tree: &Value) -> bool {
     tree.get("schema_config").is_some_and(|schema| !is_off(schema))
 }
 
-/// Keeps the tables out of the store that Loki's file names, where Loki has a folder for each tenant too. They go below the prefix
-/// `skald`, or with `uses_data_flag` into the data directory instead of Loki's local one.
+/// Keeps the tables apart from Loki's data, which also uses one directory per tenant. Appends `skald` to the
+/// storage prefix. If `uses_data_flag` is set and Loki's store is a local directory, uses the data directory
+/// instead.
 pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     let storage = &mut common.storage;
-    if !storage.is_named() {
+    if !storage.is_configured() {
         return;
     }
     common.loki_storage = Some(storage.clone());
@@ -73,10 +76,10 @@ pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     }
 }
 
-/// Sets what Loki does if the file says nothing: it listens on every interface, and asks for the tenant of each request.
-fn set_defaults(tree: &mut Value) {
+/// Applies Loki's defaults to unset keys: listen on all interfaces, and require a tenant ID in each request.
+fn apply_loki_defaults(tree: &mut Value) {
     for key in ["http_listen_address", "grpc_listen_address"] {
-        let address = &mut object(tree, "server")[key];
+        let address = &mut ensure_object(tree, "server")[key];
         if is_off(address) {
             *address = "0.0.0.0".into();
         }
@@ -86,9 +89,12 @@ fn set_defaults(tree: &mut Value) {
     }
 }
 
-/// Makes the list of attributes a rule for tenants without their own.
-fn adopt_otlp_labels(tree: &mut Value, attributes: &Value) {
-    let resource = object(object(object(tree, "limits_config"), "otlp_config"), "resource_attributes");
+/// Converts the attribute list to an `index_label` rule in the default limits.
+fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
+    let resource = ensure_object(
+        ensure_object(ensure_object(tree, "limits_config"), "otlp_config"),
+        "resource_attributes",
+    );
     if resource["ignore_defaults"] == true {
         return;
     }
@@ -100,8 +106,8 @@ fn adopt_otlp_labels(tree: &mut Value, attributes: &Value) {
     }
 }
 
-/// Removes the value of a key with dots.
-fn take(tree: &mut Value, path: &str) -> Option<Value> {
+/// Removes the dotted key `path` and returns its value.
+fn remove_path(tree: &mut Value, path: &str) -> Option<Value> {
     let (section, key) = match path.rsplit_once('.') {
         Some((section, key)) => (tree.pointer_mut(&format!("/{}", section.replace('.', "/")))?, key),
         None => (tree, path),
@@ -109,10 +115,10 @@ fn take(tree: &mut Value, path: &str) -> Option<Value> {
     section.as_object_mut()?.remove(key)
 }
 
-/// Sets a key with dots, unless it has a value.
-fn put(tree: &mut Value, path: &str, value: Value) {
+/// Sets the dotted key `path` unless it already has a value.
+fn insert_if_absent(tree: &mut Value, path: &str, value: Value) {
     let Some((sections, key)) = path.rsplit_once('.') else { return };
-    let section = sections.split('.').fold(tree, |at, section| object(at, section));
+    let section = sections.split('.').fold(tree, |node, section| ensure_object(node, section));
     let slot = &mut section[key];
     if slot.is_null() {
         *slot = value;
@@ -124,14 +130,14 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(given: Value, path: &str, expected: &Value) {
-        let mut tree = given;
-        adopt(&mut tree).unwrap();
+    fn check(input: Value, path: &str, expected: &Value) {
+        let mut tree = input;
+        normalize(&mut tree).unwrap();
         assert_eq!(tree.pointer(path), Some(expected), "{tree}");
     }
 
     #[test]
-    fn keys_are_found_where_loki_has_them() {
+    fn resolves_key_aliases() {
         let replicas = json!({"ingester": {"lifecycler": {"ring": {"replication_factor": 2}}}});
         check(replicas, "/common/replication_factor", &json!(2));
         let both = json!({"common": {"replication_factor": 1, "ring": {"replication_factor": 3}}});
@@ -141,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_otlp_labels_becomes_a_rule() {
+    fn converts_otlp_labels_to_rule() {
         let list =
             json!({"distributor": {"otlp_config": {"default_resource_attributes_as_index_labels": ["a"]}}});
         let rules = json!([{"action": "index_label", "attributes": ["a"]}]);
@@ -149,15 +155,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_for_loki_has_its_defaults() {
+    fn applies_loki_defaults_only_to_loki_config() {
         let schema = || json!({"configs": [{"object_store": "filesystem"}]});
         check(json!({"schema_config": schema()}), "/server/http_listen_address", &json!("0.0.0.0"));
         check(json!({"schema_config": schema()}), "/auth_enabled", &json!(true));
-        let own = json!({"schema_config": schema(), "auth_enabled": false, "server": {"http_listen_address": "::1"}});
-        check(own.clone(), "/server/http_listen_address", &json!("::1"));
-        check(own, "/auth_enabled", &json!(false));
+        let explicit = json!({"schema_config": schema(), "auth_enabled": false, "server": {"http_listen_address": "::1"}});
+        check(explicit.clone(), "/server/http_listen_address", &json!("::1"));
+        check(explicit, "/auth_enabled", &json!(false));
         let mut other = json!({"common": {"path_prefix": "/x"}});
-        adopt(&mut other).unwrap();
+        normalize(&mut other).unwrap();
         assert_eq!(other, json!({"common": {"path_prefix": "/x"}}));
     }
 }

@@ -1,7 +1,7 @@
 //! Derives the memory budgets of a process from its memory limit.
 //!
-//! The default budgets of the roles that the process runs are scaled by one factor, so that they fit beside the budgets that the
-//! user has set.
+//! The default budgets of the process's roles are scaled by a common factor, so that they fit in the memory
+//! left over by explicitly configured budgets.
 
 use std::path::Path;
 
@@ -10,28 +10,28 @@ use skald_cluster::Role;
 use skald_runtime::units::{format_bytes, parse_bytes};
 
 const MIB: u64 = 1 << 20;
-/// Memory outside of all budgets: the program, connections, and fragmentation (docs/security.md).
+/// Memory that no budget covers: the binary, connections and fragmentation (docs/security.md).
 const OVERHEAD_BYTES: u64 = 150 * MIB;
-/// With less, ordinary pushes and queries are refused.
+/// Below this factor, ordinary pushes and queries would be rejected.
 const MIN_FACTOR: f64 = 0.125;
 const MAX_FACTOR: f64 = 8.0;
 
-const READERS: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
+const QUERY_ROLES: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
 
 /// The keys of the budgets, each with the roles that use it.
 const BUDGETS: [(&str, &[Role]); 17] = [
-    ("server.form_bytes_max", &Role::ALL),
-    ("server.head_bytes_max", &Role::ALL),
-    ("server.answer_bytes_max", &Role::ALL),
-    ("table.snapshots_bytes_max", &Role::ALL),
-    ("distributor.inflight_bytes_max", &[Role::Distributor]),
-    ("distributor.background_bytes_max", &[Role::Distributor]),
+    ("server.max_inflight_form_bytes", &Role::ALL),
+    ("server.max_inflight_header_bytes", &Role::ALL),
+    ("server.max_response_bytes", &Role::ALL),
+    ("table.snapshot_cache_bytes", &Role::ALL),
+    ("distributor.max_inflight_bytes", &[Role::Distributor]),
+    ("distributor.max_background_bytes", &[Role::Distributor]),
     ("distributor.stream_cache_bytes", &[Role::Distributor]),
     ("ingester.memory_budget", &[Role::Ingester]),
     ("ingester.wal.queue_bytes", &[Role::Ingester]),
     ("pattern_ingester.max_bytes", &[Role::Ingester]),
-    ("querier.query_memory_budget", READERS),
-    ("querier.fetch_bytes_max", &[Role::Querier]),
+    ("querier.query_memory_budget", QUERY_ROLES),
+    ("querier.max_fetch_bytes", &[Role::Querier]),
     ("querier.block_cache_bytes", &[Role::Querier]),
     ("query_range.results_cache.cache.embedded_cache.max_size_mb", &[Role::Querier]),
     ("chunk_store_config.chunk_cache_config.embedded_cache.max_size_mb", &[Role::Querier]),
@@ -40,41 +40,44 @@ const BUDGETS: [(&str, &[Role]); 17] = [
 ];
 const COMPACTOR_BUDGET: &str = "compactor.memory_budget";
 
-/// Limits within a budget. They scale with it, but take no memory of their own.
-const PARTS: [(&str, &str); 2] = [
-    ("querier.query_memory_max", "querier.query_memory_budget"),
+/// Pairs of a limit and the budget that contains it. The limit scales with the budget but uses no extra
+/// memory.
+const SUB_LIMITS: [(&str, &str); 2] = [
+    ("querier.max_query_memory", "querier.query_memory_budget"),
     ("ingester.segment_target_bytes", "ingester.memory_budget"),
 ];
 
 /// The memory that a process may use, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Limit {
+pub(super) enum MemoryLimit {
     /// `common.memory_limit`. Budgets may grow to use it.
     Configured(u64),
-    /// That of the cgroup, which other processes may share. Budgets only shrink.
+    /// The cgroup's limit, which other processes may share. Budgets only shrink.
     Detected(u64),
 }
 
-/// Returns new values for the budgets of `roles` in the configuration `tree`, except for those that `is_set` reports as the user's.
-pub(super) fn derive(
-    limit: Limit,
+/// Returns scaled values for the budgets of `roles` in the configuration `tree`. Skips keys that the user set
+/// explicitly, as reported by `is_set`.
+pub(super) fn derive_budgets(
+    limit: MemoryLimit,
     roles: &[Role],
     tree: &Value,
     is_set: impl Fn(&str) -> bool,
 ) -> Vec<(&'static str, Value)> {
     let (limit, max_factor) = match limit {
-        Limit::Configured(bytes) => (bytes, MAX_FACTOR),
-        Limit::Detected(bytes) => (bytes, 1.0),
+        MemoryLimit::Configured(bytes) => (bytes, MAX_FACTOR),
+        MemoryLimit::Detected(bytes) => (bytes, 1.0),
     };
-    let (fixed, mut scaled): (Vec<_>, Vec<_>) = budgets(roles).partition(|key| is_set(key));
-    let sum = |keys: &[&str]| keys.iter().map(|key| bytes(tree, key)).fold(0, u64::saturating_add);
+    let (fixed, mut scaled): (Vec<_>, Vec<_>) = budget_keys(roles).partition(|key| is_set(key));
+    let sum = |keys: &[&str]| keys.iter().map(|key| budget_bytes(tree, key)).fold(0, u64::saturating_add);
     let available = limit.saturating_sub(OVERHEAD_BYTES).saturating_sub(sum(&fixed));
     let factor = (available as f64 / sum(&scaled).max(1) as f64).clamp(MIN_FACTOR, max_factor);
 
-    let parts = PARTS.iter().filter(|(part, budget)| scaled.contains(budget) && !is_set(part));
-    scaled.extend(parts.map(|(part, _)| *part).collect::<Vec<_>>());
+    let sub_limits =
+        SUB_LIMITS.iter().filter(|(sub_limit, budget)| scaled.contains(budget) && !is_set(sub_limit));
+    scaled.extend(sub_limits.map(|(sub_limit, _)| *sub_limit).collect::<Vec<_>>());
     let scale = |key: &'static str| {
-        let mut mib = (bytes(tree, key) as f64 * factor) as u64 / MIB;
+        let mut mib = (budget_bytes(tree, key) as f64 * factor) as u64 / MIB;
         if key == COMPACTOR_BUDGET {
             mib = mib.max(
                 tree["compactor"]["max_compaction_parallelism"].as_u64().unwrap_or(1).saturating_mul(32),
@@ -85,16 +88,19 @@ pub(super) fn derive(
     scaled.into_iter().map(scale).collect()
 }
 
-/// Returns the bytes that a process with `roles` uses if all its budgets are full.
+/// Returns the memory usage, in bytes, of a process with `roles` when all its budgets are exhausted.
 pub(super) fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
-    budgets(roles).map(|key| bytes(tree, key)).fold(OVERHEAD_BYTES, u64::saturating_add)
+    budget_keys(roles).map(|key| budget_bytes(tree, key)).fold(OVERHEAD_BYTES, u64::saturating_add)
 }
 
-fn budgets(roles: &[Role]) -> impl Iterator<Item = &'static str> {
-    BUDGETS.iter().filter(|(_, users)| users.iter().any(|role| roles.contains(role))).map(|(key, _)| *key)
+fn budget_keys(roles: &[Role]) -> impl Iterator<Item = &'static str> {
+    BUDGETS
+        .iter()
+        .filter(|(_, budget_roles)| budget_roles.iter().any(|role| roles.contains(role)))
+        .map(|(key, _)| *key)
 }
 
-fn bytes(tree: &Value, key: &str) -> u64 {
+fn budget_bytes(tree: &Value, key: &str) -> u64 {
     match key.split('.').fold(tree, |tree, name| &tree[name]) {
         Value::String(size) => parse_bytes(size).unwrap_or(0),
         mib => mib.as_u64().unwrap_or(0).saturating_mul(MIB),
@@ -122,7 +128,7 @@ fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, LoadedConfig, Sources, as_tree};
+    use crate::config::{Config, LoadedConfig, Sources, to_tree};
 
     fn load(cgroup_limit: Option<u64>, variables: &[(&str, &str)]) -> LoadedConfig {
         let environment =
@@ -131,15 +137,15 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_a_size_in_the_configuration() {
-        let tree = as_tree(&Config::default());
-        for key in budgets(&Role::ALL).chain(PARTS.map(|(part, _)| part)) {
-            assert!(bytes(&tree, key) >= 8 * MIB, "{key}");
+    fn budget_keys_exist() {
+        let tree = to_tree(&Config::default());
+        for key in budget_keys(&Role::ALL).chain(SUB_LIMITS.map(|(sub_limit, _)| sub_limit)) {
+            assert!(budget_bytes(&tree, key) >= 8 * MIB, "{key}");
         }
     }
 
     #[test]
-    fn budgets_fill_the_limit_for_every_target() {
+    fn budgets_fill_limit_for_every_target() {
         for target in crate::node::target_names() {
             for limit in [512 * MIB, 1024 * MIB, 3072 * MIB] {
                 let config =
@@ -151,29 +157,29 @@ mod tests {
     }
 
     #[test]
-    fn a_cgroup_limit_only_lowers_budgets() {
+    fn cgroup_limit_only_lowers_budgets() {
         assert_eq!(load(Some(64 << 30), &[]).config, load(None, &[]).config);
         let LoadedConfig { config, memory_limit, .. } = load(Some(1 << 30), &[]);
         assert!(config.peak_memory_bytes() <= 1 << 30);
-        assert!(config.querier.query_memory_max < config.querier.query_memory_budget);
+        assert!(config.querier.max_query_memory < config.querier.query_memory_budget);
         assert_eq!(memory_limit, Some(1 << 30));
     }
 
     #[test]
-    fn a_budget_that_is_set_stays_and_the_others_make_room() {
+    fn keeps_explicit_budget_and_shrinks_others() {
         let config = load(Some(1 << 30), &[("INGESTER__MEMORY_BUDGET", "500MB")]).config;
-        assert_eq!(bytes(&as_tree(&config), "ingester.memory_budget"), 500 * MIB);
+        assert_eq!(budget_bytes(&to_tree(&config), "ingester.memory_budget"), 500 * MIB);
         assert!(config.peak_memory_bytes() <= 1 << 30);
     }
 
     #[test]
-    fn a_tiny_limit_still_gives_a_valid_configuration() {
+    fn tiny_limit_yields_valid_config() {
         let config = load(Some(MIB), &[("COMPACTOR__MAX_COMPACTION_PARALLELISM", "4")]).config;
         assert_eq!(config.compactor.compaction.memory_budget, 128 * MIB);
     }
 
     #[test]
-    fn the_lowest_limit_among_the_ancestors_counts() {
+    fn uses_lowest_ancestor_cgroup_limit() {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in [
             ("a/b/memory.max", "max\n"),

@@ -1,4 +1,4 @@
-//! The limits of single tenants in `runtime_config.file`, which is read again while the process runs.
+//! Per-tenant limit overrides from `runtime_config.file`, reloaded at runtime.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -9,42 +9,45 @@ use serde_json::{Map, Value};
 use skald_model::limits::TenantLimits;
 use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
-use skald_runtime::{Instruments, Tasks};
+use skald_runtime::{MetricFactory, Tasks};
 
-use super::{Config, Error, LimitsSection, RuntimeConfig, as_tree, keys, read, secrets, yaml, yaml_of};
+use super::{
+    Config, Error, LimitsSection, RuntimeConfig, keys, read_file, secrets, to_tree, tree_to_yaml, yaml,
+};
 
-/// Knows the limits of each tenant. While a file cannot be read or is wrong, the last good one counts.
-pub(crate) struct Overrides(Arc<FileWatcher<Files>>);
+/// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
+pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
 
-/// The files, and the limits that they change.
-struct Files {
+/// The override files and the default limits that they apply to.
+struct OverrideFiles {
     base: LimitsSection,
     paths: Vec<PathBuf>,
-    usable: IntGauge,
-    set_aside: IntGauge,
+    last_reload_successful: IntGauge,
+    invalid_tenants: IntGauge,
 }
 
 #[derive(Default)]
-struct Tenants {
+struct TenantOverrides {
     limits: HashMap<TenantId, Arc<Limits>>,
-    /// The limits that differ from those of all tenants, as the files have them.
-    changes: BTreeMap<TenantId, Changes>,
+    /// Each tenant's overrides, in the file format.
+    overrides: BTreeMap<TenantId, LimitOverrides>,
 }
 
 /// The limits that `/runtime_config` shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitsView {
-    /// All limits of each tenant that has limits of its own.
+    /// All effective limits of each tenant that has overrides.
     All,
-    /// Only the limits that a tenant has of its own.
-    Own,
+    /// Only the overridden limits.
+    Diff,
 }
 
 impl Overrides {
-    /// Reads the files for the first time. The limits of a tenant that are wrong are set aside, so that the others can work.
+    /// Loads the files at startup. Invalid overrides of one tenant are skipped so that they do not affect
+    /// other tenants.
     ///
     /// # Errors
-    /// Fails if a file cannot be read or has no tenants, because there is no earlier one to go on with.
+    /// Fails if a file cannot be read or parsed, because there is no earlier version to fall back to.
     pub(crate) fn load(
         base: LimitsSection,
         config: &RuntimeConfig,
@@ -52,29 +55,30 @@ impl Overrides {
     ) -> Result<Arc<Self>, Error> {
         let paths =
             config.file.split(',').map(str::trim).filter(|f| !f.is_empty()).map(PathBuf::from).collect();
-        let gauge = |name, help| Instruments(registry).gauge(name, help).map_err(|e| Error(e.to_string()));
-        let usable = gauge(
+        let gauge = |name, help| MetricFactory(registry).gauge(name, help).map_err(|e| Error(e.to_string()));
+        let last_reload_successful = gauge(
             "loki_runtime_config_last_reload_successful",
-            "Whether the last reading of runtime_config.file succeeded.",
+            "Whether the last reload of runtime_config.file succeeded.",
         )?;
-        let set_aside = gauge(
-            "skald_runtime_config_tenants_set_aside",
-            "Tenants whose limits in runtime_config.file were wrong at the start, and do not count.",
+        let invalid_tenants = gauge(
+            "skald_runtime_config_invalid_tenants",
+            "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.",
         )?;
-        let files = FileWatcher::load(Files { base, paths, usable, set_aside })?;
+        let files =
+            FileWatcher::load(OverrideFiles { base, paths, last_reload_successful, invalid_tenants })?;
         Ok(Arc::new(Self(Arc::new(files))))
     }
 
-    /// Checks the files as a reload does, which accepts no tenant with invalid limits.
+    /// Validates the files as strictly as a reload, which rejects invalid overrides of any tenant.
     ///
     /// # Errors
     /// Fails if a file cannot be read, or with the first invalid limit.
     pub(crate) fn verify(&self) -> Result<(), Error> {
         let files = self.0.source();
-        files.make(&files.read()?).map(drop)
+        files.build(&files.read()?).map(drop)
     }
 
-    /// Reads the files again when they change, as long as `tasks` live.
+    /// Polls the files every `period` and reloads them when they change, until `tasks` shuts down.
     pub(crate) fn watch(&self, tasks: &Tasks, period: std::time::Duration) {
         if !self.0.source().paths.is_empty() && !period.is_zero() {
             self.0.clone().watch(tasks, period);
@@ -83,28 +87,28 @@ impl Overrides {
 
     /// Returns the limits of one tenant as YAML.
     pub(crate) fn limits_to_yaml(&self, tenant: &TenantId) -> String {
-        yaml_of(&secrets::masked(Value::Object(LimitsSection::to_text(&self.of(tenant)))))
+        tree_to_yaml(&secrets::mask(Value::Object(LimitsSection::to_config_map(&self.for_tenant(tenant)))))
     }
 
-    /// Returns the limits of all tenants that have some of their own, as YAML.
-    pub(crate) fn to_yaml(&self, shown: LimitsView) -> String {
+    /// Returns the limits of all tenants with overrides as YAML.
+    pub(crate) fn to_yaml(&self, view: LimitsView) -> String {
         let tenants = self.0.current();
-        let limits = |(tenant, changes): (&TenantId, &Changes)| {
-            let shown = match shown {
-                LimitsView::All => LimitsSection::to_text(&self.of(tenant)),
-                LimitsView::Own => changes.clone(),
+        let limits = |(tenant, overrides): (&TenantId, &LimitOverrides)| {
+            let values = match view {
+                LimitsView::All => LimitsSection::to_config_map(&self.for_tenant(tenant)),
+                LimitsView::Diff => overrides.clone(),
             };
-            (tenant.to_string(), Value::Object(shown))
+            (tenant.to_string(), Value::Object(values))
         };
-        let overrides: Map<String, Value> = tenants.changes.iter().map(limits).collect();
+        let overrides: Map<String, Value> = tenants.overrides.iter().map(limits).collect();
         let tree = Map::from_iter([("overrides".to_owned(), Value::Object(overrides))]);
-        yaml_of(&secrets::masked(Value::Object(tree)))
+        tree_to_yaml(&secrets::mask(Value::Object(tree)))
     }
 }
 
-impl FileSource for Files {
+impl FileSource for OverrideFiles {
     type Files = Vec<String>;
-    type Value = Tenants;
+    type Value = TenantOverrides;
     type Error = Error;
 
     fn setting(&self) -> &str {
@@ -112,119 +116,120 @@ impl FileSource for Files {
     }
 
     fn read(&self) -> Result<Vec<String>, Error> {
-        self.paths.iter().map(|f| read(f)).collect()
+        self.paths.iter().map(|f| read_file(f)).collect()
     }
 
-    fn make(&self, texts: &Vec<String>) -> Result<Tenants, Error> {
-        let tenants = self.tenants(texts, &mut |_, error| Err(error))?;
-        self.set_aside.set(0);
+    fn build(&self, contents: &Vec<String>) -> Result<TenantOverrides, Error> {
+        let tenants = self.build_overrides(contents, &mut |_, error| Err(error))?;
+        self.invalid_tenants.set(0);
         Ok(tenants)
     }
 
-    fn make_first(&self, texts: &Vec<String>) -> Result<Tenants, Error> {
-        let mut wrong = BTreeSet::new();
-        let mut tenants = self.tenants(texts, &mut |tenant, error| {
-            tracing::error!(tenant, %error, "the limits of a tenant are wrong and do not count; nothing of it expires");
-            wrong.insert(tenant.to_owned());
+    fn build_initial(&self, contents: &Vec<String>) -> Result<TenantOverrides, Error> {
+        let mut invalid = BTreeSet::new();
+        let mut tenants = self.build_overrides(contents, &mut |tenant, error| {
+            tracing::error!(tenant, %error, "ignoring invalid overrides and disabling retention for tenant");
+            invalid.insert(tenant.to_owned());
             Ok(())
         })?;
-        self.set_aside.set(wrong.len() as i64);
-        // Its own periods may be longer than those of all tenants.
-        let keeps_all = Limits {
+        self.invalid_tenants.set(invalid.len() as i64);
+        // Disable retention: the ignored overrides may specify longer periods than the defaults.
+        let no_retention = Limits {
             retention_period: 0,
             retention_bytes: 0,
             retention_stream: vec![],
             ..(*self.base.0).clone()
         };
-        let keeps_all = Arc::new(keeps_all);
-        for tenant in wrong.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
-            tenants.changes.remove(&tenant);
-            tenants.limits.insert(tenant, keeps_all.clone());
+        let no_retention = Arc::new(no_retention);
+        for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
+            tenants.overrides.remove(&tenant);
+            tenants.limits.insert(tenant, no_retention.clone());
         }
         Ok(tenants)
     }
 
-    fn summary(&self, tenants: &Tenants) -> String {
-        format!("limits of {} tenants", tenants.limits.len())
+    fn summary(&self, tenants: &TenantOverrides) -> String {
+        format!("overrides for {} tenants", tenants.limits.len())
     }
 
-    fn checked(&self, usable: bool) {
-        self.usable.set(i64::from(usable));
+    fn on_poll(&self, succeeded: bool) {
+        self.last_reload_successful.set(i64::from(succeeded));
     }
 }
 
-impl Files {
-    /// Makes the limits of all tenants. `refuse` is told of each tenant whose limits are wrong, and decides whether to go on.
-    fn tenants(
+impl OverrideFiles {
+    /// Builds the limits of all tenants. Calls `on_invalid` for each tenant with invalid overrides, and
+    /// aborts if it returns an error.
+    fn build_overrides(
         &self,
-        texts: &[String],
-        refuse: &mut dyn FnMut(&str, Error) -> Result<(), Error>,
-    ) -> Result<Tenants, Error> {
-        let mut changes = BTreeMap::<TenantId, Changes>::new();
-        for (file, text) in self.paths.iter().zip(texts) {
+        contents: &[String],
+        on_invalid: &mut dyn FnMut(&str, Error) -> Result<(), Error>,
+    ) -> Result<TenantOverrides, Error> {
+        let mut overrides = BTreeMap::<TenantId, LimitOverrides>::new();
+        for (file, text) in self.paths.iter().zip(contents) {
             for (name, limits) in parse(file, text)? {
                 match limits {
-                    Ok((tenant, limits)) => changes.entry(tenant).or_default().extend(limits),
-                    Err(error) => refuse(&name, error)?,
+                    Ok((tenant, limits)) => overrides.entry(tenant).or_default().extend(limits),
+                    Err(error) => on_invalid(&name, error)?,
                 }
             }
         }
         let mut limits = HashMap::new();
-        for (tenant, changes) in &changes {
-            match self.base.with(changes) {
-                Ok(all) => drop(limits.insert(tenant.clone(), Arc::new(all))),
-                Err(e) => refuse(tenant.as_str(), Error(format!("overrides of tenant {tenant}: {e}")))?,
+        for (tenant, tenant_overrides) in &overrides {
+            match self.base.with_overrides(tenant_overrides) {
+                Ok(merged) => drop(limits.insert(tenant.clone(), Arc::new(merged))),
+                Err(e) => on_invalid(tenant.as_str(), Error(format!("overrides of tenant {tenant}: {e}")))?,
             }
         }
-        Ok(Tenants { limits, changes })
+        Ok(TenantOverrides { limits, overrides })
     }
 }
 
 impl TenantLimits for Overrides {
-    fn of(&self, tenant: &TenantId) -> Arc<Limits> {
+    fn for_tenant(&self, tenant: &TenantId) -> Arc<Limits> {
         self.0.current().limits.get(tenant).unwrap_or(&self.0.source().base.0).clone()
     }
 }
 
-/// The limits of a tenant that differ from those of all tenants, as the file has them.
-type Changes = Map<String, Value>;
+/// One tenant's overrides, in the file format.
+type LimitOverrides = Map<String, Value>;
 
-/// The name of a tenant, and its changed limits if they can be read.
-type ReadChanges = (String, Result<(TenantId, Changes), Error>);
+/// A tenant's name as written in the file, and the result of parsing its overrides.
+type ParsedOverrides = (String, Result<(TenantId, LimitOverrides), Error>);
 
-/// Reads the changed limits of each tenant from a file.
-fn parse(file: &Path, text: &str) -> Result<Vec<ReadChanges>, Error> {
+/// Parses the overrides of each tenant in a file.
+fn parse(file: &Path, text: &str) -> Result<Vec<ParsedOverrides>, Error> {
     let name = file.display();
-    let fail = |text: String| Error(format!("{name}: {text}"));
+    let fail = |message: String| Error(format!("{name}: {message}"));
     let Value::Object(tree) = yaml::parse(text).map_err(fail)? else { return Ok(Vec::new()) };
-    // In Loki, `configs` and the like switch on logging for single tenants, which Skald does not have.
-    let ignored = ["configs", "multi_kv_config"];
-    if let Some(other) = tree.keys().find(|k| *k != "overrides" && !ignored.contains(&k.as_str())) {
+    // Loki's other runtime settings, such as per-tenant logging in `configs`, do not apply to Skald.
+    let ignored_sections = ["configs", "multi_kv_config"];
+    if let Some(other) = tree.keys().find(|k| *k != "overrides" && !ignored_sections.contains(&k.as_str())) {
         return Err(fail(format!("unknown key {other}; expected overrides")));
     }
     let overrides = match tree.get("overrides") {
         None => return Ok(Vec::new()),
         Some(Value::Object(map)) => map,
-        Some(_) => return Err(fail("overrides: expected tenants with their limits".into())),
+        Some(_) => return Err(fail("overrides: expected a map from tenant to limits".into())),
     };
-    let defaults = as_tree(&Config::default());
-    let of_tenant = |(tenant, limits): (&String, &Value)| {
-        let place = format!("overrides.{tenant}");
-        let id = TenantId::new(tenant).map_err(|e| fail(format!("{place}: {e}")))?;
+    let defaults = to_tree(&Config::default());
+    let parse_tenant = |(tenant, limits): (&String, &Value)| {
+        let path = format!("overrides.{tenant}");
+        let id = TenantId::new(tenant).map_err(|e| fail(format!("{path}: {e}")))?;
         let mut limits = Value::Object(Map::from_iter([("limits_config".to_owned(), limits.clone())]));
-        let unused = keys::check(&mut limits, &defaults, None)
-            .map_err(|e| fail(e.replace("limits_config.", &format!("{place}."))))?;
-        if !unused.is_empty() {
-            let keys: Vec<_> = unused.iter().map(|u| u.name.replace("limits_config.", "")).collect();
+        let ignored = keys::check(&mut limits, &defaults, None)
+            .map_err(|e| fail(e.replace("limits_config.", &format!("{path}."))))?;
+        if !ignored.is_empty() {
+            let keys: Vec<_> = ignored.iter().map(|u| u.name.replace("limits_config.", "")).collect();
             let keys = keys.join(", ");
-            tracing::warn!(file = %name, tenant, keys, "limits that have no effect in Skald");
+            tracing::warn!(file = %name, tenant, keys, "ignoring limits that have no effect in Skald");
         }
         match limits.get("limits_config") {
             Some(Value::Object(map)) => Ok((id, map.clone())),
-            _ => Err(fail(format!("{place}: expected limits with their values"))),
+            _ => Err(fail(format!("{path}: expected a map of limits"))),
         }
     };
-    Ok(overrides.iter().map(|tenant| (tenant.0.clone(), of_tenant(tenant))).collect())
+    Ok(overrides.iter().map(|tenant| (tenant.0.clone(), parse_tenant(tenant))).collect())
 }
 
 #[cfg(test)]
@@ -235,13 +240,13 @@ mod tests {
         TenantId::new(id).unwrap()
     }
 
-    fn overrides(file: &Path) -> Result<Arc<Overrides>, Error> {
+    fn load_overrides(file: &Path) -> Result<Arc<Overrides>, Error> {
         let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
         Overrides::load(LimitsSection::default(), &config, &Registry::new())
     }
 
     #[test]
-    fn tenants_have_limits_of_their_own_and_the_last_good_file_counts() {
+    fn applies_overrides_and_keeps_last_valid_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("overrides.yaml");
         std::fs::write(
@@ -249,35 +254,38 @@ mod tests {
             "overrides:\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n  \"7\": {}\n",
         )
         .unwrap();
-        let limits = overrides(&file).unwrap();
-        assert_eq!(limits.of(&tenant("a")).max_line_size, 1024);
-        assert_eq!(limits.of(&tenant("b")).max_line_size, 256 << 10);
-        assert_eq!(limits.of(&tenant("a")).query_timeout, limits.of(&tenant("b")).query_timeout);
+        let limits = load_overrides(&file).unwrap();
+        assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 1024);
+        assert_eq!(limits.for_tenant(&tenant("b")).max_line_size, 256 << 10);
+        assert_eq!(
+            limits.for_tenant(&tenant("a")).query_timeout,
+            limits.for_tenant(&tenant("b")).query_timeout
+        );
 
         assert!(limits.limits_to_yaml(&tenant("a")).contains("\nmax_line_size: 1KB\n"));
-        assert_eq!(limits.of(&tenant("a")).retention_period, 86_400_000_000_000);
+        assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 86_400_000_000_000);
         assert_eq!(
-            limits.to_yaml(LimitsView::Own),
+            limits.to_yaml(LimitsView::Diff),
             "overrides:\n  '7': {}\n  a:\n    max_line_size: 1KB\n    retention_period: 24h\n"
         );
         assert!(limits.to_yaml(LimitsView::All).contains("query_timeout: 1m"));
 
         std::fs::write(&file, "overrides:\n  a:\n    max_line_sise: 2KB\n").unwrap();
-        assert!(limits.0.look().unwrap().is_none());
-        let error = limits.0.look().err().unwrap().to_string();
+        assert!(limits.0.poll().unwrap().is_none());
+        let error = limits.0.poll().err().unwrap().to_string();
         assert!(error.contains("overrides.a.max_line_sise") && error.contains("max_line_size"), "{error}");
-        let usable = || limits.0.source().usable.get();
-        assert_eq!(usable(), 0);
-        assert_eq!(limits.of(&tenant("a")).max_line_size, 1024);
+        let last_reload_successful = || limits.0.source().last_reload_successful.get();
+        assert_eq!(last_reload_successful(), 0);
+        assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 1024);
 
         std::fs::write(&file, "overrides:\n  a:\n    max_line_size: 2KB\n").unwrap();
-        assert!(limits.0.look().unwrap().is_none() && limits.0.look().unwrap().is_some());
-        assert_eq!(limits.of(&tenant("a")).max_line_size, 2048);
-        assert_eq!(usable(), 1);
+        assert!(limits.0.poll().unwrap().is_none() && limits.0.poll().unwrap().is_some());
+        assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 2048);
+        assert_eq!(last_reload_successful(), 1);
     }
 
     #[test]
-    fn files_are_merged_and_sections_changed_key_by_key() {
+    fn merges_files_and_nested_sections() {
         let dir = tempfile::tempdir().unwrap();
         let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
         std::fs::write(&one, "overrides: {a: {max_line_size: 1KB, shard_streams: {enabled: false}}}")
@@ -287,41 +295,41 @@ mod tests {
         let file = format!("{},{}", one.display(), two.display());
         let config = RuntimeConfig { file, ..RuntimeConfig::default() };
         let limits = Overrides::load(LimitsSection::default(), &config, &Registry::new()).unwrap();
-        let (a, b) = (limits.of(&tenant("a")), limits.of(&tenant("b")));
+        let (a, b) = (limits.for_tenant(&tenant("a")), limits.for_tenant(&tenant("b")));
         assert_eq!((a.max_line_size, a.shard_streams.enabled), (2048, false));
         assert_eq!(a.shard_streams.desired_rate, 1536 << 10);
         assert_eq!(b.policy_enforced_labels["p"], ["x"]);
     }
 
     #[test]
-    fn a_file_that_is_wrong_at_start_is_an_error() {
+    fn rejects_invalid_file_at_startup() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(overrides(&dir.path().join("missing.yaml")).is_err());
+        assert!(load_overrides(&dir.path().join("missing.yaml")).is_err());
         let file = dir.path().join("wrong.yaml");
         for text in ["overrides: 7", "tenants: {}", "overrides: {a: {", "\0"] {
             std::fs::write(&file, text).unwrap();
-            assert!(overrides(&file).is_err(), "{text}");
+            assert!(load_overrides(&file).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn a_tenant_whose_limits_are_wrong_at_start_keeps_its_data_and_hinders_nobody() {
+    fn invalid_tenant_at_startup_is_isolated_and_keeps_data() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("wrong.yaml");
         let base =
             LimitsSection(Arc::new(Limits { retention_period: 86_400_000_000_000, ..Limits::default() }));
-        for wrong in
+        for invalid in
             ["a/b: {}", "a: 1", "a: {query_timeout: x}", "a: {max_line_sise: 1}", "a: {blocked_queries: 7}"]
         {
-            std::fs::write(&file, format!("overrides: {{{wrong}, b: {{max_line_size: 2KB}}}}")).unwrap();
+            std::fs::write(&file, format!("overrides: {{{invalid}, b: {{max_line_size: 2KB}}}}")).unwrap();
             let config = RuntimeConfig { file: file.display().to_string(), ..RuntimeConfig::default() };
             let limits = Overrides::load(base.clone(), &config, &Registry::new()).unwrap();
-            assert_eq!(limits.of(&tenant("b")).max_line_size, 2048, "{wrong}");
-            assert_eq!(limits.of(&tenant("c")).retention_period, base.0.retention_period);
-            assert_eq!(limits.0.source().set_aside.get(), 1, "{wrong}");
-            assert!(limits.verify().is_err(), "{wrong}");
-            if !wrong.starts_with("a/b") {
-                assert_eq!(limits.of(&tenant("a")).retention_period, 0, "{wrong}");
+            assert_eq!(limits.for_tenant(&tenant("b")).max_line_size, 2048, "{invalid}");
+            assert_eq!(limits.for_tenant(&tenant("c")).retention_period, base.0.retention_period);
+            assert_eq!(limits.0.source().invalid_tenants.get(), 1, "{invalid}");
+            assert!(limits.verify().is_err(), "{invalid}");
+            if !invalid.starts_with("a/b") {
+                assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 0, "{invalid}");
             }
         }
     }

@@ -1,69 +1,70 @@
-//! Finds the place of rules that a file for Loki means.
+//! Resolves the rule storage of a Loki configuration file.
 //!
-//! Loki has had three ways to name it: `ruler_storage`, `ruler.storage`, and the directory of rules in `common.storage`.
+//! Loki supports three layouts: `ruler_storage`, `ruler.storage`, and
+//! `common.storage.filesystem.rules_directory`.
 
 use serde_json::{Map, Value};
 
-use super::keys::object;
-use super::storage::unify;
+use super::keys::ensure_object;
+use super::storage::normalize_keys;
 
-/// Moves the place of rules to `ruler_storage`.
+/// Moves the rule storage settings to `ruler_storage`.
 ///
 /// # Errors
-/// Fails if the file asks for a store that Skald does not have.
-pub(super) fn adopt(tree: &mut Value) -> Result<(), String> {
-    let older =
+/// Fails if the file selects an unsupported backend.
+pub(super) fn normalize(tree: &mut Value) -> Result<(), String> {
+    let legacy =
         tree.get_mut("ruler").and_then(Value::as_object_mut).and_then(|ruler| ruler.remove("storage"));
     let directory = tree
         .pointer_mut("/common/storage/filesystem")
         .and_then(Value::as_object_mut)
         .and_then(|filesystem| filesystem.remove("rules_directory"));
     let current = tree.get_mut("ruler_storage").map(Value::take);
-    let sections = [(current, "backend"), (older, "type")];
-    let named = sections.into_iter().find_map(|(section, key)| match section {
+    let sections = [(current, "backend"), (legacy, "type")];
+    let configured = sections.into_iter().find_map(|(section, key)| match section {
         Some(Value::Object(section)) if !section.is_empty() => Some((section, key)),
         _ => None,
     });
-    let section = match (named, directory) {
-        (Some((section, key)), _) => of_section(section, key)?,
+    let section = match (configured, directory) {
+        (Some((section, key)), _) => normalize_section(section, key)?,
         (None, Some(Value::String(directory))) if !directory.is_empty() => {
             serde_json::json!({ "type": "local", "local": { "directory": directory } })
         }
         (None, _) => return Ok(()),
     };
-    *object(tree, "ruler_storage") = section;
+    *ensure_object(tree, "ruler_storage") = section;
     Ok(())
 }
 
-/// Returns the section with only the store that it means. `key` names the kind of that store.
-fn of_section(mut section: Map<String, Value>, key: &str) -> Result<Value, String> {
-    let kind = section.remove(key).or_else(|| section.remove("type"));
+/// Reduces `section` to the backend selected by `kind_key` and converts its keys to Skald's names.
+fn normalize_section(mut section: Map<String, Value>, kind_key: &str) -> Result<Value, String> {
+    let kind = section.remove(kind_key).or_else(|| section.remove("type"));
     let kind = kind.as_ref().and_then(Value::as_str).unwrap_or_default();
-    let mut kept = Map::new();
+    let mut normalized = Map::new();
     match kind {
-        "" => kept = section.clone(),
+        "" => normalized = section.clone(),
         "local" | "s3" | "gcs" | "azure" | "filesystem" => {
-            kept.insert("type".into(), kind.into());
+            normalized.insert("type".into(), kind.into());
             if let Some(store) = section.get(kind) {
-                kept.insert(kind.into(), store.clone());
+                normalized.insert(kind.into(), store.clone());
             }
         }
         other => {
             return Err(format!(
-                "ruler_storage.{key} is {other:?}, in which Skald does not keep rules; it is local, filesystem, s3, gcs or azure"
+                "unsupported ruler_storage.{kind_key} {other:?}: expected local, filesystem, s3, gcs or azure"
             ));
         }
     }
     if let Some(prefix) = section.remove("storage_prefix") {
-        kept.remove("storage_prefix");
-        kept.insert("prefix".into(), prefix);
+        normalized.remove("storage_prefix");
+        normalized.insert("prefix".into(), prefix);
     }
-    for (kind, store) in &mut kept {
+    for (kind, store) in &mut normalized {
         if let Value::Object(store) = store {
-            unify(kind, store)?;
+            normalize_keys(kind, store)?;
         }
     }
-    Ok(Value::Object(kept))
+    Ok(Value::Object(normalized))
 }
 
 #[cfg(test)]
@@ -73,14 +74,14 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    #[expect(clippy::needless_pass_by_value, reason = "the calls are shorter")]
+    #[expect(clippy::needless_pass_by_value, reason = "keeps call sites short")]
     fn check(mut file: Value, expected: Value) {
-        adopt(&mut file).unwrap();
+        normalize(&mut file).unwrap();
         assert_eq!(file.get("ruler_storage").cloned().unwrap_or_default(), expected);
     }
 
     #[test]
-    fn each_way_of_loki_to_name_the_place_is_understood() {
+    fn supports_all_loki_rule_storage_layouts() {
         let files = json!({"type": "local", "local": {"directory": "/r"}});
         check(json!({"ruler_storage": {"backend": "local", "local": {"directory": "/r"}}}), files.clone());
         check(json!({"ruler": {"storage": {"type": "local", "local": {"directory": "/r"}}}}), files.clone());
@@ -94,6 +95,6 @@ mod tests {
             json!({"type": "filesystem", "filesystem": {"chunks_directory": "/d"}}),
         );
         check(json!({"ruler": {"enable_api": true}}), Value::Null);
-        assert!(adopt(&mut json!({"ruler_storage": {"backend": "swift"}})).is_err());
+        assert!(normalize(&mut json!({"ruler_storage": {"backend": "swift"}})).is_err());
     }
 }

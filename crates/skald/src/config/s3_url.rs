@@ -1,30 +1,31 @@
-//! Loki's short form of an S3 section: `s3: s3://key:secret@host-or-region/bucket`.
+//! Loki's URL shorthand for an S3 section: `s3: s3://key:secret@host-or-region/bucket`.
 
 use serde_json::{Map, Value};
 
-const WRONG: &str = "the key s3 of an S3 section is not a URL like s3://key:secret@region/bucket or \
-                     http://key:secret@host:9000/bucket";
+const INVALID_URL: &str = "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or \
+                           http://key:secret@host:9000/bucket";
 
-/// Replaces the key `s3` of a section by the keys that say the same one by one. Keys that stand there already win.
+/// Replaces the `s3` URL in `section` with the equivalent individual keys. Keys that are already set take
+/// precedence.
 ///
 /// # Errors
-/// Fails if the URL is not understood.
+/// Fails if the URL has no `s3`, `http` or `https` scheme.
 pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
     let Some(url) = section.remove("s3") else { return Ok(()) };
     let url = url.as_str().unwrap_or_default().trim();
     if url.is_empty() {
         return Ok(());
     }
-    let (scheme, rest) = url.split_once("://").ok_or(WRONG)?;
+    let (scheme, rest) = url.split_once("://").ok_or(INVALID_URL)?;
     if !["s3", "http", "https"].contains(&scheme) {
-        return Err(WRONG.into());
+        return Err(INVALID_URL.into());
     }
-    let (credentials, place) = match rest.rsplit_once('@') {
-        Some((credentials, place)) => (Some(credentials), place),
+    let (credentials, location) = match rest.rsplit_once('@') {
+        Some((credentials, location)) => (Some(credentials), location),
         None => (None, rest),
     };
-    let (host, bucket) = place.split_once('/').unwrap_or(("", place));
-    let asks_for_tls = asks_for_tls(section);
+    let (host, bucket) = location.split_once('/').unwrap_or(("", location));
+    let has_tls_settings = has_tls_settings(section);
     let mut set = |key: &str, value: &str| {
         let slot = section.entry(key).or_insert(Value::Null);
         if slot.is_null() || slot == "" {
@@ -32,8 +33,8 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
         }
     };
     if let Some((key, secret)) = credentials.and_then(|c| c.split_once(':')) {
-        set("access_key_id", &percent_decoded(key));
-        set("secret_access_key", &percent_decoded(secret));
+        set("access_key_id", &percent_decode(key));
+        set("secret_access_key", &percent_decode(secret));
     }
     let bucket = bucket.trim_matches('/');
     if !bucket.is_empty() {
@@ -42,8 +43,10 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
     match (scheme, host.rsplit_once(':')) {
         (_, _) if host.is_empty() => {}
         ("http" | "https", _) => set("endpoint", &format!("{scheme}://{host}")),
-        // To Loki a host with a port is a service of one's own, which speaks plain HTTP.
-        (_, Some((_, port))) if port != "443" && !asks_for_tls => set("endpoint", &format!("http://{host}")),
+        // Loki treats a host with a port as a self-hosted service that uses plain HTTP.
+        (_, Some((_, port))) if port != "443" && !has_tls_settings => {
+            set("endpoint", &format!("http://{host}"))
+        }
         (_, Some(_)) => set("endpoint", &format!("https://{host}")),
         (_, None) if host.contains('.') => set("endpoint", host),
         (_, None) => set("region", host),
@@ -51,8 +54,8 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns true if the section has settings that only make sense with TLS.
-fn asks_for_tls(section: &Map<String, Value>) -> bool {
+/// Returns `true` if the section has settings that imply TLS.
+fn has_tls_settings(section: &Map<String, Value>) -> bool {
     let http = section.get("http_config").and_then(Value::as_object);
     http.is_some_and(|http| {
         http.get("ca_file").is_some_and(|file| file != "")
@@ -60,8 +63,8 @@ fn asks_for_tls(section: &Map<String, Value>) -> bool {
     })
 }
 
-/// Replaces `%2F` and the like.
-pub(super) fn percent_decoded(text: &str) -> String {
+/// Decodes percent escapes such as `%2F`.
+pub(super) fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
@@ -72,14 +75,14 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(given: Value, expected: &Value) {
-        let Value::Object(mut section) = given else { panic!("a section is expected") };
+    fn check(input: Value, expected: &Value) {
+        let Value::Object(mut section) = input else { panic!("expected an object") };
         expand(&mut section).unwrap();
         assert_eq!(&Value::Object(section), expected);
     }
 
     #[test]
-    fn a_url_is_the_same_as_single_keys() {
+    fn expands_url_to_keys() {
         check(
             json!({"s3": "s3://AKIA%2FX:se%2Bcret@eu-central-1/logs"}),
             &json!({"access_key_id": "AKIA/X", "secret_access_key": "se+cret", "region": "eu-central-1", "bucketnames": "logs"}),
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_a_port_speaks_plain_http_unless_tls_is_asked_for() {
+    fn host_with_port_defaults_to_http() {
         let endpoint = |url: &str, http_config: Value| {
             let Value::Object(mut section) = json!({"s3": url, "http_config": http_config}) else { panic!() };
             expand(&mut section).unwrap();
@@ -119,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_of_a_bucket_is_refused() {
+    fn rejects_non_s3_url() {
         for url in ["logs", "inmemory:///logs", "gs://logs"] {
             let Value::Object(mut section) = json!({"s3": url}) else { panic!() };
-            assert_eq!(expand(&mut section), Err(WRONG.to_owned()), "{url}");
+            assert_eq!(expand(&mut section), Err(INVALID_URL.to_owned()), "{url}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The sections of the configuration that belong to no crate, or whose keys Loki spreads differently.
+//! Configuration sections that no single crate owns, or whose keys Loki groups differently from Skald's
+//! crates.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,41 +12,41 @@ use skald_runtime::tls::{ClientTlsConfig, MinVersion, ServerTlsConfig, TlsPolicy
 use skald_storage::reader::BucketReadConfig;
 use skald_storage::store::{AzureConfig, FilesystemConfig, GcsConfig, HedgingConfig, S3Config, StoreConfig};
 
-/// `server`
+/// The `server` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Server {
-    /// The address that HTTP listens on. The default is loopback; `0.0.0.0` means every interface.
+    /// The HTTP listen address. Defaults to loopback; `0.0.0.0` listens on all interfaces.
     pub(crate) http_listen_address: String,
     pub(crate) http_listen_port: u16,
-    /// The beginning of every path, for a proxy that does not cut it off.
+    /// A prefix for all routes, for use behind a reverse proxy that does not strip it.
     pub(crate) http_path_prefix: String,
-    /// The names of this server, beside addresses and names without a dot. They count if only programs on this machine can
-    /// reach it and nobody needs credentials.
+    /// Allowed `Host` names, in addition to IP addresses and names without a dot. Only enforced if the server
+    /// listens on loopback and does not require credentials.
     pub(crate) http_allowed_hosts: Vec<String>,
-    /// The origins of web pages elsewhere that may ask through a browser; `*` stands for all.
+    /// Origins that may send cross-origin (CORS) requests. `*` allows all.
     pub(crate) http_allowed_origins: Vec<String>,
-    /// Shows the page for people at `/`, if this process answers queries.
-    pub(crate) page_enabled: bool,
-    /// Most HTTP connections at a time; 0 means no limit but that of open files.
+    /// Serves the web UI at `/` if this process serves queries.
+    pub(crate) ui_enabled: bool,
+    /// Maximum number of concurrent HTTP connections. With 0, only the file descriptor limit applies.
     pub(crate) http_listen_conn_limit: usize,
-    /// The longest time for the first request of a connection, and for which a client may be late with sending a body or
-    /// taking an answer.
+    /// Timeout for the first request on a connection. Also limits how far a slow client may lag in sending a
+    /// body or reading a response.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) http_server_read_timeout: Duration,
-    /// The longest time that a connection may be idle between requests.
+    /// How long a connection may be idle between requests.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) http_server_idle_timeout: Duration,
-    /// Most memory of the forms of requests that are no pushes.
+    /// Memory budget for the form bodies of in-flight requests other than pushes.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) form_bytes_max: usize,
-    /// Most memory of the heads of open requests.
+    pub(crate) max_inflight_form_bytes: usize,
+    /// Memory budget for the headers of in-flight requests.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) head_bytes_max: usize,
-    /// Most memory of answers that clients have not taken yet.
+    pub(crate) max_inflight_header_bytes: usize,
+    /// Memory budget for responses that clients have not read yet.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) answer_bytes_max: usize,
-    /// The address that gRPC listens on, if this process is part of a cluster.
+    pub(crate) max_response_bytes: usize,
+    /// The gRPC listen address, if this process is part of a cluster.
     pub(crate) grpc_listen_address: String,
     pub(crate) grpc_listen_port: u16,
     pub(crate) grpc_listen_conn_limit: usize,
@@ -53,20 +54,20 @@ pub(crate) struct Server {
     pub(crate) grpc_server_max_recv_msg_size: usize,
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) grpc_server_max_send_msg_size: usize,
-    /// Most calls at a time on one connection; 0 means no limit.
+    /// Maximum number of concurrent calls per connection. 0 means unlimited.
     pub(crate) grpc_server_max_concurrent_streams: u32,
-    /// The certificates of the HTTP server; without any it speaks plain HTTP.
+    /// TLS for the HTTP server. Without a certificate, it serves plain HTTP.
     pub(crate) http_tls_config: ServerTlsConfig,
-    /// The certificates of the gRPC server.
+    /// TLS for the gRPC server.
     pub(crate) grpc_tls_config: ServerTlsConfig,
     /// `VersionTLS12` or `VersionTLS13`.
     pub(crate) tls_min_version: MinVersion,
-    /// The ciphers of TLS 1.2 by Go's names, separated by commas. All ciphers are allowed if this is empty.
+    /// Comma-separated TLS 1.2 cipher suites, using Go's names. Empty allows all.
     pub(crate) tls_cipher_suites: String,
-    /// The time between looks for changed files of certificates, also of those for calls to other processes.
+    /// How often server and client certificate files are checked for changes.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) tls_reload_period: Duration,
-    /// The longest time that open requests may take at shutdown.
+    /// How long a graceful shutdown may take, including the draining of in-flight requests.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) graceful_shutdown_timeout: Duration,
     /// `debug`, `info`, `warn` or `error`.
@@ -82,13 +83,13 @@ impl Default for Server {
             http_path_prefix: String::new(),
             http_allowed_hosts: Vec::new(),
             http_allowed_origins: Vec::new(),
-            page_enabled: true,
+            ui_enabled: true,
             http_listen_conn_limit: 10_000,
             http_server_read_timeout: Duration::from_secs(30),
             http_server_idle_timeout: Duration::from_secs(120),
-            form_bytes_max: skald_api::Config::default().form_bytes_max,
-            head_bytes_max: 32 << 20,
-            answer_bytes_max: 64 << 20,
+            max_inflight_form_bytes: skald_api::Config::default().max_inflight_form_bytes,
+            max_inflight_header_bytes: 32 << 20,
+            max_response_bytes: 64 << 20,
             grpc_listen_address: "127.0.0.1".into(),
             grpc_listen_port: skald_runtime::grpc::DEFAULT_PORT,
             grpc_listen_conn_limit: 10_000,
@@ -113,38 +114,39 @@ impl Server {
     }
 }
 
-/// `ingester_client`
+/// The `ingester_client` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct IngesterClientSection {
-    /// The longest times that calls to ingesters and queriers in other processes may take.
+    /// Timeouts for calls to remote ingesters and queriers.
     #[serde(flatten)]
-    pub(crate) calls: skald_rpc::grpc::ClientConfig,
-    /// TLS of all calls to other processes of Skald, whatever their role. Loki has such a section for each role.
+    pub(crate) rpc: skald_rpc::grpc::ClientConfig,
+    /// TLS for calls to all other Skald processes. Loki has a separate section for each role.
     pub(crate) grpc_client_config: ClientTlsConfig,
 }
 
-/// `common`
+/// The `common` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Common {
-    /// The folder of this process for its own files, such as the write-ahead log. The tables lie there too, unless `storage`
-    /// names another place.
+    /// The data directory for local files such as the WAL. It also holds the tables unless `storage` is set.
     pub(crate) path_prefix: PathBuf,
-    /// The number of ingesters that shall have each entry; 0 means 3 in a cluster and 1 in one process.
+    /// The number of ingesters that store each entry. 0 means 3 in a cluster and 1 in standalone mode.
     pub(crate) replication_factor: usize,
-    /// The address at which other processes reach this one. If it is empty, Skald finds it out; see `memberlist`.
+    /// The address advertised to other members. Detected automatically if empty; see `memberlist`.
     pub(crate) instance_addr: String,
     pub(crate) storage: Storage,
-    /// Starts even if `storage` has changed and the previous location holds data that the new one lacks.
+    /// Starts even if `storage` has changed and data from the previous location is missing in the new one.
     pub(crate) abandon_previous_storage: bool,
-    /// The `memberlist.node_name` of the member that initializes an empty store with the tables of its previous directory. The
-    /// other members wait for it.
+    /// The `memberlist.node_name` of the member that initializes an empty store from its previous table
+    /// directory. The other members wait for it.
     pub(crate) bootstrap_member: String,
-    /// Bytes of memory from which the default budgets are derived; 0 means the limit of the cgroup, which only lowers them.
+    /// The memory limit, in bytes, from which the default budgets are derived. 0 uses the cgroup limit, which
+    /// can only lower them.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) memory_limit: u64,
-    /// The store of Loki's own data, if the file is Loki's and the tables were given a location apart from it.
+    /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
+    /// separate location.
     #[serde(skip)]
     pub(crate) loki_storage: Option<Storage>,
 }
@@ -164,32 +166,35 @@ impl Default for Common {
     }
 }
 
-/// `common.storage` and `compactor.archive`: the bucket that is named, or else the local directory.
+/// The `common.storage` and `compactor.archive` sections: a bucket if one is configured, otherwise a local
+/// directory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Storage {
-    /// The kind of store that is meant: `s3`, `gcs`, `azure` or `filesystem`. If it is set, another one is an error.
+    /// The expected backend: `s3`, `gcs`, `azure` or `filesystem`. If set, configuring a different one is an
+    /// error.
     #[serde(rename = "type")]
     pub(crate) kind: String,
     pub(crate) filesystem: Filesystem,
     pub(crate) s3: S3Config,
     pub(crate) gcs: GcsConfig,
     pub(crate) azure: AzureConfig,
-    /// The beginning of all names in the store.
+    /// A prefix for all object paths.
     pub(crate) prefix: String,
 }
 
-/// `common.storage.filesystem` and `compactor.archive.filesystem`
+/// The `filesystem` subsection of [`Storage`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Filesystem {
-    /// The folder of the tables, with a folder for each tenant. If it is empty, it is `tables` below `common.path_prefix`.
+    /// The root directory of the tables, with one subdirectory per tenant. Defaults to `tables` under
+    /// `common.path_prefix`.
     pub(crate) chunks_directory: PathBuf,
 }
 
 impl Storage {
-    /// Returns the names of the buckets that are configured.
-    fn named(&self) -> Vec<&'static str> {
+    /// Returns the backends (`s3`, `gcs`, `azure`) for which a bucket name is set.
+    fn configured_buckets(&self) -> Vec<&'static str> {
         [("s3", &self.s3.bucketnames), ("gcs", &self.gcs.bucket_name), ("azure", &self.azure.container_name)]
             .into_iter()
             .filter(|(_, name)| !name.is_empty())
@@ -198,67 +203,69 @@ impl Storage {
     }
 
     /// Returns true if a bucket or a directory is configured.
-    pub(super) fn is_named(&self) -> bool {
-        !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.named().is_empty()
+    pub(super) fn is_configured(&self) -> bool {
+        !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.configured_buckets().is_empty()
     }
 
     pub(crate) fn validate(&self, key: &str) -> Result<(), String> {
-        let named = self.named();
-        if named.len() > 1 {
+        let buckets = self.configured_buckets();
+        if buckets.len() > 1 {
             return Err(format!(
-                "{key} names more than one place for the tables ({}); Skald keeps them in one",
-                named.join(", ")
+                "{key} configures multiple backends ({}); only one is supported",
+                buckets.join(", ")
             ));
         }
         if self.s3.bucketnames.contains(',') {
             return Err(format!(
-                "{key}.s3.bucketnames is {:?}; Skald keeps tables in one bucket",
+                "invalid {key}.s3.bucketnames {:?}: only one bucket is supported",
                 self.s3.bucketnames
             ));
         }
         if !self.azure.container_name.is_empty() && self.azure.account_name.is_empty() {
             return Err(format!("{key}.azure.account_name is not set"));
         }
-        // A bucket whose name is missing must not become a local directory in silence.
-        match (self.kind.as_str(), named.first()) {
+        // A missing bucket name must not cause a silent fallback to a local directory.
+        match (self.kind.as_str(), buckets.first()) {
             ("", _) | ("filesystem", None) => {}
-            (kind, Some(named)) if kind == *named => {}
+            (kind, Some(bucket_kind)) if kind == *bucket_kind => {}
             (kind @ ("s3" | "gcs" | "azure" | "filesystem"), found) => {
                 return Err(format!(
                     "{key} should be {kind} ({key}.type or schema_config.configs.object_store), but {}",
                     found.map_or_else(
-                        || "no bucket is named".to_owned(),
-                        |found| format!("names a bucket of {found}")
+                        || "no bucket is configured".to_owned(),
+                        |found| format!("a bucket is configured for {found}")
                     )
                 ));
             }
-            (kind, _) => return Err(format!("{key}.type is {kind:?}; it is s3, gcs, azure or filesystem")),
+            (kind, _) => {
+                return Err(format!("invalid {key}.type {kind:?}: expected s3, gcs, azure or filesystem"));
+            }
         }
         Ok(())
     }
 
-    /// Returns the settings of a local directory.
+    /// Creates the settings for a local directory.
     pub(crate) fn from_directory(chunks_directory: PathBuf) -> Self {
         Self { filesystem: Filesystem { chunks_directory }, ..Self::default() }
     }
 
     /// Returns the directory of the tables, including the prefix; `None` for a bucket.
     pub(crate) fn directory(&self) -> Option<PathBuf> {
-        self.named().is_empty().then(|| self.place().into())
+        self.configured_buckets().is_empty().then(|| self.location().into())
     }
 
-    /// Returns the configured store.
-    pub(crate) fn store(&self) -> StoreConfig {
+    /// Returns the settings for opening the object store.
+    pub(crate) fn store_config(&self) -> StoreConfig {
         let Self { kind: _, filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix } =
             self.clone();
-        let named = self.named();
-        let only = |section| named.first() == Some(&section);
-        let filesystem = named.is_empty().then_some(FilesystemConfig { directory: chunks_directory });
+        let buckets = self.configured_buckets();
+        let is_selected = |section| buckets.first() == Some(&section);
+        let filesystem = buckets.is_empty().then_some(FilesystemConfig { directory: chunks_directory });
         StoreConfig {
             filesystem,
-            s3: only("s3").then_some(s3),
-            gcs: only("gcs").then_some(gcs),
-            azure: only("azure").then_some(azure),
+            s3: is_selected("s3").then_some(s3),
+            gcs: is_selected("gcs").then_some(gcs),
+            azure: is_selected("azure").then_some(azure),
             prefix,
             hedging: HedgingConfig::default(),
             faults: None,
@@ -266,9 +273,9 @@ impl Storage {
         }
     }
 
-    /// Returns the place of the tables, for the log.
-    pub(crate) fn place(&self) -> String {
-        let store = match self.named().first() {
+    /// Returns the URL or path of the tables, including the prefix.
+    pub(crate) fn location(&self) -> String {
+        let store = match self.configured_buckets().first() {
             Some(&"s3") => format!("s3://{}", self.s3.bucketnames),
             Some(&"gcs") => format!("gs://{}", self.gcs.bucket_name),
             Some(_) => format!("az://{}", self.azure.container_name),
@@ -281,13 +288,14 @@ impl Storage {
     }
 }
 
-/// `runtime_config`: limits of single tenants, read again while the process runs.
+/// The `runtime_config` section: per-tenant overrides that are reloaded at runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuntimeConfig {
-    /// Files with `overrides: {tenant: {limit: value}}`, separated by commas; later ones win.
+    /// Comma-separated paths of files with `overrides: {tenant: {limit: value}}`. Later files take
+    /// precedence.
     pub(crate) file: String,
-    /// The time between readings of the files. A shorter time applies changes sooner.
+    /// How often the files are polled for changes.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) period: Duration,
 }
@@ -298,95 +306,94 @@ impl Default for RuntimeConfig {
     }
 }
 
-/// `distributor`
+/// The `distributor` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DistributorSection {
-    /// Longest body of a push as it comes over the wire.
+    /// Maximum size of a push body on the wire.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) max_recv_msg_size: usize,
-    /// Longest body of a push after decompression.
+    /// Maximum size of a push body after decompression.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) max_decompressed_size: usize,
-    /// Most memory of pushes on their way over all requests, decoded bodies included.
+    /// Memory budget for all in-flight pushes, including their decoded bodies.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) inflight_bytes_max: usize,
-    /// The time that a push waits for this memory before it is refused.
+    pub(crate) max_inflight_bytes: usize,
+    /// How long a push waits for that budget (backpressure) before it is rejected.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) inflight_wait: Duration,
-    /// Most bytes of label texts whose parsed form is remembered.
+    /// Capacity, in bytes, of the cache of parsed label strings.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) stream_cache_bytes: usize,
-    /// The time that a replica may take before the next ingester on the ring is sent its part.
+    /// How long to wait for a replica before sending a hedged request to the next ingester on the ring.
     #[serde(with = "skald_runtime::units::duration")]
-    pub(crate) spare_after: Duration,
-    /// Lets an ingester write a push to the table at once if no quorum can be had.
+    pub(crate) hedge_after: Duration,
+    /// Lets an ingester write a push directly to the table if no quorum is available.
     pub(crate) write_through: bool,
-    /// Most bytes of pushes that were answered and are still on their way to their last replica.
+    /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) background_bytes_max: usize,
+    pub(crate) max_background_bytes: usize,
 }
 
 impl Default for DistributorSection {
     fn default() -> Self {
         let skald_distributor::Config {
             stream_cache_bytes,
-            spare_after,
+            hedge_after,
             write_through,
-            background_bytes_max,
+            max_background_bytes,
         } = skald_distributor::Config::default();
         let api = skald_api::Config::default();
         Self {
             max_recv_msg_size: api.max_recv_msg_size,
             max_decompressed_size: api.max_decompressed_size,
-            inflight_bytes_max: api.inflight_bytes_max,
+            max_inflight_bytes: api.max_inflight_bytes,
             inflight_wait: api.inflight_wait,
             stream_cache_bytes,
-            spare_after,
+            hedge_after,
             write_through,
-            background_bytes_max,
+            max_background_bytes,
         }
     }
 }
 
-/// `querier`
+/// The `querier` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QuerierSection {
-    /// Most scans at a time; 0 means one per core.
+    /// Maximum number of concurrent scans. 0 means one per core.
     pub(crate) max_concurrent: usize,
-    /// Allows queries over several tenants, named as `a
-    /// b`.
+    /// Allows queries across several tenants, written as `a|b`.
     pub(crate) multi_tenant_queries_enabled: bool,
-    /// Allows requests to tighten the limits of their query by the header `X-Loki-Query-Limits`.
+    /// Allows a request to tighten its query limits with the `X-Loki-Query-Limits` header.
     pub(crate) per_request_limits_enabled: bool,
-    /// Bytes of block ends (page tables, stream indexes, line indexes) that are cached.
+    /// Capacity, in bytes, of the block footer cache (page tables, stream indexes, line indexes).
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) block_cache_bytes: u64,
-    /// Compressed bytes of blocks that may be in memory for scans at a time.
+    /// Memory budget for compressed block data that scans have fetched.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) fetch_bytes_max: u64,
-    /// Memory for everything else that the queries of this process hold: states of aggregations, entries, answers.
+    pub(crate) max_fetch_bytes: u64,
+    /// Memory budget for all other query data in this process: partial aggregates, entries and responses.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) query_memory_budget: u64,
-    /// The part of this memory that one query may hold in each of the services that work on it.
+    /// How much of that budget one query may use in each service that executes it.
     #[serde(with = "skald_runtime::units::bytes")]
-    pub(crate) query_memory_max: u64,
-    /// The time that a query waits for this memory before it is refused.
+    pub(crate) max_query_memory: u64,
+    /// How long a query waits for that budget before it is rejected.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) query_memory_wait: Duration,
-    /// Most memory that all regular expressions of a query take.
+    /// Maximum memory for all regular expressions of a query.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) query_expression_bytes: u64,
-    /// Most bytes that the stages of a query make of one entry: labels, lines, and what templates compute on the way.
+    /// Maximum bytes that a pipeline may produce per entry: labels, lines and intermediate template values.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) query_entry_bytes: u64,
-    /// Most steps that the templates of a query take for one entry.
+    /// Maximum number of template evaluation steps per entry.
     pub(crate) query_entry_steps: u64,
-    /// The longest duration of a live tail.
+    /// Maximum duration of a live tail.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) tail_max_duration: Duration,
-    /// Most bytes of entries that a live tail with `delay_for` holds back.
+    /// Maximum bytes of entries that a live tail buffers for `delay_for`.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) tail_buffer_bytes: u64,
 }
@@ -396,7 +403,7 @@ impl Default for QuerierSection {
         let skald_querier::Config {
             max_concurrent,
             block_cache_bytes,
-            fetch_bytes_max,
+            max_fetch_bytes,
             results_cache_bytes: _,
         } = skald_querier::Config::default();
         let frontend = skald_frontend::Config::default();
@@ -406,9 +413,9 @@ impl Default for QuerierSection {
             multi_tenant_queries_enabled: false,
             per_request_limits_enabled: false,
             block_cache_bytes,
-            fetch_bytes_max,
+            max_fetch_bytes,
             query_memory_budget: memory.budget,
-            query_memory_max: memory.query_max,
+            max_query_memory: memory.max_query_bytes,
             query_memory_wait: memory.wait,
             query_expression_bytes: memory.bounds.expression_bytes as u64,
             query_entry_bytes: memory.bounds.entry_bytes as u64,
@@ -420,16 +427,15 @@ impl Default for QuerierSection {
 }
 
 impl QuerierSection {
-    /// Returns the settings of the querier.
-    pub(crate) fn config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
+    pub(crate) fn into_config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
         let QuerierSection {
             max_concurrent,
             multi_tenant_queries_enabled: _,
             per_request_limits_enabled: _,
             block_cache_bytes,
-            fetch_bytes_max,
+            max_fetch_bytes,
             query_memory_budget: _,
-            query_memory_max: _,
+            max_query_memory: _,
             query_memory_wait: _,
             query_expression_bytes: _,
             query_entry_bytes: _,
@@ -438,14 +444,14 @@ impl QuerierSection {
             tail_buffer_bytes: _,
         } = self;
         let results_cache_bytes = query_range.results_cache_bytes();
-        skald_querier::Config { max_concurrent, block_cache_bytes, fetch_bytes_max, results_cache_bytes }
+        skald_querier::Config { max_concurrent, block_cache_bytes, max_fetch_bytes, results_cache_bytes }
     }
 
-    /// Returns the settings of the memory that the queries of all roles share.
+    /// Returns the settings of the query memory budget, which all roles share.
     pub(crate) fn query_memory(&self) -> QueryMemoryConfig {
         QueryMemoryConfig {
             budget: self.query_memory_budget,
-            query_max: self.query_memory_max,
+            max_query_bytes: self.max_query_memory,
             wait: self.query_memory_wait,
             bounds: QueryBounds {
                 expression_bytes: self.query_expression_bytes as usize,
@@ -456,35 +462,35 @@ impl QuerierSection {
     }
 }
 
-/// `query_range`
+/// The `query_range` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QueryRangeSection {
-    /// Remembers results of metric queries.
+    /// Caches the results of metric queries.
     pub(crate) cache_results: bool,
     pub(crate) results_cache: ResultsCacheSection,
 }
 
-/// `query_range.results_cache`
+/// The `query_range.results_cache` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ResultsCacheSection {
     pub(crate) cache: CacheSection,
 }
 
-/// `query_range.results_cache.cache`
+/// The `query_range.results_cache.cache` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CacheSection {
     pub(crate) embedded_cache: EmbeddedCache,
 }
 
-/// A cache in the memory of this process.
+/// The in-memory results cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct EmbeddedCache {
     pub(crate) enabled: bool,
-    /// Most megabytes of it.
+    /// Capacity in MiB.
     pub(crate) max_size_mb: u64,
 }
 
@@ -507,13 +513,13 @@ impl QueryRangeSection {
     }
 }
 
-/// `storage_config`
+/// The `storage_config` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StorageSection {
-    /// Further requests for bytes of a bucket that are late.
+    /// Hedged requests for slow object store reads.
     pub(crate) hedging: HedgingConfig,
-    /// Most requests for parts of blocks at a time.
+    /// Maximum number of concurrent range requests for blocks.
     pub(crate) max_parallel_get_chunk: usize,
 }
 
@@ -523,49 +529,50 @@ impl Default for StorageSection {
     }
 }
 
-/// `chunk_store_config`
+/// The `chunk_store_config` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChunkStoreSection {
     pub(crate) chunk_cache_config: ChunkCacheSection,
 }
 
-/// `chunk_store_config.chunk_cache_config`: the parts of blocks in a bucket that queriers keep.
+/// The `chunk_store_config.chunk_cache_config` section: the querier's caches for block data read from a
+/// bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChunkCacheSection {
-    pub(crate) embedded_cache: PageMemory,
+    pub(crate) embedded_cache: PageCache,
     pub(crate) disk_cache: DiskCache,
 }
 
-/// `chunk_store_config.chunk_cache_config.embedded_cache`
+/// The `chunk_store_config.chunk_cache_config.embedded_cache` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PageMemory {
-    /// Keeps pages in memory.
+pub(crate) struct PageCache {
+    /// Caches pages in memory.
     pub(crate) enabled: bool,
-    /// Most megabytes of them.
+    /// Capacity in MiB.
     pub(crate) max_size_mb: u64,
-    /// The time after which a page goes that nobody has read.
+    /// Idle time after which a page is evicted.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) ttl: Duration,
 }
 
-impl Default for PageMemory {
+impl Default for PageCache {
     fn default() -> Self {
         Self { enabled: true, max_size_mb: 100, ttl: Duration::from_secs(3600) }
     }
 }
 
-/// `chunk_store_config.chunk_cache_config.disk_cache`
+/// The `chunk_store_config.chunk_cache_config.disk_cache` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DiskCache {
-    /// Keeps pages and ends of blocks on the local disk.
+    /// Caches pages and block footers on the local disk.
     pub(crate) enabled: bool,
-    /// Their directory. If it is empty, it is `cache` below `common.path_prefix`.
+    /// Defaults to `cache` under `common.path_prefix`.
     pub(crate) directory: PathBuf,
-    /// Most bytes of them.
+    /// Capacity in bytes.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) max_size: u64,
 }
@@ -577,71 +584,70 @@ impl Default for DiskCache {
 }
 
 impl ChunkCacheSection {
-    /// Returns the settings of reading from a bucket.
-    pub(crate) fn bucket_reads(&self, storage: &StorageSection) -> BucketReadConfig {
+    pub(crate) fn bucket_read_config(&self, storage: &StorageSection) -> BucketReadConfig {
         let Self { embedded_cache: memory, disk_cache: disk } = self;
         BucketReadConfig {
-            requests_max: storage.max_parallel_get_chunk,
+            max_requests: storage.max_parallel_get_chunk,
             memory_bytes: if memory.enabled { memory.max_size_mb.saturating_mul(1 << 20) } else { 0 },
-            idle_max: memory.ttl,
+            max_idle: memory.ttl,
             disk: disk.enabled.then(|| (disk.directory.clone(), disk.max_size)),
         }
     }
 }
 
-/// `compactor`
+/// The `compactor` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CompactorSection {
-    /// The settings by which tables are merged and cleaned up.
+    /// Compaction and vacuum settings.
     #[serde(flatten)]
     pub(crate) compaction: skald_compactor::Config,
-    /// The settings by which entries are removed.
+    /// Retention and delete request settings.
     #[serde(flatten)]
     pub(crate) removal: skald_removal::Config,
-    /// The place that gets entries before they expire: tables in another store, with the keys of `common.storage`. Nothing
-    /// is removed there.
+    /// A separate store to which entries are copied before they expire. Retention does not apply to it. Takes
+    /// the same keys as `common.storage`.
     pub(crate) archive: Storage,
 }
 
 impl CompactorSection {
-    /// Returns the place of the archive, if there is one.
+    /// Returns the archive storage, if one is configured.
     pub(crate) fn archive(&self) -> Option<&Storage> {
-        self.archive.is_named().then_some(&self.archive)
+        self.archive.is_configured().then_some(&self.archive)
     }
 }
 
-/// `ruler_storage`: the place of rules. If it names none, rules lie beside the tables.
+/// The `ruler_storage` section. By default, rules are stored in the same store as the tables.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RulerStorage {
     pub(crate) local: RuleFiles,
-    /// A store of their own, with the keys of `common.storage`.
+    /// A dedicated store for rules. Takes the same keys as `common.storage`.
     #[serde(flatten)]
     bucket: Storage,
 }
 
-/// `ruler_storage.local`: rules in files that somebody else writes.
+/// The `ruler_storage.local` section: read-only rule files that are managed externally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RuleFiles {
-    /// The directory, with a folder for each tenant.
+    /// The root directory, with one subdirectory per tenant.
     pub(crate) directory: PathBuf,
 }
 
 impl RulerStorage {
-    /// Returns the directory of the files, if rules are in files.
-    pub(crate) fn files(&self) -> Option<&Path> {
+    /// Returns the directory of the rule files, if one is configured.
+    pub(crate) fn local_directory(&self) -> Option<&Path> {
         Some(self.local.directory.as_path()).filter(|directory| !directory.as_os_str().is_empty())
     }
 
-    /// Returns the store of the rules, if they have one of their own.
+    /// Returns the dedicated rule store, if one is configured.
     pub(crate) fn bucket(&self) -> Option<&Storage> {
-        self.bucket.is_named().then_some(&self.bucket)
+        self.bucket.is_configured().then_some(&self.bucket)
     }
 
     pub(crate) fn validate(&self) -> Result<(), String> {
-        match (self.files(), self.bucket.kind.as_str()) {
+        match (self.local_directory(), self.bucket.kind.as_str()) {
             (Some(_), "" | "local") => Ok(()),
             (None, "local") => Err("ruler_storage.local.directory is not set".into()),
             (Some(_), kind) => {
@@ -655,21 +661,21 @@ impl RulerStorage {
     }
 }
 
-/// `frontend`
+/// The `frontend` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct FrontendSection {
-    /// Compresses answers with gzip if the client accepts that.
+    /// Compresses responses with gzip if the client accepts it.
     pub(crate) compress_responses: bool,
-    /// Most bytes of remembered answers to label and series requests.
+    /// Capacity, in bytes, of the cache of label and series responses.
     #[serde(with = "skald_runtime::units::bytes")]
     pub(crate) metadata_cache_bytes: u64,
-    /// The time that an ingester may take to answer while the query can go on without it.
+    /// How long to wait for an ingester if the query can complete without it.
     #[serde(with = "skald_runtime::units::duration")]
     pub(crate) ingester_timeout: Duration,
-    /// Tasks of queries that may wait for their turn, per tenant.
+    /// Maximum number of query tasks per tenant in the fair queue.
     pub(crate) max_outstanding_per_tenant: usize,
-    /// Tasks that a querier gets from one frontend at a time.
+    /// Maximum number of concurrent tasks that one frontend sends to a querier.
     pub(crate) max_tasks_per_querier: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Goal: files of real Loki installations start Skald, and mistakes are named. Method: fixtures for the former, one
-//! line each for the latter.
+//! Tests that real Loki configurations (in `tests/fixtures`) load, and that invalid settings produce helpful
+//! errors.
 
 mod loki_files;
 
@@ -10,7 +10,7 @@ use skald_storage::reader::BucketReadConfig;
 
 use super::*;
 
-fn load_text(text: &str) -> Result<LoadedConfig, Error> {
+fn load_yaml(text: &str) -> Result<LoadedConfig, Error> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("skald.yaml");
     std::fs::write(&file, text).unwrap();
@@ -22,41 +22,41 @@ fn load_fixture(name: &str) -> LoadedConfig {
     Config::load(&Sources { files: vec![file], ..Sources::default() }).unwrap()
 }
 
-fn with_environment(variables: &[(&str, &str)]) -> Result<Config, Error> {
+fn load_environment(variables: &[(&str, &str)]) -> Result<Config, Error> {
     let environment = variables.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
     Config::load(&Sources { environment, ..Sources::default() }).map(|l| l.config)
 }
 
-fn names(unused: &[Unused]) -> Vec<&str> {
-    unused.iter().map(|unused| unused.name.as_str()).collect()
+fn names(ignored: &[IgnoredSetting]) -> Vec<&str> {
+    ignored.iter().map(|ignored| ignored.name.as_str()).collect()
 }
 
 #[track_caller]
-fn check_error(text: &str, parts: &[&str]) {
-    let error = load_text(text).unwrap_err().to_string();
-    for part in parts {
-        assert!(error.contains(part), "{part:?} is not in {error:?}");
+fn check_error(text: &str, fragments: &[&str]) {
+    let error = load_yaml(text).unwrap_err().to_string();
+    for fragment in fragments {
+        assert!(error.contains(fragment), "expected {fragment:?} in {error:?}");
     }
 }
 
 #[test]
-fn the_example_of_loki_starts() {
-    let LoadedConfig { config, unused, .. } = load_fixture("single-binary-filesystem.yaml");
-    assert_eq!(config.common.storage.place(), "/tmp/loki/chunks/skald");
+fn loads_loki_example() {
+    let LoadedConfig { config, ignored, .. } = load_fixture("single-binary-filesystem.yaml");
+    assert_eq!(config.common.storage.location(), "/tmp/loki/chunks/skald");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/tmp/loki/wal"));
     assert_eq!(config.server.log_level, "debug");
-    assert_eq!(config.querier.clone().config(&config.query_range).results_cache_bytes, 100 << 20);
+    assert_eq!(config.querier.clone().into_config(&config.query_range).results_cache_bytes, 100 << 20);
     assert_eq!(config.server.http_listen_address, "0.0.0.0");
-    let losses = Losses::of(&unused);
-    assert_eq!(losses.nothing, "common.ring, pattern_ingester.metric_aggregation");
-    assert_eq!(losses.speed, "frontend.encoding");
-    assert!(losses.features.iter().any(|(key, _)| key == "limits_config.metric_aggregation_enabled"));
+    let report = IgnoredSummary::new(&ignored);
+    assert_eq!(report.unneeded, "common.ring, pattern_ingester.metric_aggregation");
+    assert_eq!(report.tuning, "frontend.encoding");
+    assert!(report.unsupported.iter().any(|(key, _)| key == "limits_config.metric_aggregation_enabled"));
 }
 
 #[test]
-fn a_compose_file_of_some_years_starts() {
-    let LoadedConfig { config, unused, .. } = load_fixture("docker-compose.yaml");
-    assert_eq!(config.common.storage.place(), "/loki/chunks/skald");
+fn loads_legacy_docker_compose_config() {
+    let LoadedConfig { config, ignored, .. } = load_fixture("docker-compose.yaml");
+    assert_eq!(config.common.storage.location(), "/loki/chunks/skald");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/loki/wal"));
     assert!(config.ingester.wal.flush_on_shutdown);
     assert_eq!(config.ingester.max_chunk_age, Duration::from_secs(3600));
@@ -67,18 +67,18 @@ fn a_compose_file_of_some_years_starts() {
     assert_eq!((limits.max_query_length, limits.ingestion_rate_mb), (0, 16.0));
     assert!(limits.retention_period > 0);
     assert_eq!(config.common.replication_factor, 1);
-    assert!(names(&unused).contains(&"ingester.lifecycler.ring"));
+    assert!(names(&ignored).contains(&"ingester.lifecycler.ring"));
 }
 
 #[test]
-fn a_file_of_the_helm_chart_starts() {
+fn loads_helm_chart_config() {
     let LoadedConfig { config, .. } = load_fixture("s3-simple-scalable.yaml");
     assert!(config.auth_enabled);
-    let store = config.common.storage.store();
+    let store = config.common.storage.store_config();
     let s3 = store.s3.unwrap();
     assert!(store.filesystem.is_none());
     assert_eq!((s3.bucketnames.as_str(), s3.endpoint.as_str()), ("chunks", "minio.loki.svc:9000"));
-    // A number where text is expected is text.
+    // A number is coerced where a string is expected.
     assert_eq!(s3.access_key_id, "123456");
     assert_eq!(config.limits_config.0.max_line_size, 512 << 10);
     assert_eq!(config.ingester.wal.dir, PathBuf::from("/var/loki/wal"));
@@ -86,19 +86,19 @@ fn a_file_of_the_helm_chart_starts() {
 }
 
 #[test]
-fn a_bucket_in_storage_config_is_found() {
-    let LoadedConfig { config, unused, .. } = load_fixture("aws-storage-config.yaml");
-    let s3 = config.common.storage.store().s3.unwrap();
+fn resolves_bucket_in_storage_config() {
+    let LoadedConfig { config, ignored, .. } = load_fixture("aws-storage-config.yaml");
+    let s3 = config.common.storage.store_config().s3.unwrap();
     assert_eq!((s3.bucketnames.as_str(), s3.region.as_str()), ("my-loki-bucket", "eu-central-1"));
     assert_eq!((s3.access_key_id.as_str(), s3.secret_access_key.reveal()), ("AKIA/X", "se+cret"));
-    assert!(names(&unused).contains(&"storage_config.tsdb_shipper"));
+    assert!(names(&ignored).contains(&"storage_config.tsdb_shipper"));
     let other = "schema_config: {configs: [{from: 2024-01-01, object_store: swift}]}";
     check_error(other, &["swift", "filesystem, s3, gcs or azure"]);
 }
 
 #[test]
-fn caches_and_hedging_have_the_keys_of_loki() {
-    let LoadedConfig { config, unused, .. } = load_text(
+fn accepts_loki_cache_and_hedging_keys() {
+    let LoadedConfig { config, ignored, .. } = load_yaml(
         "storage_config: {hedging: {at: 250ms, up_to: 3}, max_parallel_get_chunk: 9}
 chunk_store_config:
   chunk_cache_config: {embedded_cache: {max_size_mb: 5, ttl: 2h}, disk_cache: {enabled: false}, memcached: {parallelism: 5}}",
@@ -106,22 +106,22 @@ chunk_store_config:
     .unwrap();
     let hedging = config.storage_config.hedging;
     assert_eq!((hedging.at, hedging.up_to, hedging.max_per_second), (Duration::from_millis(250), 3, 5));
-    let reads = config.chunk_store_config.chunk_cache_config.bucket_reads(&config.storage_config);
+    let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
     let expected = BucketReadConfig {
-        requests_max: 9,
+        max_requests: 9,
         memory_bytes: 5 << 20,
-        idle_max: Duration::from_secs(7200),
+        max_idle: Duration::from_secs(7200),
         disk: None,
     };
     assert_eq!(reads, expected);
-    assert_eq!(names(&unused), ["chunk_store_config.chunk_cache_config.memcached"]);
+    assert_eq!(names(&ignored), ["chunk_store_config.chunk_cache_config.memcached"]);
 }
 
 #[test]
-fn a_bucket_is_found_wherever_loki_has_it() {
+fn resolves_bucket_in_all_loki_layouts() {
     let schema =
         |store: &str| format!("schema_config: {{configs: [{{from: 2024-01-01, object_store: {store}}}]}}\n");
-    for (store, text, place) in [
+    for (store, text, location) in [
         ("s3", "storage_config: {use_thanos_objstore: true, object_store: {s3: {bucket_name: b, max_retries: 3}}}", "s3://b"),
         (
             "s3",
@@ -142,26 +142,26 @@ storage_config: {use_thanos_objstore: true}",
         ),
         ("filesystem", "storage_config: {use_thanos_objstore: true, object_store: {filesystem: {dir: /d}}}", "/d"),
     ] {
-        let loaded = load_text(&format!("{}{text}", schema(store))).unwrap();
-        assert_eq!(loaded.config.common.storage.place(), format!("{place}/skald"), "{text}");
+        let loaded = load_yaml(&format!("{}{text}", schema(store))).unwrap();
+        assert_eq!(loaded.config.common.storage.location(), format!("{location}/skald"), "{text}");
     }
-    check_error(&schema("s3"), &["should be s3", "no bucket is named"]);
+    check_error(&schema("s3"), &["should be s3", "no bucket is configured"]);
     check_error(&schema("mine"), &["mine", "named_stores"]);
-    check_error("storage_config: {use_thanos_objstore: true}", &["object_store does not have"]);
-    check_error("storage_config: {aws: {bucketnames: a}, gcs: {bucket_name: b}}", &["several stores"]);
+    check_error("storage_config: {use_thanos_objstore: true}", &["object_store does not define"]);
+    check_error("storage_config: {aws: {bucketnames: a}, gcs: {bucket_name: b}}", &["multiple stores"]);
     check_error("common: {storage: {type: s4}}", &["common.storage.type", "s4"]);
 }
 
 #[test]
-fn without_a_file_everything_lies_below_data() {
-    let LoadedConfig { config, unused, file, .. } = Config::load(&Sources::default()).unwrap();
-    assert_eq!(config.common.storage.place(), "data/tables");
+fn defaults_to_data_directory() {
+    let LoadedConfig { config, ignored, file, .. } = Config::load(&Sources::default()).unwrap();
+    assert_eq!(config.common.storage.location(), "data/tables");
     assert_eq!(config.ingester.wal.dir, PathBuf::from("data/wal"));
-    assert!(!config.auth_enabled && unused.is_empty() && file.is_none());
+    assert!(!config.auth_enabled && ignored.is_empty() && file.is_none());
 }
 
 #[test]
-fn unknown_keys_are_named_with_the_nearest_one() {
+fn suggests_closest_key() {
     check_error(
         "server: {http_listen_prt: 1}",
         &["server.http_listen_prt", "did you mean server.http_listen_port?"],
@@ -175,7 +175,7 @@ fn unknown_keys_are_named_with_the_nearest_one() {
 }
 
 #[test]
-fn wrong_values_are_named_with_what_is_expected() {
+fn reports_invalid_values() {
     check_error("server: {http_listen_port: abc}", &["server.http_listen_port", "u16", "abc", "skald.yaml"]);
     check_error("server: {http_listen_port: 70000}", &["server.http_listen_port", "70000"]);
     check_error("server: 7", &["server", "7"]);
@@ -188,30 +188,30 @@ fn wrong_values_are_named_with_what_is_expected() {
     check_error("server: {log_level: loud}", &["server.log_level", "loud", "debug"]);
     check_error("no_auth_tenant: a/b", &["no_auth_tenant", "unsupported character"]);
     check_error("a: [", &["skald.yaml", "YAML", "line"]);
-    check_error("- a", &["expected keys with values"]);
+    check_error("- a", &["expected a mapping"]);
     check_error("server: {http_listen_port: 1, http_listen_port: 2}", &["duplicate", "http_listen_port"]);
     check_error(
         "common: {storage: {s3: {bucketnames: a}, gcs: {bucket_name: b}}}",
-        &["more than one place", "s3, gcs"],
+        &["multiple backends", "s3, gcs"],
     );
 }
 
 #[test]
-fn what_would_be_worse_without_is_refused() {
+fn rejects_settings_unsafe_to_ignore() {
     let context = "common: {storage: {s3: {bucketnames: b, sse: {kms_encryption_context: x}}}}";
     check_error(context, &["common.storage.s3.sse.kms_encryption_context", "encryption context"]);
-    let elsewhere = "storage_config: {aws: {bucketnames: b, sts_endpoint: x}}";
-    check_error(elsewhere, &["storage_config.aws.sts_endpoint", "AWS_ENDPOINT_URL_STS"]);
+    let moved = "storage_config: {aws: {bucketnames: b, sts_endpoint: x}}";
+    check_error(moved, &["storage_config.aws.sts_endpoint", "AWS_ENDPOINT_URL_STS"]);
     check_error("common: {storage: {swift: {container_name: b}}}", &["filesystem, s3, gcs or azure"]);
     check_error("common: {storage: {azure: {connection_string: x}}}", &["account_key"]);
-    assert!(load_text("common: {storage: {s3: {bucketnames: b, sse_encryption: false}}}").is_ok());
+    assert!(load_yaml("common: {storage: {s3: {bucketnames: b, sse_encryption: false}}}").is_ok());
     let key = "server: {http_tls_config: {cert_file: a, key_file: b, key: 'secret'}}";
     check_error(key, &["server.http_tls_config.key:", "key_file"]);
 }
 
 #[test]
-fn tls_is_asked_for_by_the_names_of_loki() {
-    let LoadedConfig { config, unused, .. } = load_text(
+fn accepts_loki_tls_keys() {
+    let LoadedConfig { config, ignored, .. } = load_yaml(
         "server:
   tls_min_version: VersionTLS13
   tls_cipher_suites: ''
@@ -224,19 +224,21 @@ frontend_worker:
   grpc_client_config: {tls_enabled: true}",
     )
     .unwrap();
-    assert!(config.server.http_tls_config.is_on() && config.server.grpc_tls_config.requires_certificates());
+    assert!(
+        config.server.http_tls_config.is_enabled() && config.server.grpc_tls_config.requires_client_cert()
+    );
     assert!(config.ingester_client.grpc_client_config.tls_enabled);
-    assert_eq!(config.ingester_client.calls.remote_timeout, Duration::from_secs(5));
-    assert_eq!(names(&unused), ["frontend_worker", "ingester_client.grpc_client_config.grpc_compression"]);
-    assert!(load_text("server: {http_tls_config: {}}").is_ok());
+    assert_eq!(config.ingester_client.rpc.remote_timeout, Duration::from_secs(5));
+    assert_eq!(names(&ignored), ["frontend_worker", "ingester_client.grpc_client_config.grpc_compression"]);
+    assert!(load_yaml("server: {http_tls_config: {}}").is_ok());
 }
 
 #[test]
-fn half_of_tls_is_refused() {
+fn rejects_invalid_tls_config() {
     check_error("server: {http_tls_config: {cert_file: a}}", &["server.http_tls_config.key_file is not set"]);
     check_error(
         "server: {grpc_tls_config: {cert_file: a, key_file: b, client_auth_type: RequestClientCert}}",
-        &["server.grpc_tls_config.client_auth_type", "nobody verifies"],
+        &["server.grpc_tls_config.client_auth_type", "does not verify"],
     );
     check_error(
         "server: {http_tls_config: {cert_file: a, key_file: b, client_auth_type: Maybe}}",
@@ -252,15 +254,15 @@ fn half_of_tls_is_refused() {
 }
 
 #[test]
-fn the_environment_is_stronger_than_the_file_and_flags_are_strongest() {
+fn flags_override_environment_and_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("f.yaml");
     std::fs::write(&file, "server: {http_listen_port: 1, log_level: warn, graceful_shutdown_timeout: 5}\n")
         .unwrap();
     let flag = |name: &str, value: &str| Flag { name: name.into(), key: None, value: value.into() };
-    // A number without a unit is no duration.
-    let missing = Sources { files: vec![file.clone()], ..Sources::default() };
-    assert!(Config::load(&missing).unwrap_err().to_string().contains("graceful_shutdown_timeout"));
+    // A duration requires a unit.
+    let invalid = Sources { files: vec![file.clone()], ..Sources::default() };
+    assert!(Config::load(&invalid).unwrap_err().to_string().contains("graceful_shutdown_timeout"));
     std::fs::write(&file, "server: {http_listen_port: 1, log_level: warn}\n").unwrap();
     let sources = Sources {
         files: vec![dir.path().join("no.yaml"), file],
@@ -285,7 +287,7 @@ fn the_environment_is_stronger_than_the_file_and_flags_are_strongest() {
 }
 
 #[test]
-fn defaults_from_the_environment_are_weaker_than_the_file() {
+fn file_overrides_environment_defaults() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("f.yaml");
     std::fs::write(&file, "common: {path_prefix: /loki}").unwrap();
@@ -308,20 +310,20 @@ fn defaults_from_the_environment_are_weaker_than_the_file() {
 }
 
 #[test]
-fn flags_of_loki_reach_the_bucket() {
+fn loki_flags_configure_bucket() {
     let flag = |name: &str, value: &str| Flag { name: name.into(), key: None, value: value.into() };
     let load = |flags: Vec<Flag>| Config::load(&Sources { flags, ..Sources::default() });
     let url = "s3://id:hush@minio:9000/logs";
-    let LoadedConfig { config, unused, .. } = load(vec![
+    let LoadedConfig { config, ignored, .. } = load(vec![
         flag("-s3.url", url),
         flag("-s3.force-path-style", "true"),
         flag("-legacy-read-mode", "false"),
     ])
     .unwrap();
-    assert_eq!(config.common.storage.place(), "s3://logs");
+    assert_eq!(config.common.storage.location(), "s3://logs");
     assert_eq!(config.common.storage.s3.endpoint, "http://minio:9000");
     assert!(config.common.storage.s3.s3forcepathstyle);
-    assert_eq!(names(&unused), ["-legacy-read-mode"]);
+    assert_eq!(names(&ignored), ["-legacy-read-mode"]);
     assert!(load(vec![flag("-memberlist.tls-enabled", "false")]).is_ok());
     let error = load(vec![flag("-memberlist.tls-enabled", "true")]).unwrap_err().to_string();
     assert!(error.contains("-memberlist.tls-enabled") && error.contains("not encrypted"), "{error}");
@@ -330,38 +332,38 @@ fn flags_of_loki_reach_the_bucket() {
 }
 
 #[test]
-fn variables_are_checked_but_those_of_kubernetes_are_left_alone() {
+fn validates_variables_but_skips_kubernetes_ones() {
     assert!(
-        with_environment(&[
+        load_environment(&[
             ("SKALD_SERVICE_HOST", "10.0.0.1"),
             ("SKALD_PORT_3100_TCP", "x"),
             ("SKALD_URL", "")
         ])
         .is_ok()
     );
-    let error = with_environment(&[("SKALD_SERVER__HTTP_LISTEN_PRT", "1")]).unwrap_err().to_string();
+    let error = load_environment(&[("SKALD_SERVER__HTTP_LISTEN_PRT", "1")]).unwrap_err().to_string();
     assert!(error.contains("SKALD_SERVER__HTTP_LISTEN_PRT") && error.contains("http_listen_port"), "{error}");
-    let error = with_environment(&[("SKALD_STORAGE_CONFIG__AWS__BUCKETNAMES", "b")]).unwrap_err().to_string();
+    let error = load_environment(&[("SKALD_STORAGE_CONFIG__AWS__BUCKETNAMES", "b")]).unwrap_err().to_string();
     assert!(error.contains("common.storage.s3.bucketnames"), "{error}");
-    let error = with_environment(&[("SKALD_SERVER__HTTP_LISTEN_PORT", "x")]).unwrap_err().to_string();
+    let error = load_environment(&[("SKALD_SERVER__HTTP_LISTEN_PORT", "x")]).unwrap_err().to_string();
     assert!(error.contains("environment variable SKALD_SERVER__HTTP_LISTEN_PORT"), "{error}");
 }
 
 #[test]
-fn what_is_shown_can_be_read_again() {
-    let mut shown = load_fixture("docker-compose.yaml").config;
-    // This is not a setting.
-    shown.common.loki_storage = None;
-    let again = load_text(&shown.to_yaml()).unwrap();
-    assert_eq!(again.config, shown);
-    assert!(again.unused.is_empty());
-    let diff = shown.diff_to_yaml();
+fn yaml_output_round_trips() {
+    let mut config = load_fixture("docker-compose.yaml").config;
+    // This field is not serialized.
+    config.common.loki_storage = None;
+    let reloaded = load_yaml(&config.to_yaml()).unwrap();
+    assert_eq!(reloaded.config, config);
+    assert!(reloaded.ignored.is_empty());
+    let diff = config.diff_to_yaml();
     assert!(diff.contains("flush_on_shutdown: true") && !diff.contains("segment_bytes"), "{diff}");
     assert_eq!(Config::load(&Sources::default()).unwrap().config.diff_to_yaml().trim(), "{}");
 }
 
 #[test]
-fn a_missing_file_is_an_error() {
+fn rejects_missing_file() {
     let error =
         Config::load(&Sources { files: vec!["no/such.yaml".into()], ..Sources::default() }).unwrap_err();
     assert_eq!(error.to_string(), "configuration file no/such.yaml does not exist");

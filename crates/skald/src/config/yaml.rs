@@ -1,4 +1,4 @@
-//! Reads a configuration file as a tree.
+//! Parses a YAML configuration file into a JSON tree.
 
 use std::collections::HashMap;
 
@@ -6,31 +6,31 @@ use saphyr_parser::{Event, Parser};
 use serde_json::{Map, Value};
 use serde_yaml_ng::Value as Yaml;
 
-/// Reads a YAML document as a tree. Keys become text, anchors and merges are resolved, and keys without a value are left
-/// out.
+/// Parses a YAML document. Converts keys to strings, resolves anchors and merge keys, and omits null values.
 ///
 /// # Errors
-/// Fails if the text is not YAML, or if a key stands twice in one section. The error names the line.
+/// Fails if `text` is not a valid YAML mapping or has a duplicate key. Syntax and duplicate key errors
+/// include the line number.
 pub(super) fn parse(text: &str) -> Result<Value, String> {
-    if let Some(Repeated { key, first, second }) = repeated_key(text) {
-        return Err(format!("line {second}: the key {key} is a duplicate; it stands in line {first}, too"));
+    if let Some(DuplicateKey { key, first_line, second_line }) = find_duplicate_key(text) {
+        return Err(format!("line {second_line}: duplicate key {key}, first defined on line {first_line}"));
     }
-    let mut yaml: Yaml = serde_yaml_ng::from_str(text).map_err(|e| format!("not valid YAML: {e}"))?;
-    yaml.apply_merge().map_err(|e| format!("not valid YAML: {e}"))?;
-    match convert(yaml)? {
+    let mut yaml: Yaml = serde_yaml_ng::from_str(text).map_err(|e| format!("invalid YAML: {e}"))?;
+    yaml.apply_merge().map_err(|e| format!("invalid YAML: {e}"))?;
+    match to_json(yaml)? {
         Value::Null => Ok(Value::Object(Map::new())),
         tree @ Value::Object(_) => Ok(tree),
-        _ => Err("expected keys with values at the top".into()),
+        _ => Err("expected a mapping at the top level".into()),
     }
 }
 
-fn convert(yaml: Yaml) -> Result<Value, String> {
+fn to_json(yaml: Yaml) -> Result<Value, String> {
     Ok(match yaml {
         Yaml::Null => Value::Null,
         Yaml::Bool(b) => b.into(),
         Yaml::Number(n) => serde_json::to_value(&n).unwrap_or_else(|_| n.to_string().into()),
         Yaml::String(s) => s.into(),
-        Yaml::Sequence(items) => items.into_iter().map(convert).collect::<Result<_, _>>()?,
+        Yaml::Sequence(items) => items.into_iter().map(to_json).collect::<Result<_, _>>()?,
         Yaml::Mapping(map) => {
             let mut out = Map::new();
             for (key, value) in map {
@@ -38,59 +38,66 @@ fn convert(yaml: Yaml) -> Result<Value, String> {
                     Yaml::String(s) => s,
                     Yaml::Number(n) => n.to_string(),
                     Yaml::Bool(b) => b.to_string(),
-                    _ => return Err("a key is neither text nor a number".into()),
+                    _ => return Err("invalid key: expected a string or a number".into()),
                 };
-                let value = convert(value)?;
+                let value = to_json(value)?;
                 if !value.is_null() {
                     out.insert(key, value);
                 }
             }
             Value::Object(out)
         }
-        Yaml::Tagged(tagged) => convert(tagged.value)?,
+        Yaml::Tagged(tagged) => to_json(tagged.value)?,
     })
 }
 
-/// A key that stands twice in one section, with the lines.
-struct Repeated {
+/// A key that occurs twice in one mapping.
+struct DuplicateKey {
     key: String,
-    first: usize,
-    second: usize,
+    first_line: usize,
+    second_line: usize,
 }
 
-/// A section or a list that has not ended yet.
-enum Open {
-    List,
-    Section {
-        /// The keys so far, and their lines.
+/// A sequence or mapping that is still being parsed.
+enum Container {
+    Sequence,
+    Mapping {
+        /// The line number of each key seen so far.
         keys: HashMap<String, usize>,
-        /// True if a key comes next, and not a value.
+        /// Whether the next node is a key rather than a value.
         expects_key: bool,
     },
 }
 
-/// Finds a key that stands twice. The parser that makes the tree names the line of the section instead.
-fn repeated_key(text: &str) -> Option<Repeated> {
-    let mut open: Vec<Open> = Vec::new();
+/// Finds the first duplicate key. `serde_yaml_ng` also detects duplicates, but reports the line of the
+/// enclosing mapping.
+fn find_duplicate_key(text: &str) -> Option<DuplicateKey> {
+    let mut stack: Vec<Container> = Vec::new();
     for event in Parser::new_from_str(text) {
-        // Text that is not YAML gets its error from the other parser.
+        // `serde_yaml_ng` reports syntax errors later.
         let (event, span) = event.ok()?;
         match event {
             Event::Scalar(text, ..) => {
-                if let Some(Open::Section { keys, expects_key: true }) = open.last_mut()
+                if let Some(Container::Mapping { keys, expects_key: true }) = stack.last_mut()
                     && text != "<<"
-                    && let Some(first) = keys.insert(text.to_string(), span.start.line())
+                    && let Some(first_line) = keys.insert(text.to_string(), span.start.line())
                 {
-                    return Some(Repeated { key: text.to_string(), first, second: span.start.line() });
+                    return Some(DuplicateKey {
+                        key: text.to_string(),
+                        first_line,
+                        second_line: span.start.line(),
+                    });
                 }
-                end_of_node(&mut open);
+                finish_node(&mut stack);
             }
-            Event::Alias(_) => end_of_node(&mut open),
-            Event::SequenceStart(..) => open.push(Open::List),
-            Event::MappingStart(..) => open.push(Open::Section { keys: HashMap::new(), expects_key: true }),
+            Event::Alias(_) => finish_node(&mut stack),
+            Event::SequenceStart(..) => stack.push(Container::Sequence),
+            Event::MappingStart(..) => {
+                stack.push(Container::Mapping { keys: HashMap::new(), expects_key: true })
+            }
             Event::SequenceEnd | Event::MappingEnd => {
-                open.pop();
-                end_of_node(&mut open);
+                stack.pop();
+                finish_node(&mut stack);
             }
             Event::Nothing
             | Event::StreamStart
@@ -102,8 +109,8 @@ fn repeated_key(text: &str) -> Option<Repeated> {
     None
 }
 
-fn end_of_node(open: &mut [Open]) {
-    if let Some(Open::Section { expects_key, .. }) = open.last_mut() {
+fn finish_node(stack: &mut [Container]) {
+    if let Some(Container::Mapping { expects_key, .. }) = stack.last_mut() {
         *expects_key = !*expects_key;
     }
 }
@@ -113,16 +120,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_of_a_duplicate_key_is_its_own() {
+    fn reports_lines_of_duplicate_key() {
         let text = "server:\n  log_level: info\n  tls: {a: 1, b: [a, a]}\n\n  # again\n  log_level: debug\n";
         let error = parse(text).unwrap_err();
-        assert_eq!(error, "line 6: the key log_level is a duplicate; it stands in line 2, too");
+        assert_eq!(error, "line 6: duplicate key log_level, first defined on line 2");
         assert!(parse("a: {x: 1}\nb: {x: 1}\nc: [{x: 1}, {x: 1}]").is_ok());
         assert!(parse("a: &a {x: 1}\nb: &b {y: 2}\nc: {<<: *a, z: *b}").is_ok());
     }
 
     #[test]
-    fn keys_without_a_value_are_left_out() {
+    fn omits_null_values() {
         assert_eq!(parse("a:\nb: ~\nc: ''\n1: x").unwrap(), serde_json::json!({"c": "", "1": "x"}));
         assert_eq!(parse("# nothing").unwrap(), serde_json::json!({}));
         assert!(parse("a: [").unwrap_err().contains("line"));

@@ -1,63 +1,65 @@
-//! Makes up what a small platform for machine learning logs in a second: pipelines in Airflow, experiments in MLflow, a
-//! training job on four ranks, and a service that answers with a model.
+//! Log generator for the demo. Simulates a small machine learning platform: Airflow pipelines, MLflow
+//! experiments, a training job with four ranks, and a model-serving service.
 //!
-//! Every 25 minutes a graphics card of the training job fails. The kernel of its node says so first, then the ranks wait for
-//! each other in vain, and the job starts again from its last checkpoint. Every 18 minutes the feature store has no
-//! connections left for a while, and requests of customers fail, which their trace ids show. Half an hour before the example
-//! begins, the gateway gets a new version, which says something that it never said before.
+//! It injects three incidents:
+//! - Every 25 minutes a GPU of the training job fails. The node's kernel logs the error first, then the other
+//!   ranks time out, and the job restarts from its last checkpoint.
+//! - Every 18 minutes the feature store exhausts its connection pool and customer requests fail. Trace IDs
+//!   link the failures to their cause.
+//! - 30 minutes before the demo starts, a new gateway version is deployed and begins to log a new warning.
 
 use fastrand::Rng;
 use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
 
-/// An entry of the example.
+/// A generated log entry.
 pub(super) struct Event {
-    pub(super) at: Timestamp,
+    pub(super) timestamp: Timestamp,
     pub(super) labels: Labels,
     pub(super) line: String,
     pub(super) metadata: Vec<(String, String)>,
 }
 
-/// The seconds from one failure of a card to the next.
-const CARD_FAILS_EVERY: i64 = 1500;
-/// The number of times that a run starts, the first one included.
-const STARTS_OF_RUN: i64 = 4;
-/// The seconds from the new version of the gateway to the beginning of the example.
-const RELEASED_BEFORE: i64 = 1800;
-/// The seconds from one shortage of connections to the next, and how long it takes.
-const STORE_FAILS_EVERY: i64 = 1080;
-const STORE_FAILS_FOR: i64 = 75;
-/// The seconds of a step of the training.
-const STEP: i64 = 4;
+const GPU_FAILURE_PERIOD_SECONDS: i64 = 1500;
+/// How many times a training run starts, including the first.
+const ATTEMPTS_PER_RUN: i64 = 4;
+/// How long before the start of the demo the new gateway version is deployed.
+const RELEASE_AGE_SECONDS: i64 = 1800;
+const STORE_OUTAGE_PERIOD_SECONDS: i64 = 1080;
+const STORE_OUTAGE_SECONDS: i64 = 75;
+const TRAINING_STEP_SECONDS: i64 = 4;
 
-/// Returns the entries of a second since 1970, in order, of an example that began at `began`. They are the same for the same
-/// seconds, so they may be pushed again.
-pub(super) fn second(now: i64, began: i64) -> Vec<Event> {
-    let released = began - RELEASED_BEFORE;
-    let mut second = Second { now, released, random: Rng::with_seed(now.unsigned_abs()), events: Vec::new() };
-    second.training();
-    second.serving();
-    second.pipelines();
-    second.experiments();
-    second.events.sort_by_key(|event| event.at);
-    second.events
+/// Returns the entries for the second `now`, sorted by timestamp. Both arguments are Unix seconds.
+///
+/// The output is deterministic, so pushing it again is idempotent.
+pub(super) fn generate_events(now: i64, demo_start: i64) -> Vec<Event> {
+    let released_at = demo_start - RELEASE_AGE_SECONDS;
+    let mut generator =
+        Generator { now, released_at, rng: Rng::with_seed(now.unsigned_abs()), events: Vec::new() };
+    generator.training();
+    generator.serving();
+    generator.pipelines();
+    generator.experiments();
+    generator.events.sort_by_key(|event| event.timestamp);
+    generator.events
 }
 
-struct Second {
+/// Generates the entries of one second.
+struct Generator {
     now: i64,
-    /// The second in which the gateway gets its new version.
-    released: i64,
-    random: Rng,
+    /// When the new gateway version is deployed, in Unix seconds.
+    released_at: i64,
+    rng: Rng,
     events: Vec<Event>,
 }
 
-impl Second {
+impl Generator {
     fn log(&mut self, namespace: &str, app: &str, pod: &str, line: String, metadata: &[(&str, &str)]) {
-        self.log_from(&[], namespace, app, pod, line, metadata);
+        self.log_with_labels(&[], namespace, app, pod, line, metadata);
     }
 
-    /// Logs with further labels.
-    fn log_from(
+    /// Like `log`, with additional stream labels.
+    fn log_with_labels(
         &mut self,
         labels: &[(&str, &str)],
         namespace: &str,
@@ -66,79 +68,83 @@ impl Second {
         line: String,
         metadata: &[(&str, &str)],
     ) {
-        let usual = [("app", app), ("cluster", "lab"), ("namespace", namespace), ("pod", pod)];
-        let labels = usual.iter().chain(labels).copied();
+        let base_labels = [("app", app), ("cluster", "lab"), ("namespace", namespace), ("pod", pod)];
+        let labels = base_labels.iter().chain(labels).copied();
         let metadata = metadata.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        let at = self.now * SECOND + self.random.i64(0..SECOND);
-        self.events.push(Event { at, labels: Labels::from_pairs(labels), line, metadata });
+        let timestamp = self.now * SECOND + self.rng.i64(0..SECOND);
+        self.events.push(Event { timestamp, labels: Labels::from_pairs(labels), line, metadata });
     }
 
     fn training(&mut self) {
-        let (run, since) = (self.now.div_euclid(CARD_FAILS_EVERY), self.now.rem_euclid(CARD_FAILS_EVERY));
-        let run_id = format!("llama-ft-{:04x}", run.div_euclid(STARTS_OF_RUN) & 0xffff);
-        let restarts = run.rem_euclid(STARTS_OF_RUN);
-        let failing = run.rem_euclid(4);
+        let (run, elapsed) = (
+            self.now.div_euclid(GPU_FAILURE_PERIOD_SECONDS),
+            self.now.rem_euclid(GPU_FAILURE_PERIOD_SECONDS),
+        );
+        let run_id = format!("llama-ft-{:04x}", run.div_euclid(ATTEMPTS_PER_RUN) & 0xffff);
+        let restarts = run.rem_euclid(ATTEMPTS_PER_RUN);
+        let failing_rank = run.rem_euclid(4);
         let pods: Vec<_> = (0..4).map(|rank| format!("llama-ft-{rank}")).collect();
-        let failure = CARD_FAILS_EVERY - 60;
+        let failure_at = GPU_FAILURE_PERIOD_SECONDS - 60;
         for (rank, pod) in (0..).zip(&pods) {
             let rank_text = rank.to_string();
             let metadata = [("run_id", run_id.as_str()), ("rank", rank_text.as_str())];
-            let step = 8000 + run.rem_euclid(50) * 360 + since / STEP;
-            // `more` are further fields, each with a comma before it.
-            let mut say = |level: &str, message: &str, more: &str| {
-                let line =
-                    format!(r#"{{"level":"{level}","msg":"{message}","rank":{rank},"step":{step}{more}}}"#);
-                // Each start of a container has a file of its own.
+            let step = 8000 + run.rem_euclid(50) * 360 + elapsed / TRAINING_STEP_SECONDS;
+            // `extra_fields` holds JSON members, each preceded by a comma.
+            let mut log_rank = |level: &str, message: &str, extra_fields: &str| {
+                let line = format!(
+                    r#"{{"level":"{level}","msg":"{message}","rank":{rank},"step":{step}{extra_fields}}}"#
+                );
+                // Each container restart writes to a new file.
                 let file = format!("/var/log/pods/training_{pod}_{run_id}/trainer/{restarts}.log");
-                self.log_from(&[("filename", &file)], "training", "llama-ft", pod, line, &metadata);
+                self.log_with_labels(&[("filename", &file)], "training", "llama-ft", pod, line, &metadata);
             };
-            if since == 0 {
-                say(
+            if elapsed == 0 {
+                log_rank(
                     "info",
                     "starting, world size 4",
                     &format!(r#","backend":"nccl","host":"gpu-{rank:02}""#),
                 );
-            } else if since == 6 {
+            } else if elapsed == 6 {
                 let checkpoint = format!("resumed from s3://ckpt/llama-ft/step-{}", step - step % 100);
-                say("info", &checkpoint, "");
-            } else if since == failure && rank == failing {
-                say("error", "CUDA error: uncorrectable ECC error encountered", r#","device":"cuda:0""#);
-            } else if since == failure + 30 && rank != failing {
-                let message = format!("NCCL watchdog: ALLREDUCE timed out, waiting for rank {failing}");
-                say("error", &message, r#","timeout_ms":30000"#);
-            } else if since == failure + 32 {
-                say("fatal", "process group aborted", r#","exit_code":1"#);
-            } else if since > 8 && since < failure && since % STEP == 0 {
+                log_rank("info", &checkpoint, "");
+            } else if elapsed == failure_at && rank == failing_rank {
+                log_rank("error", "CUDA error: uncorrectable ECC error encountered", r#","device":"cuda:0""#);
+            } else if elapsed == failure_at + 30 && rank != failing_rank {
+                let message = format!("NCCL watchdog: ALLREDUCE timed out, waiting for rank {failing_rank}");
+                log_rank("error", &message, r#","timeout_ms":30000"#);
+            } else if elapsed == failure_at + 32 {
+                log_rank("fatal", "process group aborted", r#","exit_code":1"#);
+            } else if elapsed > 8 && elapsed < failure_at && elapsed % TRAINING_STEP_SECONDS == 0 {
                 let loss = 11_000 + 9_000_000 / step + step * 7919 % 97;
-                let more = format!(
+                let extra_fields = format!(
                     r#","loss":1.{:04},"tokens_per_s":{},"gpu":{{"mem_gb":71.5,"util":{}}}"#,
                     loss % 10_000,
                     11_400 + (step * 31 + rank * 57) % 400,
                     97 + (step + rank) % 3,
                 );
-                say("info", "step done", &more);
+                log_rank("info", "step done", &extra_fields);
             }
         }
-        let node = format!("gpu-{failing:02}");
-        if since == failure - 1 {
+        let node = format!("gpu-{failing_rank:02}");
+        if elapsed == failure_at - 1 {
             let line = "NVRM: Xid (PCI:0000:3b:00): 48, pid=71402, DBE (double bit error) detected on GPU";
             self.log("kube-system", "kernel", &node, format!("error: {line}"), &[("unit", "kernel")]);
-        } else if since > failure - 600 && since < failure && since % 90 == 0 {
-            let line = format!("warning: EDAC GPU 0: {} correctable memory errors since boot", since / 9);
+        } else if elapsed > failure_at - 600 && elapsed < failure_at && elapsed % 90 == 0 {
+            let line = format!("warning: EDAC GPU 0: {} correctable memory errors since boot", elapsed / 9);
             self.log("kube-system", "kernel", &node, line, &[("unit", "kernel")]);
         }
     }
 
     fn serving(&mut self) {
-        let short = self.now.rem_euclid(STORE_FAILS_EVERY) < STORE_FAILS_FOR;
-        // Customers come in waves.
+        let is_outage = self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) < STORE_OUTAGE_SECONDS;
+        // The request rate follows a sine wave.
         let wave = (self.now as f64 / 700.0).sin().mul_add(2.0, 4.0);
-        for _ in 0..self.random.usize(1..=wave as usize) {
-            let trace = format!("{:032x}", self.random.u128(..));
-            let (customer, pod) = (self.random.u32(1000..1040), format!("gateway-{}", self.random.u8(0..3)));
-            let fails = short && self.random.u8(..) < 150;
-            let duration = if fails { 3000 + self.random.u32(0..40) } else { 18 + self.random.u32(0..90) };
-            let path = self.random.choice(["/v1/embed", "/v1/complete", "/v1/rank"]).unwrap_or_default();
+        for _ in 0..self.rng.usize(1..=wave as usize) {
+            let trace = format!("{:032x}", self.rng.u128(..));
+            let (customer, pod) = (self.rng.u32(1000..1040), format!("gateway-{}", self.rng.u8(0..3)));
+            let fails = is_outage && self.rng.u8(..) < 150;
+            let duration = if fails { 3000 + self.rng.u32(0..40) } else { 18 + self.rng.u32(0..90) };
+            let path = self.rng.choice(["/v1/embed", "/v1/complete", "/v1/rank"]).unwrap_or_default();
             let status = if fails { 503 } else { 200 };
             let level = if fails { "error" } else { "info" };
             let line = format!(
@@ -151,14 +157,14 @@ impl Second {
                     "level=error msg=\"no connection to postgres: pool exhausted\" customer={customer} waited=3s pool=20"
                 );
                 self.log("serving", "feature-store", "feature-store-0", line, &metadata);
-            } else if self.random.u8(..) < 60 {
-                let rows = self.random.u32(5..400);
+            } else if self.rng.u8(..) < 60 {
+                let rows = self.rng.u32(5..400);
                 let line =
                     format!("level=debug msg=\"features read\" customer={customer} rows={rows} duration=4ms");
                 self.log("serving", "feature-store", "feature-store-0", line, &metadata);
             }
         }
-        let age = self.now - self.released;
+        let age = self.now - self.released_at;
         if age == 0 {
             let line = r#"{"level":"info","msg":"gateway 2.4.0 is ready","port":8080}"#;
             self.log("serving", "gateway", "gateway-0", line.into(), &[]);
@@ -169,7 +175,7 @@ impl Second {
             );
             self.log("serving", "gateway", "gateway-0", line, &[]);
         }
-        if self.now.rem_euclid(STORE_FAILS_EVERY) == 0 {
+        if self.now.rem_euclid(STORE_OUTAGE_PERIOD_SECONDS) == 0 {
             let line =
                 "level=warn msg=\"slow query holds connections\" query=\"SELECT * FROM events\" duration=74s";
             self.log("serving", "feature-store", "feature-store-0", line.into(), &[]);
@@ -203,11 +209,11 @@ impl Second {
     }
 
     fn experiments(&mut self) {
-        if self.random.u8(..) < 60 {
+        if self.rng.u8(..) < 60 {
             let path =
-                self.random.choice(["runs/log-batch", "runs/get", "experiments/search"]).unwrap_or_default();
+                self.rng.choice(["runs/log-batch", "runs/get", "experiments/search"]).unwrap_or_default();
             let line =
-                format!("INFO 10.2.0.{} \"POST /api/2.0/mlflow/{path} HTTP/1.1\" 200", self.random.u8(2..30));
+                format!("INFO 10.2.0.{} \"POST /api/2.0/mlflow/{path} HTTP/1.1\" 200", self.rng.u8(2..30));
             self.log("mlflow", "mlflow", "mlflow-0", line, &[]);
         }
     }
@@ -218,19 +224,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_is_always_the_same_and_in_order() {
-        let texts = |now| second(now, 1_800_000_000).into_iter().map(|e| (e.at, e.line)).collect::<Vec<_>>();
+    fn events_are_deterministic_and_sorted() {
+        let entries = |now| {
+            generate_events(now, 1_800_000_000).into_iter().map(|e| (e.timestamp, e.line)).collect::<Vec<_>>()
+        };
         for now in 1_800_000_000..1_800_000_100 {
-            assert_eq!(texts(now), texts(now));
-            assert!(texts(now).is_sorted_by_key(|(at, _)| *at));
-            assert!(texts(now).iter().all(|(at, _)| at / SECOND == now));
+            assert_eq!(entries(now), entries(now));
+            assert!(entries(now).is_sorted_by_key(|(timestamp, _)| *timestamp));
+            assert!(entries(now).iter().all(|(timestamp, _)| timestamp / SECOND == now));
         }
     }
 
     #[test]
-    fn the_kernel_tells_of_a_broken_card_before_the_ranks_do() {
-        let events: Vec<_> = (0..CARD_FAILS_EVERY).flat_map(|now| second(now, 0)).collect();
-        let first = |text: &str| events.iter().position(|e| e.line.contains(text)).unwrap();
+    fn kernel_logs_gpu_failure_before_ranks() {
+        let events: Vec<_> =
+            (0..GPU_FAILURE_PERIOD_SECONDS).flat_map(|now| generate_events(now, 0)).collect();
+        let first = |needle: &str| events.iter().position(|e| e.line.contains(needle)).unwrap();
         assert!(first("Xid") < first("ECC error") && first("ECC error") < first("NCCL watchdog"));
     }
 }

@@ -1,11 +1,12 @@
-//! This process in its cluster: it finds the others, keeps the view of them current, and joins and leaves in order.
+//! Cluster membership of this process: discovery, the cluster view, and the join and leave protocols.
 //!
-//! A process that joins is heard by the others but not called yet. Its log is replayed, its services answer, an ingester
-//! registers in the store, and only then is it active. A process that leaves takes no more writes, brings its entries to the
-//! tables, deregisters, and says that it left; see [`super::lifecycle`].
+//! A joining process is visible through gossip but receives no calls. It becomes active after it has replayed
+//! its WAL, started its services and, if it is an ingester, registered in the object store. A leaving process
+//! rejects writes, flushes its entries, deregisters, and announces that it has left; see
+//! [`super::lifecycle`].
 
 mod members;
-mod register;
+mod registry_watcher;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +18,8 @@ use anyhow::{Context as _, Result};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use prometheus::Registry;
-use skald_cluster::assembly::{Assembler, LocalServices, ViewPlan};
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
+use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{LifecyclerConfig, Membership, Role, State, Topology, View};
 use skald_ingester::{Ingester, Lineage};
 use skald_rpc::grpc::Services;
@@ -30,46 +31,54 @@ use tokio::sync::watch;
 
 use super::target::Targets;
 use crate::config::Config;
-use register::Register;
+use registry_watcher::RegistryWatcher;
 
-/// The places of an ingester on the ring, as many as in Loki.
-const TOKENS: usize = 128;
-/// The longest time that an ingester waits after a crash for the others to flush.
+/// Ring tokens per ingester, the same as in Loki.
+const NUM_TOKENS: usize = 128;
+/// How long a restarted ingester waits for its peers to flush.
 const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pauses between tries to register.
+/// Backoff between registration attempts.
 const REGISTER_BACKOFF: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
-/// This process in its cluster.
+/// Network settings for communicating with other members.
+pub(super) struct NetworkOptions {
+    /// The bound HTTP port, which is advertised through gossip.
+    pub(super) http_port: u16,
+    /// TLS for outgoing gRPC calls.
+    pub(super) client_tls: Option<ClientTls>,
+}
+
+/// This process's membership in the cluster.
 pub(super) struct Cluster {
     membership: Arc<Membership>,
-    register: Arc<Register>,
+    registry_watcher: Arc<RegistryWatcher>,
     pub(super) topology: Arc<Topology>,
     clock: Arc<dyn Clock>,
     roles: Vec<Role>,
     lifecycler: LifecyclerConfig,
-    /// The number of active ingesters without which no push can be acknowledged.
-    writable_min: usize,
+    /// The minimum number of active ingesters needed to acknowledge a push.
+    min_writable: usize,
     local: watch::Sender<LocalServices>,
     /// The plan of the current view.
     plan: Mutex<ViewPlan>,
     state: watch::Sender<State>,
-    /// Set once this process was ready. It does not become unready because others fail.
+    /// Latches readiness, so that failures of other members do not make this process unready.
     was_ready: AtomicBool,
 }
 
 impl Cluster {
-    /// Starts to look for the others. The process has the name of its ingester, if it has one.
-    #[expect(clippy::too_many_arguments, reason = "each comes from another part of the process")]
+    /// Starts gossip and the background tasks. `name` is the name of the local ingester, if any, and becomes the
+    /// member name.
     pub(super) async fn start(
         config: &Config,
         name: Option<String>,
-        http_port: u16,
-        register: skald_storage::registry::Registry,
-        tls: Option<ClientTls>,
+        network: NetworkOptions,
+        ingester_registry: skald_storage::registry::Registry,
         clock: Arc<dyn Clock>,
         registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>> {
+        let NetworkOptions { http_port, client_tls: tls } = network;
         let roles = Targets::parse(&config.target)?.roles();
         let lifecycler = config.ingester.lifecycler.clone();
         let configured = Some(config.memberlist.node_name.clone()).filter(|n| !n.is_empty());
@@ -77,7 +86,7 @@ impl Cluster {
             name: name.or(configured).unwrap_or_else(random_name),
             roles: roles.clone(),
             zone: lifecycler.availability_zone.clone(),
-            tokens: TOKENS,
+            num_tokens: NUM_TOKENS,
         };
         let addresses = ListenAddresses {
             instance_addr: config.common.instance_addr.clone(),
@@ -90,15 +99,15 @@ impl Cluster {
             Membership::start(&config.memberlist, &addresses, identity, clock.clone(), registry, tasks)
                 .await
                 .context("failed to join the cluster")?;
-        let register = Arc::new(Register::new(register, membership.members()));
+        let registry_watcher = Arc::new(RegistryWatcher::new(ingester_registry, membership.members()));
         let cluster = Arc::new(Self {
             membership,
-            register,
-            topology: Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).incomplete()),
+            registry_watcher,
+            topology: Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete()),
             clock,
             roles,
             lifecycler,
-            writable_min: if config.distributor.write_through { 1 } else { replication_factor / 2 + 1 },
+            min_writable: if config.distributor.write_through { 1 } else { replication_factor / 2 + 1 },
             local: watch::Sender::new(local),
             plan: Mutex::new(ViewPlan::default()),
             state: watch::Sender::new(State::Joining),
@@ -108,25 +117,27 @@ impl Cluster {
             receive: config.server.grpc_server_max_recv_msg_size,
             send: config.server.grpc_server_max_send_msg_size,
         };
-        let assembler = Assembler::new(config.ingester_client.calls.clone(), limits, tls, replication_factor);
-        let keeper = cluster.clone();
-        tasks.spawn("cluster-view", move |token| keeper.keep_view(assembler, token));
-        let register = cluster.register.clone();
-        tasks.spawn("cluster-register", move |token| register.keep(token));
+        let view_builder =
+            ViewBuilder::new(config.ingester_client.rpc.clone(), limits, tls, replication_factor);
+        let this = cluster.clone();
+        tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
+        let registry_watcher = cluster.registry_watcher.clone();
+        tasks.spawn("cluster-register", move |token| registry_watcher.run(token));
         if cluster.roles.contains(&Role::Ingester) {
-            let margin = config.ingester.flush_interval * 2 + config.ingester_client.calls.remote_timeout * 3;
-            let keeper = cluster.clone();
-            tasks.spawn("cluster-forget", move |token| keeper.forget_covered(margin, token));
+            let margin = config.ingester.flush_interval * 2 + config.ingester_client.rpc.remote_timeout * 3;
+            let this = cluster.clone();
+            tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
         }
         Ok(cluster)
     }
 
-    /// Adds the services of this process to the view once they run.
+    /// Adds the local services to the view once they are running.
     pub(super) fn set_local(&self, services: Services) {
         self.local.send_modify(|local| local.services = services);
     }
 
-    /// Makes this process active, once its services answer at `grpc_port`. Its ingester takes no push before.
+    /// Transitions this process to `Active`. Its services must already be listening on `grpc_port`. The
+    /// ingester rejects pushes until then.
     pub(super) async fn activate(
         self: Arc<Self>,
         grpc_port: u16,
@@ -135,57 +146,59 @@ impl Cluster {
     ) {
         match &ingester {
             Some(ingester) => {
-                let joining = self.become_known(grpc_port, &ingester.instance().lineage);
+                let joining = self.register_ingester(grpc_port, &ingester.instance().lineage);
                 if token.run_until_cancelled(joining).await.is_none() {
                     return;
                 }
             }
-            None => self.membership.set_grpc(grpc_port).await,
+            None => self.membership.set_grpc_port(grpc_port).await,
         }
-        let entered = self.state.send_if_modified(|state| {
-            let joins = *state == State::Joining;
-            if joins {
+        let activated = self.state.send_if_modified(|state| {
+            let is_joining = *state == State::Joining;
+            if is_joining {
                 *state = State::Active;
             }
-            joins
+            is_joining
         });
-        if entered {
+        if activated {
             if let Some(ingester) = ingester {
-                ingester.take_pushes();
+                ingester.finish_joining();
             }
             self.membership.set_state(State::Active).await;
         }
     }
 
-    /// Returns when everybody who answers queries asks this ingester, or counts it as missing.
+    /// Registers the ingester and returns once every query frontend either queries it or counts it as absent.
     ///
-    /// Proof: a query frontend that reads the register later finds the ingester there, and before that it answers nothing
-    /// (see [`View::is_complete`]). One that read it earlier was a member by then. So this process has heard of it
-    /// `join_after` later, and waits for its word.
-    async fn become_known(&self, grpc_port: u16, lineage: &Lineage) {
+    /// Proof: a frontend serves no queries before it has read the registry (see [`View::is_complete`]). If it
+    /// reads the registry after the registration, it finds the ingester. If it read it before, it was already
+    /// a member, so this process learns of it within `join_after` and waits for its acknowledgment.
+    async fn register_ingester(&self, grpc_port: u16, lineage: &Lineage) {
         let name = self.membership.name();
-        let earlier = until_stored(|| self.register.store.find(name)).await;
-        if let Some(lost) = earlier.as_ref().filter(|earlier| !lineage.continues(&earlier.incarnation)) {
-            self.register_lost_log(lost).await;
+        let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
+        if let Some(lost) = previous.as_ref().filter(|previous| !lineage.descends_from(&previous.incarnation))
+        {
+            self.register_lost_wal(lost).await;
         }
-        self.membership.set_grpc(grpc_port).await;
-        let own = Registration {
+        self.membership.set_grpc_port(grpc_port).await;
+        let registration = Registration {
             name: name.to_owned(),
             zone: self.lifecycler.availability_zone.clone(),
-            started_at: earlier.as_ref().map_or_else(|| self.clock.now(), |earlier| earlier.started_at),
+            started_at: previous.as_ref().map_or_else(|| self.clock.now(), |previous| previous.started_at),
             address: std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port).to_string(),
             incarnation: lineage.current().to_owned(),
         };
-        until_stored(|| self.register.enter(own.clone())).await;
+        retry_forever(|| self.registry_watcher.register(registration.clone())).await;
         let registered_for =
-            earlier.as_ref().map_or(0, |earlier| self.clock.now().saturating_sub(earlier.started_at));
-        let since = Duration::from_nanos(registered_for.max(0).unsigned_abs());
-        tokio::time::sleep(self.lifecycler.join_after.saturating_sub(since)).await;
-        self.membership.until_readers_know().await;
+            previous.as_ref().map_or(0, |previous| self.clock.now().saturating_sub(previous.started_at));
+        let elapsed = Duration::from_nanos(registered_for.max(0).unsigned_abs());
+        tokio::time::sleep(self.lifecycler.join_after.saturating_sub(elapsed)).await;
+        self.membership.wait_until_discovered().await;
         let view = self.topology.view();
-        if earlier.is_some() && view.write_quorum() > 1 {
-            // A snapshot taken during the last run looks like an intact volume. Flushing the other replicas makes up for what it
-            // lacks. Their flushes continue after a timeout.
+        if previous.is_some() && view.write_quorum() > 1 {
+            // A volume snapshot from the previous run is indistinguishable from an intact volume. Flushing
+            // the other replicas commits the entries that it is missing. Their flushes continue after the
+            // timeout.
             let others = view.ingesters().iter().filter(|member| member.name != name);
             drop(
                 tokio::time::timeout(
@@ -197,44 +210,46 @@ impl Cluster {
         }
     }
 
-    /// Registers the log that this ingester has lost as an absent replica, until the others have flushed their copies. The
-    /// ingester is not queried before its gRPC address is published.
-    async fn register_lost_log(&self, earlier: &Registration) {
+    /// Registers this ingester's lost WAL as an absent replica until the other replicas have flushed. Must be
+    /// called before the gRPC address is published, which makes the ingester queryable.
+    async fn register_lost_wal(&self, previous: &Registration) {
         tracing::error!(
             "this ingester's write-ahead log is empty or outdated; its unflushed entries remain only on other replicas, if any"
         );
         if self.topology.view().write_quorum() > 1 {
-            let lost = earlier.for_lost_log();
-            until_stored(|| self.register.store.register(&lost)).await;
-            // Query frontends poll the register at this period after a member has changed.
-            tokio::time::sleep(register::PERIOD_BUSY * 2).await;
+            let lost = previous.for_lost_wal();
+            retry_forever(|| self.registry_watcher.store.register(&lost)).await;
+            // Frontends poll the registry at this interval after a membership change.
+            tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
         }
     }
 
-    /// Publishes a new view whenever the members or the services of this process change.
-    async fn keep_view(self: Arc<Self>, mut assembler: Assembler, token: CancellationToken) {
-        let (mut members, mut registered) = (self.membership.members(), self.register.entries());
+    /// Publishes a new view whenever the members, the registry or the local services change.
+    async fn run_view_updater(self: Arc<Self>, mut view_builder: ViewBuilder, token: CancellationToken) {
+        let (mut members, mut registered) = (self.membership.members(), self.registry_watcher.subscribe());
         let mut local = self.local.subscribe();
         loop {
             let (plan, is_complete, joining) = {
                 let members = members.borrow_and_update();
                 let registered = registered.borrow_and_update();
-                let joining = members.iter().filter(|m| m.has(Role::Ingester) && m.state == State::Joining);
-                let joining: Vec<String> = joining.filter(|m| !m.grpc.is_empty()).map(|m| m.run()).collect();
-                (ViewPlan::new(&members, &registered.absent()), registered.is_complete(), joining)
+                let joining =
+                    members.iter().filter(|m| m.has_role(Role::Ingester) && m.state == State::Joining);
+                let joining: Vec<String> =
+                    joining.filter(|m| !m.grpc_addr.is_empty()).map(|m| m.incarnation()).collect();
+                (ViewPlan::new(&members, &registered.to_absent()), registered.is_complete(), joining)
             };
             let services = local.borrow_and_update().clone();
             tracing::debug!(
                 ingesters = plan.ingesters.len(),
                 absent = plan.absent.len(),
                 queriers = plan.queriers.len(),
-                "new view of the cluster"
+                "updating cluster view"
             );
-            let view = assembler.view(&plan, &services);
-            self.topology.publish(if is_complete { view } else { view.incomplete() });
+            let view = view_builder.build(&plan, &services);
+            self.topology.publish(if is_complete { view } else { view.into_incomplete() });
             *self.plan.lock() = plan;
-            // Only now every new query asks them.
-            self.membership.tell_known(&joining).await;
+            // Acknowledge joining ingesters only after publishing, when every new query includes them.
+            self.membership.set_known_ingesters(&joining).await;
             let changed = tokio::select! {
                 changed = members.changed() => changed,
                 changed = registered.changed() => changed,
@@ -247,8 +262,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the reason why this process is not ready. Once it was ready, failures of others do not change that.
-    pub(super) fn unready(&self) -> Option<String> {
+    /// Returns why this process is not ready, if so. Once it has been ready, failures of other members are
+    /// ignored.
+    pub(super) fn not_ready_reason(&self) -> Option<String> {
         match *self.state.borrow() {
             State::Joining => return Some("joining the cluster".into()),
             State::Active => {}
@@ -257,71 +273,76 @@ impl Cluster {
         if self.was_ready.load(Ordering::Acquire) {
             return None;
         }
-        let waits = self.waits_for();
-        if waits.is_none() {
+        let reason = self.missing_dependency();
+        if reason.is_none() {
             self.was_ready.store(true, Ordering::Release);
         }
-        waits
+        reason
     }
 
-    fn waits_for(&self) -> Option<String> {
+    fn missing_dependency(&self) -> Option<String> {
         let plan = self.plan.lock();
-        let takes_writes = plan.ingesters.iter().filter(|(place, _)| !place.tokens.is_empty()).count();
-        let least = self.writable_min;
-        if self.roles.contains(&Role::Distributor) && takes_writes < least {
-            return Some(format!("too few ingesters are active: {takes_writes}, and a write needs {least}"));
+        let writable = plan.ingesters.iter().filter(|(member, _)| !member.tokens.is_empty()).count();
+        let min_writable = self.min_writable;
+        if self.roles.contains(&Role::Distributor) && writable < min_writable {
+            return Some(format!(
+                "too few active ingesters for writes: need {min_writable}, have {writable}"
+            ));
         }
         if self.roles.contains(&Role::QueryFrontend) {
             if plan.queriers.is_empty() {
-                return Some("no querier is known yet".into());
+                return Some("no querier has been discovered yet".into());
             }
-            if !self.register.entries().borrow().is_complete() {
-                return Some("the register of ingesters has not been read yet".into());
+            if !self.registry_watcher.subscribe().borrow().is_complete() {
+                return Some("the ingester registry has not been loaded yet".into());
             }
         }
         None
     }
 
-    /// Tells the others that this process leaves, and waits until they know.
+    /// Announces that this process is leaving, and waits for gossip to propagate it.
     pub(super) async fn begin_leaving(&self) {
-        self.register.hold();
+        self.registry_watcher.mark_leaving();
         self.state.send_replace(State::Leaving);
         self.membership.set_state(State::Leaving).await;
-        tokio::time::sleep(self.membership.news_delay()).await;
+        tokio::time::sleep(self.membership.propagation_delay()).await;
     }
 
-    /// Takes this ingester out of the register. It must hold nothing any more.
+    /// Removes this ingester from the registry. It must have no unflushed entries.
     pub(super) async fn deregister(&self) -> Result<()> {
-        self.register.remove(self.membership.name()).await.context("failed to deregister this ingester")
+        self.registry_watcher
+            .deregister(self.membership.name())
+            .await
+            .context("failed to deregister this ingester")
     }
 
-    /// Tells the others that this process has gone, and waits until they know. With `holds` it may still have entries that
-    /// no table has.
-    pub(super) async fn end_leaving(&self, holds: bool) {
-        let state = if holds { State::Stopped } else { State::Left };
+    /// Announces the final state and waits for gossip to propagate it: `Stopped` if the ingester may have
+    /// unflushed entries, otherwise `Left`.
+    pub(super) async fn finish_leaving(&self, has_unflushed: bool) {
+        let state = if has_unflushed { State::Stopped } else { State::Left };
         self.state.send_replace(state);
         self.membership.set_state(state).await;
-        tokio::time::sleep(self.membership.news_delay()).await;
+        tokio::time::sleep(self.membership.propagation_delay()).await;
     }
 
-    /// Returns the name of this process among the members.
+    /// Returns the member name of this process.
     pub(super) fn name(&self) -> &str {
         self.membership.name()
     }
 
-    /// Returns the settings by which an ingester leaves.
     pub(super) fn lifecycler(&self) -> &LifecyclerConfig {
         &self.lifecycler
     }
 
-    /// Stops gossiping: other members will see this process as gone.
+    /// Stops gossiping, after which other members consider this process dead.
     pub(super) fn stop(&self) {
         self.membership.stop();
     }
 }
 
-/// Retries a request to the register until it succeeds, because nothing may be acknowledged before.
-async fn until_stored<T, F: Future<Output = skald_storage::registry::Result<T>>>(
+/// Retries a registry request with backoff until it succeeds. No push may be acknowledged before
+/// registration.
+async fn retry_forever<T, F: Future<Output = skald_storage::registry::Result<T>>>(
     request: impl Fn() -> F,
 ) -> T {
     let mut failures = 0;
@@ -331,8 +352,8 @@ async fn until_stored<T, F: Future<Output = skald_storage::registry::Result<T>>>
             Err(error) => error,
         };
         failures += 1;
-        let pause = REGISTER_BACKOFF.pause(failures);
-        tracing::warn!(%error, retry_in = ?pause, "failed to register this ingester");
-        tokio::time::sleep(pause).await;
+        let delay = REGISTER_BACKOFF.delay(failures);
+        tracing::warn!(%error, retry_in = ?delay, "failed to register this ingester");
+        tokio::time::sleep(delay).await;
     }
 }

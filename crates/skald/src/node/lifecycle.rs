@@ -1,4 +1,4 @@
-//! The ways in which this process leaves: for good, with everything written, or to come back.
+//! Graceful shutdown: leaving the cluster either permanently, after flushing all entries, or for a restart.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,25 +13,24 @@ use tokio::sync::{Mutex, Notify};
 
 use super::cluster::Cluster;
 
-/// A file beside the log. While it exists, the next end of the process is for good.
-const MARKER: &str = "shutdown-prepared";
-/// The pause between tries to write everything.
-const FLUSH_PAUSE: Duration = Duration::from_millis(200);
+/// A marker file in the WAL directory. If it exists, the next shutdown flushes and deregisters the ingester.
+const SHUTDOWN_MARKER: &str = "shutdown-prepared";
+/// Delay between flush attempts.
+const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The departure of this process from its cluster.
-pub(super) struct Departure {
+/// Removes this process from the cluster, at exit or on a request to the shutdown API.
+pub(super) struct ShutdownHandler {
     ingester: Option<Arc<Ingester>>,
     cluster: Option<Arc<Cluster>>,
     marker: PathBuf,
-    /// The longest time for writing everything.
-    timeout: Duration,
-    /// Notified if somebody asks the process to end.
+    /// Timeout for flushing all entries.
+    flush_timeout: Duration,
+    /// Notified when a shutdown request also terminates the process.
     terminate: Arc<Notify>,
-    /// True once the process has left.
-    left: Mutex<bool>,
+    has_left: Mutex<bool>,
 }
 
-impl Departure {
+impl ShutdownHandler {
     pub(super) fn new(
         ingester: Option<Arc<Ingester>>,
         cluster: Option<Arc<Cluster>>,
@@ -41,114 +40,117 @@ impl Departure {
         Self {
             ingester,
             cluster,
-            marker: config.wal.dir.join(MARKER),
-            timeout: config.lifecycler.shutdown_timeout,
+            marker: config.wal.dir.join(SHUTDOWN_MARKER),
+            flush_timeout: config.lifecycler.shutdown_timeout,
             terminate,
-            left: Mutex::new(false),
+            has_left: Mutex::new(false),
         }
     }
 
-    /// Leaves because the process ends.
-    pub(super) async fn at_end(&self) {
-        let by_setting = self.cluster.as_ref().is_some_and(|c| c.lifecycler().unregister_on_shutdown);
-        self.leave(by_setting || self.is_shutdown_prepared()).await;
+    /// Leaves the cluster at process exit. Flushes first if `unregister_on_shutdown` is set or the marker
+    /// file exists.
+    pub(super) async fn on_exit(&self) {
+        let unregister = self.cluster.as_ref().is_some_and(|c| c.lifecycler().unregister_on_shutdown);
+        self.leave(unregister || self.is_shutdown_prepared()).await;
     }
 
-    /// Leaves once. It tells the cluster, and with `flush` it writes everything. Queries are answered until then.
+    /// Leaves the cluster and, with `flush`, flushes all entries. Queries are still served meanwhile. Only
+    /// the first call has an effect.
     async fn leave(&self, flush: bool) {
-        let mut left = self.left.lock().await;
-        if std::mem::replace(&mut *left, true) {
+        let mut has_left = self.has_left.lock().await;
+        if std::mem::replace(&mut *has_left, true) {
             return;
         }
         if let Some(cluster) = &self.cluster {
             cluster.begin_leaving().await;
         }
-        let mut holds = false;
+        let mut has_unflushed = false;
         if let Some(ingester) = &self.ingester {
-            // Without a cluster pushers notice soon enough that the server stops.
+            // A standalone process that does not flush can accept pushes until its server stops.
             if flush || self.cluster.is_some() {
-                ingester.refuse_pushes();
+                ingester.reject_pushes();
             }
-            holds = !(flush && self.write_everything(ingester).await);
+            has_unflushed = !(flush && self.flush_all(ingester).await);
         }
         if let Some(cluster) = &self.cluster {
             if let Some(ingester) = &self.ingester
-                && !holds
+                && !has_unflushed
                 && let Err(error) = deregister(cluster, ingester).await
             {
-                tracing::warn!(error = format!("{error:#}"), "the cluster still counts on this ingester");
-                holds = true;
+                tracing::warn!(error = format!("{error:#}"), "ingester remains registered in the cluster");
+                has_unflushed = true;
             }
-            cluster.end_leaving(holds).await;
+            cluster.finish_leaving(has_unflushed).await;
         }
         if flush
-            && !holds
+            && !has_unflushed
             && self.marker.exists()
             && let Err(error) = std::fs::remove_file(&self.marker)
         {
-            tracing::warn!(%error, file = %self.marker.display(), "failed to remove a file");
+            tracing::warn!(%error, file = %self.marker.display(), "failed to remove shutdown marker");
         }
     }
 
-    /// Writes everything to the tables. Returns false if that takes too long, or if the store is gone.
-    async fn write_everything(&self, ingester: &Ingester) -> bool {
-        let writing = async {
+    /// Flushes until no entries remain. Returns `false` on timeout or if the object store is unreachable.
+    async fn flush_all(&self, ingester: &Ingester) -> bool {
+        let flushing = async {
             loop {
                 match ingester.flush(None).await {
-                    // A push that was accepted before may have reached memory after the flush began.
-                    Ok(()) if holds_nothing(ingester).await => return,
+                    // A push that was accepted earlier may have been applied after the flush started.
+                    Ok(()) if is_fully_flushed(ingester).await => return,
                     Ok(()) => {}
-                    Err(error) => tracing::warn!(%error, "failed to write everything; trying again"),
+                    Err(error) => tracing::warn!(%error, "failed to flush, retrying"),
                 }
-                tokio::time::sleep(FLUSH_PAUSE).await;
+                tokio::time::sleep(FLUSH_RETRY_DELAY).await;
             }
         };
-        let why = tokio::select! {
-            done = tokio::time::timeout(self.timeout, writing) => match done {
+        let reason = tokio::select! {
+            result = tokio::time::timeout(self.flush_timeout, flushing) => match result {
                 Ok(()) => return true,
-                Err(_) => format!("it took longer than {:?} (ingester.lifecycler.shutdown_timeout)", self.timeout),
+                Err(_) => format!("timed out after {:?} (ingester.lifecycler.shutdown_timeout)", self.flush_timeout),
             },
-            gone = ingester.store_is_gone() => gone.message,
+            error = ingester.wait_for_store_outage() => error.message,
         };
         tracing::error!(
-            why,
-            "not everything was written; the log keeps it, start this ingester again with it"
+            reason,
+            "failed to flush all entries; restart this ingester with the same WAL to recover them"
         );
         false
     }
 }
 
-/// Tells the cluster not to count on the ingester any more, unless the store is gone that keeps the register.
+/// Deregisters the ingester. Aborts if the object store, which holds the registry, is unreachable.
 async fn deregister(cluster: &Cluster, ingester: &Ingester) -> anyhow::Result<()> {
     tokio::select! {
-        outcome = cluster.deregister() => outcome,
-        gone = ingester.store_is_gone() => Err(anyhow::anyhow!(gone.message)),
+        result = cluster.deregister() => result,
+        error = ingester.wait_for_store_outage() => Err(anyhow::anyhow!(error.message)),
     }
 }
 
-async fn holds_nothing(ingester: &Ingester) -> bool {
-    ingester.flush_progress().await.is_ok_and(|h| h.oldest_stamp.is_none())
+async fn is_fully_flushed(ingester: &Ingester) -> bool {
+    ingester.flush_progress().await.is_ok_and(|progress| progress.oldest_stamp.is_none())
 }
 
 #[async_trait]
-impl Lifecycle for Departure {
+impl Lifecycle for ShutdownHandler {
     fn is_shutdown_prepared(&self) -> bool {
         self.marker.exists()
     }
 
     async fn prepare_shutdown(&self, prepared: bool) -> Result<()> {
-        let outcome = match prepared {
-            true => std::fs::File::create(&self.marker).and_then(|f| f.sync_all()),
-            false => match std::fs::remove_file(&self.marker) {
+        let result = if prepared {
+            std::fs::File::create(&self.marker).and_then(|f| f.sync_all())
+        } else {
+            match std::fs::remove_file(&self.marker) {
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
                 other => other,
-            },
+            }
         };
-        outcome.map_err(|e| Error::internal(format!("{}: {e}", self.marker.display())))
+        result.map_err(|e| Error::internal(format!("{}: {e}", self.marker.display())))
     }
 
     async fn shutdown(&self, flush: bool, terminate: bool) -> Result<()> {
-        tracing::info!(flush, terminate, "the ingester is shut down by request");
+        tracing::info!(flush, terminate, "shutting down ingester on request");
         self.leave(flush).await;
         if terminate {
             self.terminate.notify_one();

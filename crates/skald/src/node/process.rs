@@ -1,4 +1,4 @@
-//! The information that the process gives about itself.
+//! Process state for the readiness and status endpoints.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,7 +14,7 @@ use super::cluster::Cluster;
 use crate::build_info;
 use crate::config::{Config, LimitsView, Overrides};
 
-/// The phase of the life of the process.
+/// The lifecycle phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Starting,
@@ -22,11 +22,11 @@ pub(super) enum Phase {
     Stopping,
 }
 
-/// The process as its status pages show it.
-pub(super) struct Process {
+/// The state that the readiness and status endpoints report.
+pub(super) struct ProcessStatus {
     phase: Mutex<Phase>,
-    /// The thing that the start waits for, if it waits.
-    awaited: Mutex<Option<String>>,
+    /// The dependency that is blocking startup, if any.
+    waiting_for: Mutex<Option<String>>,
     level: LogLevel,
     config: Config,
     ingester: OnceLock<Arc<Ingester>>,
@@ -34,11 +34,11 @@ pub(super) struct Process {
     limits: OnceLock<Arc<Overrides>>,
 }
 
-impl Process {
+impl ProcessStatus {
     pub(super) fn new(config: &Config, level: LogLevel) -> Self {
         Self {
             phase: Mutex::new(Phase::Starting),
-            awaited: Mutex::new(None),
+            waiting_for: Mutex::new(None),
             level,
             config: config.clone(),
             ingester: OnceLock::new(),
@@ -47,18 +47,18 @@ impl Process {
         }
     }
 
-    pub(super) fn set(&self, phase: Phase) {
+    pub(super) fn set_phase(&self, phase: Phase) {
         *self.phase.lock() = phase;
     }
 
-    /// Says what the start waits for; `None` if it goes on.
-    pub(super) fn set_awaited(&self, awaited: Option<String>) {
-        *self.awaited.lock() = awaited;
+    /// Records the dependency that is blocking startup, or clears it with `None`.
+    pub(super) fn set_waiting_for(&self, waiting_for: Option<String>) {
+        *self.waiting_for.lock() = waiting_for;
     }
 
-    /// Takes in what readiness depends on, once the roles have started.
+    /// Records the components that readiness depends on, once the roles have started.
     pub(super) fn set_running(&self, cluster: Option<Arc<Cluster>>, ingester: Option<Arc<Ingester>>) {
-        // The roles start once, so neither is set before.
+        // The roles start only once, so `set` cannot fail.
         if let Some(cluster) = cluster {
             let _ = self.cluster.set(cluster);
         }
@@ -72,17 +72,17 @@ impl Process {
     }
 }
 
-impl Node for Process {
-    fn unready(&self) -> Option<String> {
+impl Node for ProcessStatus {
+    fn not_ready_reason(&self) -> Option<String> {
         match *self.phase.lock() {
-            Phase::Starting => Some(match &*self.awaited.lock() {
-                Some(awaited) => format!("starting: waiting for {awaited}"),
-                None => "starting: the write-ahead log is being replayed".into(),
+            Phase::Starting => Some(match &*self.waiting_for.lock() {
+                Some(waiting_for) => format!("starting: waiting for {waiting_for}"),
+                None => "starting: replaying the write-ahead log".into(),
             }),
             Phase::Stopping => Some("stopping".into()),
             Phase::Running => {
-                let refusing = self.ingester.get().and_then(|i| i.status().refusing);
-                refusing.or_else(|| self.cluster.get().and_then(|c| c.unready()))
+                let ingester_reason = self.ingester.get().and_then(|i| i.status().rejection_reason);
+                ingester_reason.or_else(|| self.cluster.get().and_then(|c| c.not_ready_reason()))
             }
         }
     }
@@ -108,9 +108,9 @@ impl Node for Process {
         self.limits.get().map(|l| l.limits_to_yaml(tenant)).unwrap_or_default()
     }
 
-    fn runtime_config(&self, own: bool) -> String {
-        let shown = if own { LimitsView::Own } else { LimitsView::All };
-        self.limits.get().map(|l| l.to_yaml(shown)).unwrap_or_default()
+    fn runtime_config(&self, diff_only: bool) -> String {
+        let view = if diff_only { LimitsView::Diff } else { LimitsView::All };
+        self.limits.get().map(|l| l.to_yaml(view)).unwrap_or_default()
     }
 
     fn log_level(&self) -> String {
@@ -120,11 +120,11 @@ impl Node for Process {
     fn set_log_level(&self, level: &str) -> Result<(), String> {
         let before = self.level.get();
         self.level.set(level).map_err(|e| e.to_string())?;
-        tracing::warn!(before, after = self.level.get(), "log level changed by request");
+        tracing::warn!(before, after = self.level.get(), "changed log level on request");
         Ok(())
     }
 
-    fn build(&self) -> BuildInfo {
+    fn build_info(&self) -> BuildInfo {
         build_info::INFO
     }
 }

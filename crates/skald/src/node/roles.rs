@@ -1,6 +1,6 @@
-//! The roles of a process, one file each.
+//! Starts and stops the roles of a process. Each role is wired up in its own submodule.
 //!
-//! A new role is a new file with a `create`, and a line in the table of [`Roles::start`].
+//! To add a role, write a submodule with a `create` function and call it from [`Roles::start`].
 
 mod compactor;
 mod distributor;
@@ -17,46 +17,47 @@ use skald_ingester::Ingester;
 use skald_rpc::grpc::Services;
 use skald_rpc::{Compaction, Rules};
 
-use super::foundation::Foundation;
+use super::context::NodeContext;
 use super::target::{Role, Targets};
 use crate::config::Config;
 
-/// The roles that run in this process, and what they offer.
+/// The roles that run in this process.
 #[derive(Default)]
 pub(super) struct Roles {
-    /// In the order in which they were started.
+    /// In start order.
     running: Vec<Arc<dyn RunningRole>>,
-    pub(super) offers: Offers,
+    pub(super) handles: RoleHandles,
 }
 
-/// The services of this process for its HTTP surface and for other processes.
+/// Handles to the running roles, from which the HTTP and gRPC routes are built.
 #[derive(Clone, Default)]
-pub(super) struct Offers {
+pub(super) struct RoleHandles {
     pub(super) services: Services,
     pub(super) ingester: Option<Arc<Ingester>>,
     pub(super) compaction: Option<Arc<dyn Compaction>>,
     pub(super) rules: Option<Arc<dyn Rules>>,
 }
 
-/// A role that has been started. It ends with the process.
+/// A started role, which runs until the process shuts down.
 #[async_trait]
 trait RunningRole: Send + Sync {
-    /// Adds what this role offers.
-    fn offer(self: Arc<Self>, offers: &mut Offers);
+    /// Adds this role's services to `handles`.
+    fn register(self: Arc<Self>, handles: &mut RoleHandles);
 
-    /// Ends the answers that would go on as long as somebody reads them.
-    fn end_streams(&self) {}
+    /// Closes unbounded streaming responses, such as tails, so that requests can drain.
+    fn close_streams(&self) {}
 
-    /// Brings to rest what this role has accepted. No request comes any more.
+    /// Finishes or persists accepted work. Called after requests have drained.
     async fn stop(&self) {}
 }
 
 impl Roles {
-    /// Starts the roles that `config.target` names. Returns when the write-ahead log has been replayed.
-    pub(super) async fn start(config: &Config, foundation: &Foundation) -> Result<Self> {
-        // The configuration is taken apart by name here and in the roles, so that what nobody wires does not compile.
+    /// Starts the roles selected by `config.target`. Returns after WAL replay.
+    pub(super) async fn start(config: &Config, context: &NodeContext) -> Result<Self> {
+        // The configuration is destructured exhaustively, here and in the roles, so that an unwired setting
+        // is a compile error.
         let Config {
-            // These belong to the whole process, to its HTTP surface, or to what the roles stand on.
+            // Used by the process, the HTTP API or `NodeContext`.
             target: _,
             auth_enabled: _,
             storage_config: _,
@@ -71,7 +72,7 @@ impl Roles {
             tracing: _,
             table,
             no_auth_tenant,
-            // These belong to the roles.
+            // Used by the roles.
             distributor,
             ingester,
             pattern_ingester,
@@ -82,29 +83,33 @@ impl Roles {
             ruler,
             ruler_storage,
         } = config;
-        let (copies, removal, base) = (common.replication_factor, &compactor.removal, foundation);
+        let replication_factor = common.replication_factor;
+        let removal = &compactor.removal;
 
-        let mut roles = RoleStarter { targets: &foundation.targets, roles: Self::default() };
-        // They stop in the opposite order.
-        roles
-            .add(Role::Ingester, ingester::create(ingester, pattern_ingester, copies, compactor, base))
+        let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
+        // Roles stop in reverse order.
+        starter
+            .add(
+                Role::Ingester,
+                ingester::create(ingester, pattern_ingester, replication_factor, compactor, context),
+            )
             .await?;
-        roles.add(Role::Querier, querier::create(querier, query_range, base)).await?;
-        roles
-            .add(Role::Compactor, compactor::create(compactor, &common.storage, table, ingester, base))
+        starter.add(Role::Querier, querier::create(querier, query_range, context)).await?;
+        starter
+            .add(Role::Compactor, compactor::create(compactor, &common.storage, table, ingester, context))
             .await?;
-        roles.add(Role::Distributor, distributor::create(distributor, base)).await?;
-        roles.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, base)).await?;
-        roles.add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, base)).await?;
-        Ok(roles.roles)
+        starter.add(Role::Distributor, distributor::create(distributor, context)).await?;
+        starter.add(Role::QueryFrontend, query_frontend::create(frontend, querier, removal, context)).await?;
+        starter.add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, context)).await?;
+        Ok(starter.roles)
     }
 
-    /// Ends the answers that would go on as long as somebody reads them.
-    pub(super) fn end_streams(&self) {
-        self.running.iter().for_each(|role| role.end_streams());
+    /// Closes the unbounded streaming responses of all roles.
+    pub(super) fn close_streams(&self) {
+        self.running.iter().for_each(|role| role.close_streams());
     }
 
-    /// Stops the roles, the last started first.
+    /// Stops the roles in reverse start order.
     pub(super) async fn stop(self) {
         for role in self.running.iter().rev() {
             role.stop().await;
@@ -112,7 +117,7 @@ impl Roles {
     }
 }
 
-/// Starts those roles that are targets of this process.
+/// Starts a role only if it is a target of this process.
 struct RoleStarter<'a> {
     targets: &'a Targets,
     roles: Roles,
@@ -124,10 +129,10 @@ impl RoleStarter<'_> {
         role: Role,
         create: impl Future<Output = Result<Arc<R>>>,
     ) -> Result<()> {
-        // A future that is never polled does nothing.
+        // Futures are lazy, so dropping `create` creates nothing.
         if self.targets.has(role) {
             let running = Box::pin(create).await?;
-            running.clone().offer(&mut self.roles.offers);
+            running.clone().register(&mut self.roles.handles);
             self.roles.running.push(running);
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Background tasks that protect stored data from its environment: a wrong clock, a duplicate process, a full disk, a stale cache.
+//! Background tasks that guard stored data against clock jumps, duplicate processes, full disks and stale
+//! cache files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,31 +9,31 @@ use skald_compactor::Compactor;
 use skald_ingester::Ingester;
 use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
-use skald_runtime::{Instruments, Repeats};
+use skald_runtime::{LogThrottle, MetricFactory};
 use skald_storage::presence::Presence;
 use skald_storage::store::is_nearly_full;
 use tokio::time::{sleep, timeout};
 
-use super::foundation::Foundation;
+use super::context::NodeContext;
 use super::target::Role;
 use crate::config::{Config, Storage};
 
-const CLOCK_PERIOD: Duration = Duration::from_secs(5);
-const CLOCK_PERIODS_PER_SAVE: u64 = 60;
-const DISK_PERIOD: Duration = Duration::from_secs(5);
-const DIRECTORY_PRESENCE_PERIOD: Duration = Duration::from_secs(2);
-/// Longer, because listing a bucket costs money.
-const BUCKET_PRESENCE_PERIOD: Duration = Duration::from_secs(10);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CLOCK_CHECKS_PER_SAVE: u64 = 60;
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const DIRECTORY_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+/// Longer than for a directory because list requests are billed.
+const BUCKET_PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the safeguards that belong to the whole process.
-pub(super) fn start(config: &Config, base: &Foundation, ingester: Option<&Arc<Ingester>>) -> Result<()> {
-    watch_clock(base)?;
+/// Starts the process-wide safeguards.
+pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Arc<Ingester>>) -> Result<()> {
+    watch_clock(context)?;
     if let Some(ingester) = ingester {
-        watch_duplicates(config, base, ingester.clone())?;
+        watch_duplicates(config, context, ingester.clone())?;
     }
-    let (catalog, period) = (base.catalog.clone(), config.compactor.compaction.vacuum_interval);
-    base.tasks.spawn_cancellable("disk-cache-purge", async move {
+    let (catalog, period) = (context.catalog.clone(), config.compactor.compaction.vacuum_interval);
+    context.tasks.spawn_cancellable("disk-cache-purge", async move {
         loop {
             sleep(period).await;
             if let Err(error) = catalog.purge_disk_cache().await {
@@ -43,27 +44,28 @@ pub(super) fn start(config: &Config, base: &Foundation, ingester: Option<&Arc<In
     Ok(())
 }
 
-/// Tells the compactor when the disk of the tables is nearly full.
-pub(super) fn watch_disk(storage: &Storage, base: &Foundation, compactor: Arc<Compactor>) {
-    let Some(tables) = storage.store().filesystem else { return };
-    base.tasks.spawn_cancellable("disk-pressure", async move {
+/// Reports disk pressure to the compactor if the tables are in a local directory.
+pub(super) fn watch_disk(storage: &Storage, context: &NodeContext, compactor: Arc<Compactor>) {
+    let Some(tables) = storage.store_config().filesystem else { return };
+    context.tasks.spawn_cancellable("disk-pressure", async move {
         loop {
             compactor.report_disk_pressure(is_nearly_full(&tables.directory));
-            sleep(DISK_PERIOD).await;
+            sleep(DISK_CHECK_INTERVAL).await;
         }
     });
 }
 
-fn watch_clock(base: &Foundation) -> Result<()> {
-    let help = "Seconds by which the clock has jumped ahead of the time that retention trusts; 0 normally.";
-    let gauge = Instruments(&base.registry).gauge("skald_retention_clock_jump_seconds", help)?;
-    let (guard, clock, saves) =
-        (base.clock_guard.clone(), base.clock.clone(), base.targets.has(Role::Compactor));
-    base.tasks.spawn_cancellable("clock-guard", async move {
-        for period in 0u64.. {
-            let elapsed = if period == 0 { Duration::ZERO } else { CLOCK_PERIOD };
+fn watch_clock(context: &NodeContext) -> Result<()> {
+    let help = "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.";
+    let gauge = MetricFactory(&context.registry).gauge("skald_retention_clock_jump_seconds", help)?;
+    let guard = context.clock_guard.clone();
+    let clock = context.clock.clone();
+    let should_save = context.targets.has(Role::Compactor);
+    context.tasks.spawn_cancellable("clock-guard", async move {
+        for tick in 0u64.. {
+            let elapsed = if tick == 0 { Duration::ZERO } else { CLOCK_CHECK_INTERVAL };
             let ahead_seconds = guard.advance(clock.now(), elapsed).await / SECOND;
-            let is_due = period.is_multiple_of(CLOCK_PERIODS_PER_SAVE);
+            let is_due = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
             if ahead_seconds > 0 && (is_due || gauge.get() == 0) {
                 tracing::error!(
                     ahead_seconds,
@@ -72,21 +74,22 @@ fn watch_clock(base: &Foundation) -> Result<()> {
                 );
             }
             gauge.set(ahead_seconds);
-            if saves && is_due && let Err(error) = guard.save().await {
+            if should_save && is_due && let Err(error) = guard.save().await {
                 tracing::debug!(%error, "failed to store the trusted time");
             }
-            sleep(CLOCK_PERIOD).await;
+            sleep(CLOCK_CHECK_INTERVAL).await;
         }
     });
     Ok(())
 }
 
-/// Detects a process with the same identity. Queries cannot reach the memory of both, so this one flushes continuously meanwhile.
-fn watch_duplicates(config: &Config, base: &Foundation, ingester: Arc<Ingester>) -> Result<()> {
+/// Detects another process with the same identity. Queries cannot see the unflushed entries of both, so this
+/// process flushes continuously while the duplicate exists.
+fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
-    let gauge = Instruments(&base.registry).gauge("skald_duplicate_processes", help)?;
-    let (instance, catalog) = (ingester.instance(), base.catalog.clone());
-    let (identity, problem) = if base.cluster.is_some() {
+    let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
+    let (instance, catalog) = (ingester.instance(), context.catalog.clone());
+    let (identity, problem) = if context.cluster.is_some() {
         (
             format!("ingester-{}", instance.id),
             "another ingester has this name, probably from a cloned volume; stop one of them",
@@ -101,21 +104,21 @@ fn watch_duplicates(config: &Config, base: &Foundation, ingester: Arc<Ingester>)
     let mut presence =
         Presence::new(catalog.store().clone(), &identity, instance.lineage.current(), predecessors);
     let period = if config.common.storage.directory().is_some() {
-        DIRECTORY_PRESENCE_PERIOD
+        DIRECTORY_PRESENCE_INTERVAL
     } else {
-        BUCKET_PRESENCE_PERIOD
+        BUCKET_PRESENCE_INTERVAL
     };
-    base.tasks.spawn("duplicate-processes", move |token| async move {
-        let reports = Repeats::default();
+    context.tasks.spawn("duplicate-processes", move |token| async move {
+        let throttle = LogThrottle::default();
         let watch = async {
             loop {
                 match presence.poll().await {
                     Ok(others) => gauge.set(others.len() as i64),
-                    Err(error) => tracing::debug!(%error, "failed to look for duplicate processes"),
+                    Err(error) => tracing::debug!(%error, "failed to check for duplicate processes"),
                 }
                 catalog.set_shared(gauge.get() > 0);
                 if gauge.get() > 0 {
-                    if reports.count().is_some() {
+                    if throttle.record().is_some() {
                         tracing::error!(
                             others = gauge.get(),
                             problem,

@@ -1,12 +1,12 @@
-//! The roles that a process takes on.
+//! Parses the `target` setting into the set of roles that a process runs.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 pub(super) use skald_cluster::Role;
 
-/// The names of targets, with their roles.
-const NAMES: [(&str, &[Role]); 10] = [
+/// Each target name and the roles that it selects.
+const TARGETS: [(&str, &[Role]); 10] = [
     ("all", &Role::ALL),
     ("write", &[Role::Distributor, Role::Ingester]),
     ("read", &[Role::Querier, Role::QueryFrontend]),
@@ -19,11 +19,11 @@ const NAMES: [(&str, &[Role]); 10] = [
     ("ruler", &[Role::Ruler]),
 ];
 
-/// The roles that pushes and queries need.
-const SERVING: [Role; 4] = [Role::Distributor, Role::Ingester, Role::Querier, Role::QueryFrontend];
+/// The roles required to serve pushes and queries.
+const SERVING_ROLES: [Role; 4] = [Role::Distributor, Role::Ingester, Role::Querier, Role::QueryFrontend];
 
-/// Loki's targets that are no roles of Skald.
-const LOKIS_OWN: [&str; 9] = [
+/// Loki targets that have no equivalent in Skald.
+const LOKI_ONLY_TARGETS: [&str; 9] = [
     "query-scheduler",
     "index-gateway",
     "pattern-ingester",
@@ -35,8 +35,8 @@ const LOKIS_OWN: [&str; 9] = [
     "ingester-querier",
 ];
 
-/// Roles with the roles that they cannot work without. Those may run in the same process or in others of the cluster.
-const NEEDS: [(Role, &[Role]); 3] = [
+/// Each role and the roles that it requires, either in the same process or elsewhere in the cluster.
+const ROLE_DEPENDENCIES: [(Role, &[Role]); 3] = [
     (Role::Distributor, &[Role::Ingester]),
     (Role::QueryFrontend, &[Role::Ingester, Role::Querier]),
     (Role::Ruler, &[Role::QueryFrontend]),
@@ -44,15 +44,15 @@ const NEEDS: [(Role, &[Role]); 3] = [
 
 /// Returns the names of all targets.
 pub(crate) fn names() -> Vec<&'static str> {
-    NAMES.iter().map(|(name, _)| *name).collect()
+    TARGETS.iter().map(|(name, _)| *name).collect()
 }
 
-/// Returns true if a target leaves no role that pushes and queries need to other processes. An unknown target does.
+/// Returns `true` if `target` is valid and includes all roles required to serve pushes and queries.
 pub(crate) fn is_all(target: &str) -> bool {
     Targets::parse(target).is_ok_and(|t| t.is_all())
 }
 
-/// Returns the roles of a target; none if it is invalid, which the start reports.
+/// Returns the roles of `target`, or none if it is invalid. Startup reports that error.
 pub(crate) fn roles(target: &str) -> Vec<Role> {
     Targets::parse(target).map(|targets| targets.roles()).unwrap_or_default()
 }
@@ -62,14 +62,14 @@ pub(crate) fn roles(target: &str) -> Vec<Role> {
 pub(super) struct Targets(BTreeSet<Role>);
 
 impl Targets {
-    /// Reads a list separated by commas.
+    /// Parses a comma-separated list of target names.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let mut roles = BTreeSet::new();
         for name in text.split(',').map(str::trim).filter(|n| !n.is_empty()) {
-            match NAMES.iter().find(|(n, _)| *n == name) {
-                Some((_, of_name)) => roles.extend(of_name.iter().copied()),
-                None if LOKIS_OWN.contains(&name) => {
-                    bail!("target {name} is a component of Loki's that Skald does not have; do not start it")
+            match TARGETS.iter().find(|(n, _)| *n == name) {
+                Some((_, target_roles)) => roles.extend(target_roles.iter().copied()),
+                None if LOKI_ONLY_TARGETS.contains(&name) => {
+                    bail!("target {name} is a Loki component that Skald does not have; do not start it")
                 }
                 None => bail!("unknown target {name:?}; expected {}", names().join(", ")),
             }
@@ -80,14 +80,14 @@ impl Targets {
         Ok(Self(roles))
     }
 
-    /// Fails if a role needs one that this process does not have.
-    pub(super) fn check_alone(&self, target: &str) -> Result<()> {
-        for (role, needs) in NEEDS.iter().filter(|(role, _)| self.has(*role)) {
-            if let Some(needed) = needs.iter().find(|n| !self.has(**n)) {
+    /// Fails if a role depends on one that this process does not run.
+    pub(super) fn check_standalone(&self, target: &str) -> Result<()> {
+        for (role, dependencies) in ROLE_DEPENDENCIES.iter().filter(|(role, _)| self.has(*role)) {
+            if let Some(needed) = dependencies.iter().find(|n| !self.has(**n)) {
                 let (role, needed) = (role.name(), needed.name());
                 bail!(
-                    "target {target}: {role} needs {needed}, which is not in this process; set \
-                     memberlist.join_members to find one in another (the first process may name itself), or run all \
+                    "target {target}: {role} needs {needed}, which does not run in this process; set \
+                     memberlist.join_members to join a cluster (the first process may list itself), or run all \
                      roles with --target all"
                 );
             }
@@ -95,7 +95,7 @@ impl Targets {
         Ok(())
     }
 
-    /// Returns the roles in their order.
+    /// Returns the roles in sorted order.
     pub(super) fn roles(&self) -> Vec<Role> {
         self.0.iter().copied().collect()
     }
@@ -104,9 +104,9 @@ impl Targets {
         self.0.contains(&role)
     }
 
-    /// Returns true if this process has all roles that pushes and queries need.
+    /// Returns `true` if this process runs all roles required to serve pushes and queries.
     pub(super) fn is_all(&self) -> bool {
-        SERVING.iter().all(|r| self.has(*r))
+        SERVING_ROLES.iter().all(|r| self.has(*r))
     }
 }
 
@@ -115,13 +115,13 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check_error(text: &str, part: &str) {
+    fn check_error(text: &str, fragment: &str) {
         let error = Targets::parse(text).unwrap_err().to_string();
-        assert!(error.contains(part), "{error}");
+        assert!(error.contains(fragment), "{error}");
     }
 
     #[test]
-    fn lists_of_roles() {
+    fn parses_target_lists() {
         assert!(Targets::parse("all").unwrap().is_all());
         assert!(Targets::parse("all").unwrap().has(Role::Compactor));
         let serving = Targets::parse("read, write").unwrap();
@@ -130,21 +130,21 @@ mod tests {
         assert!(write.has(Role::Ingester) && !write.has(Role::Querier) && !write.is_all());
         check_error("", "target is empty");
         check_error("al", "unknown target \"al\"; expected all, write");
-        check_error("all,index-gateway", "index-gateway is a component of Loki's");
+        check_error("all,index-gateway", "index-gateway is a Loki component");
     }
 
     #[test]
-    fn alone_a_role_needs_those_that_it_calls() {
-        let alone = |target: &str| Targets::parse(target).unwrap().check_alone(target);
-        assert!(alone("all").is_ok() && alone("write").is_ok() && alone("ingester").is_ok());
-        assert!(alone("compactor").is_ok());
+    fn standalone_requires_role_dependencies() {
+        let check = |target: &str| Targets::parse(target).unwrap().check_standalone(target);
+        assert!(check("all").is_ok() && check("write").is_ok() && check("ingester").is_ok());
+        assert!(check("compactor").is_ok());
         for (target, needed) in [
             ("distributor", "ingester"),
             ("read", "ingester"),
             ("write,query-frontend", "querier"),
             ("ruler", "query-frontend"),
         ] {
-            let error = alone(target).unwrap_err().to_string();
+            let error = check(target).unwrap_err().to_string();
             assert!(error.contains(&format!("needs {needed}")) && error.contains("memberlist.join_members"));
         }
     }

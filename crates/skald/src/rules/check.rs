@@ -1,25 +1,25 @@
-//! `skald rules check`
+//! `skald rules check`: validates and lints rule files.
 
 use anyhow::Result;
 use skald_client::Connection;
 use skald_model::time::SECOND;
 use skald_ruler::rules::RuleDocument;
-use skald_ruler::{find_mistakes, selectors};
+use skald_ruler::{lint_groups, selectors};
 
 use super::files::SourceFile;
 use super::queries::HttpQueries;
 use super::report::{Case, Report};
-use super::{ReportArgs, RuleFiles, connect, finish};
+use super::{ReportArgs, RuleFiles, connect, print_report};
 
 /// Arguments of `skald rules check`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     files: RuleFiles,
-    /// Ask the server whether streams match the selectors of the rules today
+    /// Also query the server, and warn about selectors that match no stream in the last 24 hours
     #[arg(long)]
     with_server: bool,
-    /// Let warnings count as errors
+    /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -28,14 +28,11 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-/// The interval of groups that do not name one.
-const INTERVAL: i64 = 60 * SECOND;
+/// The evaluation interval for groups that do not set one.
+const DEFAULT_INTERVAL: i64 = 60 * SECOND;
 
 pub(super) async fn run(args: &Args) -> Result<bool> {
-    let server = match args.with_server {
-        true => Some(HttpQueries::new(connect(&args.connection)?)),
-        false => None,
-    };
+    let server = if args.with_server { Some(HttpQueries::new(connect(&args.connection)?)) } else { None };
     let mut report = Report::default();
     for path in &args.files.files {
         let source = SourceFile::read(path)?;
@@ -57,7 +54,7 @@ pub(super) async fn run(args: &Args) -> Result<bool> {
     if args.strict {
         report.cases.iter_mut().for_each(|case| case.errors.append(&mut case.warnings));
     }
-    Ok(finish(&report, &args.report))
+    Ok(print_report(&report, &args.report))
 }
 
 async fn check_document(
@@ -66,18 +63,20 @@ async fn check_document(
     server: Option<&HttpQueries>,
     report: &mut Report,
 ) -> Result<()> {
-    let mistakes = find_mistakes(&document.groups, INTERVAL);
+    let lints = lint_groups(&document.groups, DEFAULT_INTERVAL);
     for group in &document.groups {
         for rule in &group.rules {
-            let of_rule = |m: &&skald_ruler::Mistake| m.group == group.name && m.rule == rule.name();
-            let mut warnings: Vec<_> = mistakes.iter().filter(of_rule).map(|m| m.text.clone()).collect();
+            let is_for_rule =
+                |lint: &&skald_ruler::Lint| lint.group == group.name && lint.rule == rule.name();
+            let mut warnings: Vec<_> =
+                lints.iter().filter(is_for_rule).map(|lint| lint.message.clone()).collect();
             warnings.dedup();
             for selector in selectors(rule) {
-                let text = selector.to_string();
+                let selector = selector.to_string();
                 if let Some(server) = server
-                    && !server.has_streams(&text).await?
+                    && !server.has_streams(&selector).await?
                 {
-                    warnings.push(format!("no stream of the last day matches {text}"));
+                    warnings.push(format!("no stream in the last 24 hours matches {selector}"));
                 }
             }
             let name = format!("{}: {}", group.name, rule.name());

@@ -1,4 +1,4 @@
-//! `skald rules eval`
+//! `skald rules eval`: replays alerting rules against the historical logs of a server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use anyhow::Result;
 use serde::Serialize;
 use skald_client::{Connection, TimeFlags, format_time};
 use skald_model::{TenantId, Timestamp};
-use skald_ruler::{Rehearsal, RehearsalSettings};
+use skald_ruler::{DryRun, DryRunOptions};
 
-use super::files::read_all;
+use super::files::read_groups;
 use super::queries::HttpQueries;
 use super::{RuleFiles, connect};
 
@@ -18,10 +18,10 @@ use super::{RuleFiles, connect};
 pub(crate) struct Args {
     #[command(flatten)]
     files: RuleFiles,
-    /// Only rules of this name; may be repeated
+    /// Evaluate only rules with this name; may be repeated
     #[arg(long = "rule", value_name = "NAME")]
     rules: Vec<String>,
-    /// Print one JSON object for each alert
+    /// Print one JSON object per alert
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -30,108 +30,110 @@ pub(crate) struct Args {
     connection: Connection,
 }
 
-/// An alert from its first result to its end.
+/// The lifecycle of one alert, from pending to resolved.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct PastAlert {
+struct AlertRecord {
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
     active_at: String,
-    /// Missing if the alert never fired.
+    /// `None` if the alert never fired.
     #[serde(skip_serializing_if = "Option::is_none")]
     fired_at: Option<String>,
-    /// Missing if the alert still goes on.
+    /// `None` if the alert is still active at the end of the range.
     #[serde(skip_serializing_if = "Option::is_none")]
     ended_at: Option<String>,
 }
 
-/// Most evaluations of a command.
-const EVALUATIONS_MAX: i64 = 100_000;
+/// Limit on the number of evaluations per invocation.
+const MAX_EVALUATIONS: i64 = 100_000;
 
 pub(super) async fn run(args: &Args) -> Result<bool> {
     let session = connect(&args.connection)?;
     let range = args.times.range(session.now)?;
-    let mut groups: Vec<_> = read_all(&args.files.files)?.into_iter().map(|(_, group)| group).collect();
+    let mut groups: Vec<_> = read_groups(&args.files.files)?.into_iter().map(|(_, group)| group).collect();
     for group in &mut groups {
         group.rules.retain(|rule| {
             rule.is_alerting() && (args.rules.is_empty() || args.rules.iter().any(|name| name == rule.name()))
         });
     }
     groups.retain(|group| !group.rules.is_empty());
-    anyhow::ensure!(!groups.is_empty(), "the files have no alerting rules of these names");
-    let settings =
-        RehearsalSettings { interval: 60 * skald_model::time::SECOND, ..RehearsalSettings::default() };
-    // The server takes the tenant from the flags of the command.
+    anyhow::ensure!(!groups.is_empty(), "no matching alerting rules found in the files");
+    let settings = DryRunOptions { interval: 60 * skald_model::time::SECOND, ..DryRunOptions::default() };
+    // A placeholder: the tenant that is sent to the server comes from the connection flags.
     let tenant = TenantId::new("any")?;
     let queries = Arc::new(HttpQueries::new(session));
-    let mut rehearsal = Rehearsal::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
-    let step = rehearsal.interval();
+    let mut dry_run = DryRun::new(&groups, &tenant, queries, settings).map_err(anyhow::Error::msg)?;
+    let step = dry_run.interval();
     let count = (range.end - range.start) / step;
     anyhow::ensure!(
-        count <= EVALUATIONS_MAX,
-        "this takes {count} evaluations; choose a shorter range (--since), or fewer than {EVALUATIONS_MAX}"
+        count <= MAX_EVALUATIONS,
+        "the range requires {count} evaluations, limit is {MAX_EVALUATIONS}; choose a shorter range (--since)"
     );
-    let (mut going_on, mut past, mut time) = (BTreeMap::new(), vec![], range.start);
+    let mut active = BTreeMap::new();
+    let mut history = vec![];
+    let mut time = range.start;
     while time <= range.end {
-        for outcome in rehearsal.evaluate(range.start, time).await {
+        for outcome in dry_run.evaluate(range.start, time).await {
             if let Some(error) = outcome.error {
                 anyhow::bail!("{}: {}: {error}", outcome.group, outcome.rule);
             }
         }
-        follow(&rehearsal, time, &mut going_on, &mut past);
+        update_history(&dry_run, time, &mut active, &mut history);
         time += step;
     }
-    past.extend(going_on.into_values());
-    past.sort_by(|a, b| a.active_at.cmp(&b.active_at));
-    for alert in &past {
+    history.extend(active.into_values());
+    history.sort_by(|a, b| a.active_at.cmp(&b.active_at));
+    for alert in &history {
         println!("{}", if args.json { serde_json::to_string(alert)? } else { alert.describe() });
     }
     if !args.json {
-        let fired = past.iter().filter(|alert| alert.fired_at.is_some()).count();
-        println!("{fired} alerts would have fired; {} ended before", past.len() - fired);
+        let fired = history.iter().filter(|alert| alert.fired_at.is_some()).count();
+        println!("{fired} alerts would have fired; {} never left the pending state", history.len() - fired);
     }
     Ok(true)
 }
 
-/// Takes in the alerts after an evaluation.
-fn follow(
-    rehearsal: &Rehearsal,
+/// Updates `active` after the evaluation at `time`, and moves resolved alerts to `history`.
+fn update_history(
+    dry_run: &DryRun,
     time: Timestamp,
-    going_on: &mut BTreeMap<BTreeMap<String, String>, PastAlert>,
-    past: &mut Vec<PastAlert>,
+    active: &mut BTreeMap<BTreeMap<String, String>, AlertRecord>,
+    history: &mut Vec<AlertRecord>,
 ) {
-    let mut ended = std::mem::take(going_on);
-    for alert in rehearsal.alerts() {
-        let new = || PastAlert {
+    let mut ended = std::mem::take(active);
+    for alert in dry_run.alerts() {
+        let new_record = || AlertRecord {
             labels: alert.labels.clone(),
             annotations: BTreeMap::new(),
             active_at: format_time(alert.active_at),
             fired_at: None,
             ended_at: None,
         };
-        let mut known = ended.remove(&alert.labels).unwrap_or_else(new);
-        if alert.is_firing && known.fired_at.is_none() {
-            known.fired_at = Some(format_time(time));
-            known.annotations = alert.annotations;
+        let mut record = ended.remove(&alert.labels).unwrap_or_else(new_record);
+        if alert.is_firing && record.fired_at.is_none() {
+            record.fired_at = Some(format_time(time));
+            record.annotations = alert.annotations;
         }
-        going_on.insert(alert.labels, known);
+        active.insert(alert.labels, record);
     }
-    past.extend(ended.into_values().map(|alert| PastAlert { ended_at: Some(format_time(time)), ..alert }));
+    history
+        .extend(ended.into_values().map(|alert| AlertRecord { ended_at: Some(format_time(time)), ..alert }));
 }
 
-impl PastAlert {
+impl AlertRecord {
     fn describe(&self) -> String {
         let labels: Vec<_> = self.labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
-        let or =
-            |time: &Option<String>, otherwise: &str| time.clone().unwrap_or_else(|| otherwise.to_owned());
+        let time_or =
+            |time: &Option<String>, fallback: &str| time.clone().unwrap_or_else(|| fallback.to_owned());
         let mut out = format!(
             "active {}, fired {}, ended {}: {{{}}}",
             self.active_at,
-            or(&self.fired_at, "never"),
-            or(&self.ended_at, "not yet"),
+            time_or(&self.fired_at, "never"),
+            time_or(&self.ended_at, "not yet"),
             labels.join(", ")
         );
-        for (name, text) in &self.annotations {
-            out += &format!("\n    {name}: {}", text.replace('\n', "\n        "));
+        for (name, value) in &self.annotations {
+            out += &format!("\n    {name}: {}", value.replace('\n', "\n        "));
         }
         out
     }

@@ -1,49 +1,49 @@
-//! Reads the files that a command names.
+//! Loads rule files.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use skald_ruler::rules::{RuleDocument, RuleGroup, parse_documents};
 
-/// The rules of a file.
+/// A parsed rule file.
 pub(super) struct SourceFile {
     pub(super) path: PathBuf,
-    /// The documents of the file, or the reason why it cannot be read.
+    /// The YAML documents in the file, or the parse error.
     pub(super) documents: Result<Vec<RuleDocument>, String>,
 }
 
 impl SourceFile {
-    /// Reads a file.
+    /// Reads and parses a file.
     ///
     /// # Errors
-    /// Fails if it is not there. What is wrong with its content is told in its place.
+    /// Fails if the file cannot be read. Parse errors are stored in `documents` instead.
     pub(super) fn read(path: &Path) -> Result<Self> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))?;
         Ok(Self { path: path.to_owned(), documents: parse_documents(&text) })
     }
 
-    /// Returns the namespace of a document: the one that it names, or the name of the file.
+    /// Returns the document's namespace, which defaults to the file name without its extension.
     pub(super) fn namespace(&self, document: &RuleDocument) -> String {
-        let of_file = || self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        document.namespace.clone().unwrap_or_else(of_file)
+        let file_stem = || self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        document.namespace.clone().unwrap_or_else(file_stem)
     }
 }
 
-/// Returns all groups of some files with their namespaces.
+/// Returns all rule groups in `paths`, each with its namespace.
 ///
 /// # Errors
-/// Fails if a file cannot be read or is wrong.
-pub(super) fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, RuleGroup)>> {
-    let mut all = vec![];
+/// Fails if a file cannot be read or parsed.
+pub(super) fn read_groups(paths: &[PathBuf]) -> Result<Vec<(String, RuleGroup)>> {
+    let mut groups = vec![];
     for path in paths {
         let file = SourceFile::read(path)?;
         let documents =
             file.documents.as_ref().map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?;
         for document in documents {
             let namespace = file.namespace(document);
-            all.extend(document.groups.iter().map(|group| (namespace.clone(), group.clone())));
+            groups.extend(document.groups.iter().map(|group| (namespace.clone(), group.clone())));
         }
     }
-    Ok(all)
+    Ok(groups)
 }

@@ -1,4 +1,4 @@
-//! Asks the queries of rules over HTTP.
+//! Runs rule queries against a server through Loki's HTTP API.
 
 use anyhow::Result;
 use async_trait::async_trait;
@@ -9,29 +9,31 @@ use skald_client::{Client, Session};
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Labels, TenantId, TimeRange, Timestamp};
 use skald_push::Error as HttpError;
-use skald_ruler::{Queries, Sample};
+use skald_ruler::{QueryClient, Sample};
 
-/// A server that answers queries.
+/// Implements the ruler's query interface over HTTP.
 pub(super) struct HttpQueries {
     client: Client,
     now: Timestamp,
-    /// Names the tenant of each query, instead of leaving it to the flags of the command.
-    names_tenant: bool,
+    /// Whether each query sets `X-Scope-OrgID` to its own tenant. Otherwise the connection flags determine
+    /// the tenant.
+    sends_tenant_header: bool,
 }
 
 #[derive(Deserialize)]
-struct Answer {
-    data: Data,
+struct QueryResponse {
+    data: QueryData,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Data {
+struct QueryData {
     result_type: String,
     result: Value,
 }
 
-/// A series with its values: seconds, and the number as text.
+/// A series in a matrix (`values`) or vector (`value`) result. A sample is Unix seconds and the value as a
+/// string.
 #[derive(Deserialize)]
 pub(super) struct Series {
     #[serde(default)]
@@ -48,25 +50,25 @@ struct Stream {
 
 impl HttpQueries {
     pub(super) fn new(session: Session) -> Self {
-        Self { client: session.client, now: session.now, names_tenant: false }
+        Self { client: session.client, now: session.now, sends_tenant_header: false }
     }
 
-    /// Asks for the tenant that each query names.
-    pub(super) fn with_tenants(self) -> Self {
-        Self { names_tenant: true, ..self }
+    /// Sends each query's tenant in `X-Scope-OrgID`.
+    pub(super) fn with_tenant_header(self) -> Self {
+        Self { sends_tenant_header: true, ..self }
     }
 
-    /// Returns true if a stream of the last day matches a selector.
+    /// Returns `true` if `selector` matches a stream in the last 24 hours.
     pub(super) async fn has_streams(&self, selector: &str) -> Result<bool> {
         let start = self.now - 24 * 3600 * SECOND;
         let parameters =
             [("match[]", selector.to_owned()), ("start", start.to_string()), ("end", self.now.to_string())];
         let body = self.client.get("/loki/api/v1/series", &parameters).await?;
-        let answer: Value = serde_json::from_slice(&body)?;
-        Ok(answer["data"].as_array().is_some_and(|streams| !streams.is_empty()))
+        let response: Value = serde_json::from_slice(&body)?;
+        Ok(response["data"].as_array().is_some_and(|streams| !streams.is_empty()))
     }
 
-    /// Returns the series of a metric query over time.
+    /// Runs a metric range query. `step` is in nanoseconds.
     pub(super) async fn series(&self, query: &str, range: TimeRange, step: i64) -> Result<Vec<Series>> {
         let parameters = [
             ("query", query.to_owned()),
@@ -75,31 +77,31 @@ impl HttpQueries {
             ("step", format!("{}ms", step / 1_000_000)),
         ];
         let body = self.client.get("/loki/api/v1/query_range", &parameters).await?;
-        let answer: Answer = serde_json::from_slice(&body)?;
-        Ok(serde_json::from_value(answer.data.result)?)
+        let response: QueryResponse = serde_json::from_slice(&body)?;
+        Ok(serde_json::from_value(response.data.result)?)
     }
 
-    async fn ask(
+    async fn fetch(
         &self,
         tenant: &TenantId,
         path: &str,
         parameters: &[(&str, String)],
-    ) -> skald_model::Result<Data> {
+    ) -> skald_model::Result<QueryData> {
         let mut headers = HeaderMap::new();
-        if self.names_tenant
+        if self.sends_tenant_header
             && let Ok(tenant) = HeaderValue::from_str(tenant.as_str())
         {
             headers.insert("x-scope-orgid", tenant);
         }
         let body = self.client.request(Method::GET, path, parameters, headers, Vec::new()).await;
-        let answer: Answer = serde_json::from_slice(&body.map_err(|e| failure(&e))?)
-            .map_err(|e| Error::internal(format!("the server did not answer as Loki does: {e}")))?;
-        Ok(answer.data)
+        let response: QueryResponse = serde_json::from_slice(&body.map_err(|e| convert_http_error(&e))?)
+            .map_err(|e| invalid_response(&e))?;
+        Ok(response.data)
     }
 }
 
 #[async_trait]
-impl Queries for HttpQueries {
+impl QueryClient for HttpQueries {
     async fn samples(
         &self,
         tenant: &TenantId,
@@ -108,17 +110,16 @@ impl Queries for HttpQueries {
         _: &str,
     ) -> skald_model::Result<Vec<Sample>> {
         let parameters = [("query", query.to_owned()), ("time", time.to_string())];
-        let Data { result_type, result } = self.ask(tenant, "/loki/api/v1/query", &parameters).await?;
-        let wrong =
-            |e: serde_json::Error| Error::internal(format!("the server did not answer as Loki does: {e}"));
+        let QueryData { result_type, result } = self.fetch(tenant, "/loki/api/v1/query", &parameters).await?;
         if result_type == "scalar" {
-            let (_, value): (f64, String) = serde_json::from_value(result).map_err(wrong)?;
-            return Ok(vec![Sample { labels: Labels::empty(), value: number(&value) }]);
+            let (_, value): (f64, String) =
+                serde_json::from_value(result).map_err(|e| invalid_response(&e))?;
+            return Ok(vec![Sample { labels: Labels::empty(), value: parse_sample_value(&value) }]);
         }
-        let series: Vec<Series> = serde_json::from_value(result).map_err(wrong)?;
+        let series: Vec<Series> = serde_json::from_value(result).map_err(|e| invalid_response(&e))?;
         let sample = |series: Series| {
-            let labels = labels(&series);
-            series.value.map(|(_, value)| Sample { labels, value: number(&value) })
+            let labels = series_labels(&series);
+            series.value.map(|(_, value)| Sample { labels, value: parse_sample_value(&value) })
         };
         Ok(series.into_iter().filter_map(sample).collect())
     }
@@ -136,26 +137,29 @@ impl Queries for HttpQueries {
             ("end", range.end.to_string()),
             ("limit", limit.to_string()),
         ];
-        let data = self.ask(tenant, "/loki/api/v1/query_range", &parameters).await?;
-        let streams: Vec<Stream> = serde_json::from_value(data.result)
-            .map_err(|e| Error::internal(format!("the server did not answer as Loki does: {e}")))?;
+        let data = self.fetch(tenant, "/loki/api/v1/query_range", &parameters).await?;
+        let streams: Vec<Stream> = serde_json::from_value(data.result).map_err(|e| invalid_response(&e))?;
         let mut entries: Vec<_> = streams.into_iter().flat_map(|stream| stream.values).collect();
         entries.sort_by_key(|(time, _)| std::cmp::Reverse(time.parse::<i64>().unwrap_or_default()));
         Ok(entries.into_iter().take(limit).map(|(_, line)| line).collect())
     }
 }
 
-/// Returns the labels of a series.
-pub(super) fn labels(series: &Series) -> Labels {
+pub(super) fn series_labels(series: &Series) -> Labels {
     Labels::from_pairs(series.metric.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
-/// Reads a number as samples have it.
-pub(super) fn number(text: &str) -> f64 {
+/// Parses a sample value. Invalid input yields NaN.
+pub(super) fn parse_sample_value(text: &str) -> f64 {
     text.parse().unwrap_or(f64::NAN)
 }
 
-fn failure(error: &HttpError) -> Error {
+fn invalid_response(error: &serde_json::Error) -> Error {
+    Error::internal(format!("invalid response from server: expected a Loki query response: {error}"))
+}
+
+/// Client errors other than 429 mean that the query is invalid. All other failures are internal errors.
+fn convert_http_error(error: &HttpError) -> Error {
     match error {
         HttpError::Status { status, message, .. }
             if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS =>

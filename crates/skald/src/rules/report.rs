@@ -1,4 +1,4 @@
-//! Results of checks and tests: for people, as JSON, and as JUnit writes them for CI.
+//! Check and test reports, rendered as text, JSON or JUnit XML.
 
 use std::fmt::Write as _;
 
@@ -8,11 +8,11 @@ use serde::Serialize;
 /// The format of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ReportFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object.
     Json,
-    /// XML as CI systems read it.
+    /// JUnit XML, for CI systems.
     Junit,
 }
 
@@ -25,63 +25,66 @@ pub(super) struct Report {
 /// The result of one check or test.
 #[derive(Debug, Serialize)]
 pub(super) struct Case {
-    /// The file.
     pub(super) file: String,
-    /// The rule, or the name of the test.
+    /// The name of the rule or test.
     pub(super) name: String,
-    /// The errors; none if all is good.
+    /// Empty if the case passed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) errors: Vec<String>,
-    /// Places that probably mean something else than they say.
+    /// Lints: constructs that are valid but probably unintended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
 }
 
 impl Report {
-    /// Returns true if no case has an error.
-    pub(super) fn is_good(&self) -> bool {
+    /// Returns `true` if no case has an error.
+    pub(super) fn is_success(&self) -> bool {
         self.cases.iter().all(|case| case.errors.is_empty())
     }
 
-    /// Returns the report as text.
-    pub(super) fn print(&self, format: ReportFormat) -> String {
+    pub(super) fn render(&self, format: ReportFormat) -> String {
         match format {
-            ReportFormat::Text => self.text(),
-            ReportFormat::Json => serde_json::to_string_pretty(self).expect("a report is plain data") + "\n",
-            ReportFormat::Junit => self.junit(),
+            ReportFormat::Text => self.render_text(),
+            ReportFormat::Json => serde_json::to_string_pretty(self).expect("report is serializable") + "\n",
+            ReportFormat::Junit => self.render_junit(),
         }
     }
 
-    fn text(&self) -> String {
-        let (mut out, mut bad, mut odd) = (String::new(), 0, 0);
+    fn render_text(&self) -> String {
+        let (mut out, mut failed, mut warned) = (String::new(), 0, 0);
         for Case { file, name, errors, warnings } in &self.cases {
             let lines = errors.iter().map(|e| ("error", e)).chain(warnings.iter().map(|w| ("warning", w)));
             for (kind, text) in lines {
                 let _ = writeln!(out, "{file}: {name}: {kind}: {}", text.replace('\n', "\n    "));
             }
-            bad += usize::from(!errors.is_empty());
-            odd += usize::from(errors.is_empty() && !warnings.is_empty());
+            failed += usize::from(!errors.is_empty());
+            warned += usize::from(errors.is_empty() && !warnings.is_empty());
         }
-        let good = self.cases.len() - bad - odd;
-        let _ = writeln!(out, "{good} good, {odd} with warnings, {bad} with errors");
+        let passed = self.cases.len() - failed - warned;
+        let _ = writeln!(out, "{passed} passed, {warned} with warnings, {failed} with errors");
         out
     }
 
-    fn junit(&self) -> String {
+    fn render_junit(&self) -> String {
         let failures = self.cases.iter().filter(|case| !case.errors.is_empty()).count();
         let mut out = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"skald rules\" tests=\"{}\" failures=\"{failures}\">\n",
             self.cases.len()
         );
         for Case { file, name, errors, warnings } in &self.cases {
-            let _ = write!(out, "<testcase classname=\"{}\" name=\"{}\">", escaped(file), escaped(name));
+            let _ =
+                write!(out, "<testcase classname=\"{}\" name=\"{}\">", escape_xml(file), escape_xml(name));
             if !errors.is_empty() {
                 let text = errors.join("\n");
-                let _ =
-                    write!(out, "<failure message=\"{}\">{}</failure>", escaped(&errors[0]), escaped(&text));
+                let _ = write!(
+                    out,
+                    "<failure message=\"{}\">{}</failure>",
+                    escape_xml(&errors[0]),
+                    escape_xml(&text)
+                );
             }
             if !warnings.is_empty() {
-                let _ = write!(out, "<system-out>{}</system-out>", escaped(&warnings.join("\n")));
+                let _ = write!(out, "<system-out>{}</system-out>", escape_xml(&warnings.join("\n")));
             }
             out.push_str("</testcase>\n");
         }
@@ -90,8 +93,8 @@ impl Report {
     }
 }
 
-/// Returns a text for XML. Characters that XML cannot have become spaces.
-fn escaped(text: &str) -> String {
+/// Escapes `text` for XML. Control characters other than newline and tab become spaces.
+fn escape_xml(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -112,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_are_told_in_each_format() {
+    fn renders_failures_in_all_formats() {
         let case = |name: &str, errors: &[&str]| Case {
             file: "a.yaml".into(),
             name: name.into(),
@@ -120,15 +123,15 @@ mod tests {
             warnings: vec![],
         };
         let report = Report { cases: vec![case("good", &[]), case("bad", &["a < \"b\""])] };
-        assert!(!report.is_good());
+        assert!(!report.is_success());
         assert_eq!(
-            report.print(ReportFormat::Text),
-            "a.yaml: bad: error: a < \"b\"\n1 good, 0 with warnings, 1 with errors\n"
+            report.render(ReportFormat::Text),
+            "a.yaml: bad: error: a < \"b\"\n1 passed, 0 with warnings, 1 with errors\n"
         );
-        let junit = report.print(ReportFormat::Junit);
+        let junit = report.render(ReportFormat::Junit);
         assert!(
             junit.contains("tests=\"2\" failures=\"1\"") && junit.contains("a &lt; &quot;b&quot;</failure>")
         );
-        assert!(report.print(ReportFormat::Json).contains("\"errors\": ["));
+        assert!(report.render(ReportFormat::Json).contains("\"errors\": ["));
     }
 }

@@ -1,4 +1,4 @@
-//! A server for the time of a test: its logs go with it.
+//! A temporary in-process server for rule unit tests.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use crate::config::{Config, Flag, Sources};
 use crate::node;
 
-/// Settings that let any logs of any time in at once.
+/// Relaxes the limits, so that the server accepts old entries at any rate.
 const SETTINGS: [(&str, &str); 14] = [
     ("target", "distributor,ingester,querier,query-frontend"),
     ("auth_enabled", "true"),
@@ -22,16 +22,20 @@ const SETTINGS: [(&str, &str); 14] = [
     ("limits_config.creation_grace_period", "24h"),
     ("limits_config.max_query_series", "100000"),
     ("query_range.cache_results", "false"),
-    ("server.page_enabled", "false"),
+    ("server.ui_enabled", "false"),
 ];
 
-/// Runs a server in a temporary folder as long as `work` takes, which gets its address.
-pub(super) async fn with_server<T>(work: impl AsyncFnOnce(SocketAddr) -> Result<T>) -> Result<T> {
-    let folder = tempfile::Builder::new().prefix("skald-rules-").tempdir().context("no temporary folder")?;
-    let data = folder.path().display().to_string();
+/// Starts a server in a temporary directory, calls `callback` with its address, and then stops it and deletes
+/// its data.
+pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Result<T>) -> Result<T> {
+    let temp_dir = tempfile::Builder::new()
+        .prefix("skald-rules-")
+        .tempdir()
+        .context("failed to create temporary directory")?;
+    let data = temp_dir.path().display().to_string();
     let settings = SETTINGS.into_iter().chain([("common.path_prefix", data.as_str())]);
     let flag =
         |(key, value): (&str, &str)| Flag { name: key.into(), key: Some(key.into()), value: value.into() };
     let sources = Sources { flags: settings.map(flag).collect(), ..Sources::default() };
-    node::run_for(Config::load(&sources)?, work).await?
+    node::run_with(Config::load(&sources)?, callback).await?
 }

@@ -1,4 +1,4 @@
-//! `skald rules diff` and `skald rules sync`
+//! `skald rules diff` and `skald rules sync`: reconcile the rules on a server with rule files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,9 @@ use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use skald_client::{Client, Connection};
 use skald_push::Error;
-use skald_ruler::rules::{RuleGroup, print_group};
+use skald_ruler::rules::{RuleGroup, group_to_yaml};
 
-use super::files::read_all;
+use super::files::read_groups;
 use super::{RuleFiles, connect};
 
 /// Arguments of `skald rules diff` and `skald rules sync`.
@@ -17,10 +17,10 @@ use super::{RuleFiles, connect};
 pub(crate) struct Args {
     #[command(flatten)]
     files: RuleFiles,
-    /// Leave namespaces alone that no file has, instead of deleting them
+    /// Keep namespaces that are not in any file, instead of deleting them
     #[arg(long)]
     keep_others: bool,
-    /// Exit with 1 if something differs
+    /// Exit with 1 if there are differences
     #[arg(long)]
     exit_code: bool,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 /// Groups by namespace and name.
 type Groups = BTreeMap<(String, String), RuleGroup>;
 
-/// A group that differs, as it is and as it shall be.
+/// A group to create (`before` is `None`), delete (`after` is `None`) or update.
 struct Change<'g> {
     name: &'g (String, String),
     before: Option<&'g RuleGroup>,
@@ -38,12 +38,13 @@ struct Change<'g> {
 }
 
 pub(super) async fn run(args: &Args, apply: bool) -> Result<bool> {
-    let files = read_all(&args.files.files)?;
-    let wanted: Groups = files.into_iter().map(|(ns, group)| ((ns, group.name.clone()), group)).collect();
+    let files = read_groups(&args.files.files)?;
+    let desired: Groups = files.into_iter().map(|(ns, group)| ((ns, group.name.clone()), group)).collect();
     let client = connect(&args.connection)?.client;
-    let known = read_server(&client).await?;
-    let namespaces: BTreeSet<_> = wanted.keys().map(|(namespace, _)| namespace).collect();
-    let changes = changes(&known, &wanted, |namespace| !args.keep_others || namespaces.contains(namespace));
+    let current = fetch_groups(&client).await?;
+    let namespaces: BTreeSet<_> = desired.keys().map(|(namespace, _)| namespace).collect();
+    let changes =
+        diff_groups(&current, &desired, |namespace| !args.keep_others || namespaces.contains(namespace));
     for change in &changes {
         print!("{}", change.describe());
     }
@@ -56,26 +57,30 @@ pub(super) async fn run(args: &Args, apply: bool) -> Result<bool> {
     Ok(apply || changes.is_empty() || !args.exit_code)
 }
 
-async fn read_server(client: &Client) -> Result<Groups> {
+async fn fetch_groups(client: &Client) -> Result<Groups> {
     let body = match client.get("/loki/api/v1/rules", &[]).await {
         Ok(body) => body,
         Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(Groups::new()),
-        Err(error) => return Err(error).context("failed to read the rules of the server"),
+        Err(error) => return Err(error).context("failed to fetch rules from the server"),
     };
     let groups: BTreeMap<String, Vec<RuleGroup>> =
-        serde_yaml_ng::from_slice(&body).context("the server did not answer with rules")?;
-    let named = |(namespace, groups): (String, Vec<RuleGroup>)| {
+        serde_yaml_ng::from_slice(&body).context("invalid response from server: expected rule groups")?;
+    let with_keys = |(namespace, groups): (String, Vec<RuleGroup>)| {
         groups.into_iter().map(move |group| ((namespace.clone(), group.name.clone()), group))
     };
-    Ok(groups.into_iter().flat_map(named).collect())
+    Ok(groups.into_iter().flat_map(with_keys).collect())
 }
 
-fn changes<'g>(known: &'g Groups, wanted: &'g Groups, is_ours: impl Fn(&String) -> bool) -> Vec<Change<'g>> {
-    let names: BTreeSet<_> = known.keys().chain(wanted.keys()).collect();
-    let changes = names.into_iter().filter(|(namespace, _)| is_ours(namespace)).map(|name| Change {
+fn diff_groups<'g>(
+    current: &'g Groups,
+    desired: &'g Groups,
+    is_managed: impl Fn(&String) -> bool,
+) -> Vec<Change<'g>> {
+    let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
+    let changes = names.into_iter().filter(|(namespace, _)| is_managed(namespace)).map(|name| Change {
         name,
-        before: known.get(name),
-        after: wanted.get(name),
+        before: current.get(name),
+        after: desired.get(name),
     });
     changes.filter(|change| change.before != change.after).collect()
 }
@@ -88,14 +93,14 @@ impl Change<'_> {
             _ => '~',
         };
         let mut out = format!("{sign} {}/{}\n", self.name.0, self.name.1);
-        let lines = |group: Option<&RuleGroup>| group.map(print_group).unwrap_or_default();
+        let lines = |group: Option<&RuleGroup>| group.map(group_to_yaml).unwrap_or_default();
         let (before, after) = (lines(self.before), lines(self.after));
         let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
-        let same = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
-        let rest = (old.len().min(new.len()) - same)
+        let common_prefix = old.iter().zip(&new).take_while(|(a, b)| a == b).count();
+        let common_suffix = (old.len().min(new.len()) - common_prefix)
             .min(old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count());
         for (sign, lines) in [('-', &old), ('+', &new)] {
-            for line in &lines[same..lines.len() - rest] {
+            for line in &lines[common_prefix..lines.len() - common_suffix] {
                 out += &format!("    {sign} {line}\n");
             }
         }
@@ -104,20 +109,20 @@ impl Change<'_> {
 
     async fn apply(&self, client: &Client) -> Result<()> {
         let (namespace, name) = self.name;
-        // A slash in a name must not divide the path.
-        let encoded = |part: &str| utf8_percent_encode(part, NON_ALPHANUMERIC).to_string();
-        let path = format!("/loki/api/v1/rules/{}", encoded(namespace));
-        let outcome = match self.after {
+        // Percent-encode names, so that a slash does not start a new path segment.
+        let encode = |segment: &str| utf8_percent_encode(segment, NON_ALPHANUMERIC).to_string();
+        let path = format!("/loki/api/v1/rules/{}", encode(namespace));
+        let result = match self.after {
             Some(group) => {
-                let body = print_group(group).into_bytes();
+                let body = group_to_yaml(group).into_bytes();
                 client.request(Method::POST, &path, &[], HeaderMap::new(), body).await
             }
             None => {
-                let path = format!("{path}/{}", encoded(name));
+                let path = format!("{path}/{}", encode(name));
                 client.request(Method::DELETE, &path, &[], HeaderMap::new(), vec![]).await
             }
         };
-        outcome.map(drop).with_context(|| format!("failed to change {namespace}/{name}"))
+        result.map(drop).with_context(|| format!("failed to sync rule group {namespace}/{name}"))
     }
 }
 
@@ -134,13 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_changed() {
-        let (known, wanted) =
-            (groups(&[("a", 1), ("b", 1), ("c", 1)]), groups(&[("b", 2), ("c", 1), ("d", 1)]));
-        let all = changes(&known, &wanted, |_| true);
-        let shown: String = all.iter().map(Change::describe).collect();
-        assert!(shown.starts_with("- ns/a\n"), "{shown}");
-        assert!(shown.contains("~ ns/b\n    - limit: 1\n    + limit: 2\n+ ns/d\n"), "{shown}");
-        assert!(changes(&known, &wanted, |_| false).is_empty());
+    fn diff_contains_only_changed_groups() {
+        let current = groups(&[("a", 1), ("b", 1), ("c", 1)]);
+        let desired = groups(&[("b", 2), ("c", 1), ("d", 1)]);
+        let all = diff_groups(&current, &desired, |_| true);
+        let diff: String = all.iter().map(Change::describe).collect();
+        assert!(diff.starts_with("- ns/a\n"), "{diff}");
+        assert!(diff.contains("~ ns/b\n    - limit: 1\n    + limit: 2\n+ ns/d\n"), "{diff}");
+        assert!(diff_groups(&current, &desired, |_| false).is_empty());
     }
 }

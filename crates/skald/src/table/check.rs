@@ -1,4 +1,4 @@
-//! `skald table check` and `skald table repair`.
+//! `skald table check` and `skald table repair`: find, report and fix corruption.
 
 use anyhow::{Result, ensure};
 use skald_api::rfc3339;
@@ -7,14 +7,14 @@ use skald_model::{Labels, TenantId};
 use skald_removal::DELETE_LIST_CODEC;
 use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::table::check::{CheckReport, Remedy};
-use skald_storage::table::{self, BlockEntry, Catalog, Depth, QUARANTINE_FOLDER, RepairOptions};
+use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
 use crate::cli::{DepthArgs, TableArgs};
 use crate::config::Config;
 use crate::stores::{self, Access};
 
-/// The most times that a repair starts over because a server committed to the table meanwhile.
-const CONFLICTS_MAX: usize = 4;
+/// How many times a repair restarts after conflicting with a concurrent commit.
+const MAX_CONFLICT_RETRIES: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -24,13 +24,13 @@ pub(super) enum Mode {
 }
 
 pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Result<()> {
-    let config = crate::load(&args.config)?.config;
+    let config = crate::load_config(&args.config)?.config;
     let access = if mode == Mode::Repair { Access::Write } else { Access::Read };
     let catalog = stores::open(&config, &config.common.storage, access).await?;
     let depth = match depth {
-        DepthArgs { rows: true, .. } => Depth::Rows(skald_logql::field_readers()),
-        DepthArgs { quick: true, .. } => Depth::Footer,
-        _ => Depth::Checksum,
+        DepthArgs { rows: true, .. } => VerifyDepth::Rows(skald_logql::field_readers()),
+        DepthArgs { quick: true, .. } => VerifyDepth::Footer,
+        _ => VerifyDepth::Checksum,
     };
     let tenants = match &args.tenant {
         Some(name) => vec![TenantId::new(name).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?],
@@ -38,10 +38,10 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     };
     let (mut tables, mut problems, mut errors) = (0, 0, 0);
     for tenant in &tenants {
-        match Box::pin(process(&config, &catalog, tenant, depth, mode)).await {
+        match Box::pin(process_table(&config, &catalog, tenant, depth, mode)).await {
             Ok(None) => continue,
             Err(table::Error::Foreign { .. }) if args.tenant.is_none() => continue,
-            Ok(Some(found)) => problems += found,
+            Ok(Some(count)) => problems += count,
             Err(error) => {
                 println!("error: {error}");
                 errors += 1;
@@ -50,13 +50,13 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
         tables += 1;
     }
     let corrupt_rules = crate::backup::check_rules(&config, &catalog, args.tenant.as_slice()).await?;
-    let owner = args.tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
-    ensure!(tables > 0, "there is no table{owner} in {}", config.common.storage.place());
-    ensure!(errors == 0, "{errors} of {tables} tables could not be processed");
+    let for_tenant = args.tenant.as_ref().map(|tenant| format!(" for tenant {tenant}")).unwrap_or_default();
+    ensure!(tables > 0, "no table found{for_tenant} in {}", config.common.storage.location());
+    ensure!(errors == 0, "failed to process {errors} of {tables} tables");
     match mode {
         Mode::Check => ensure!(
             problems == 0,
-            "found {problems} problems; `skald table repair --dry-run` shows the remedy"
+            "found {problems} problems; run `skald table repair --dry-run` to see the repair plan"
         ),
         Mode::DryRun => println!("dry run: nothing was changed"),
         Mode::Repair => println!("repaired {problems} problems"),
@@ -65,12 +65,12 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
     Ok(())
 }
 
-/// Checks or repairs one table. Returns the number of problems; `None` if there is no table.
-async fn process(
+/// Checks or repairs one table. Returns the number of problems, or `None` if the tenant has no table.
+async fn process_table(
     config: &Config,
     catalog: &Catalog,
     tenant: &TenantId,
-    depth: Depth,
+    depth: VerifyDepth,
     mode: Mode,
 ) -> table::Result<Option<usize>> {
     let compaction = &config.compactor.compaction;
@@ -83,49 +83,50 @@ async fn process(
             let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC)).await? else {
                 return Ok(None);
             };
-            print(tenant, &report, mode);
+            print_report(tenant, &report, mode);
             if mode == Mode::Repair {
                 Box::pin(catalog.repair(tenant, &report, &options)).await?;
             }
-            Ok(Some(report.problems()))
+            Ok(Some(report.problem_count()))
         };
         match attempt.await {
-            Err(table::Error::Conflict { .. }) if conflicts < CONFLICTS_MAX => conflicts += 1,
-            outcome => return outcome,
+            Err(table::Error::Conflict { .. }) if conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
+            result => return result,
         }
     }
 }
 
-fn print(tenant: &TenantId, report: &CheckReport, mode: Mode) {
-    let problem = |path: &str, fault: &str, remedy: &str| {
-        println!("{tenant}/{path}: {fault}");
+fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
+    let print_problem = |path: &str, description: &str, remedy: &str| {
+        println!("{tenant}/{path}: {description}");
         if mode != Mode::Check {
             println!("  repair: {remedy}");
         }
     };
-    for fault in report.log_faults() {
-        problem("_delta_log", fault, "write a checkpoint from Skald's intact commits and blocks");
+    for description in report.log_errors() {
+        print_problem("_delta_log", description, "write a checkpoint from Skald's intact commits and blocks");
     }
     if let Some(list) = &report.delete_list {
         let remedy = list.reverts_to.map_or_else(
-            || "restore them from the second copy".to_owned(),
+            || "restore them from the redundant copy".to_owned(),
             |generation| format!(
-                "revert to generation {generation}. LOST: later delete requests. Entries that they hid and that are still stored \
-                 become visible; submit the requests again"
+                "revert to generation {generation}. LOST: later delete requests. Entries that they deleted but that are still stored \
+                 become visible; resubmit the requests"
             ),
         );
-        problem(&list.path, "the delete requests are missing or corrupt", &remedy);
+        print_problem(&list.path, "the delete requests are missing or corrupt", &remedy);
     }
     for block in &report.recoverable {
-        let fault = format!("not in the table, but holds entries that the table lacks ({})", extent(block));
-        problem(&block.path, &fault, "add the block to the table");
+        let description =
+            format!("unreferenced, but contains entries missing from the table ({})", describe_extent(block));
+        print_problem(&block.path, &description, "add the block to the table");
     }
     for corrupt in &report.corrupt {
         let remedy = match &corrupt.remedy {
             Remedy::Rewrite(_) => "rewrite the block from its rows, which are intact".to_owned(),
-            Remedy::Replace => "remove the block; the added blocks hold all its entries".to_owned(),
-            Remedy::GiveUp(streams) => {
-                let may_be_elsewhere = !report.log_faults().is_empty()
+            Remedy::Replace => "remove the block; the added blocks contain all its entries".to_owned(),
+            Remedy::Discard(streams) => {
+                let may_be_elsewhere = !report.log_errors().is_empty()
                     || report
                         .recoverable
                         .iter()
@@ -133,18 +134,18 @@ fn print(tenant: &TenantId, report: &CheckReport, mode: Mode) {
                         .any(|b| b.path != corrupt.block.path && b.overlaps(&corrupt.block));
                 let bound = if may_be_elsewhere { "at most " } else { "" };
                 format!(
-                    "give up the block. LOST: {bound}{}, in {}",
-                    extent(&corrupt.block),
+                    "discard the block. LOST: {bound}{}, in {}",
+                    describe_extent(&corrupt.block),
                     describe_streams(&corrupt.block, streams)
                 )
             }
         };
-        problem(&corrupt.block.path, &corrupt.reason, &remedy);
+        print_problem(&corrupt.block.path, &corrupt.reason, &remedy);
     }
     for (path, reason) in &report.unreadable {
         let remedy =
-            format!("move the file to {QUARANTINE_FOLDER}. LOST: its entries, unless other blocks have them");
-        problem(path, &format!("not in the table, and unreadable: {reason}"), &remedy);
+            format!("move the file to {QUARANTINE_DIR}. LOST: its entries, unless other blocks contain them");
+        print_problem(path, &format!("unreferenced and unreadable: {reason}"), &remedy);
     }
     let blocks = &report.snapshot().blocks;
     println!(
@@ -153,7 +154,7 @@ fn print(tenant: &TenantId, report: &CheckReport, mode: Mode) {
         blocks.len(),
         blocks.iter().map(|block| block.summary.rows).sum::<u64>(),
         blocks.iter().map(|block| block.size()).sum::<u64>(),
-        report.problems()
+        report.problem_count()
     );
     if !report.obsolete.is_empty() {
         let bytes: u64 = report.obsolete.iter().map(|file| file.size).sum();
@@ -161,7 +162,7 @@ fn print(tenant: &TenantId, report: &CheckReport, mode: Mode) {
     }
 }
 
-fn extent(block: &BlockEntry) -> String {
+fn describe_extent(block: &BlockEntry) -> String {
     let summary = &block.summary;
     format!(
         "{} rows from {} to {}",
@@ -171,7 +172,8 @@ fn extent(block: &BlockEntry) -> String {
     )
 }
 
-/// Lists the streams of a lost block, or its label values from the Delta log if its footer is lost too.
+/// Lists the streams of a lost block. If its footer is unreadable too, lists the label values recorded in the
+/// Delta log.
 fn describe_streams(block: &BlockEntry, streams: &[Labels]) -> String {
     let count = block.summary.streams;
     if !streams.is_empty() {

@@ -1,7 +1,8 @@
-//! Operator events and corruption never destroy, hide or misreport stored data. The tests use the real binary.
+//! Data safety tests against the real binary: operator actions and corruption must never destroy, hide or
+//! misreport stored data.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
 
 mod backup;
 mod corruption;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
-use support::{DEADLINE, Server, now};
+use support::{Server, WAIT_TIMEOUT, now};
 
 const NO_COMPACTION: &str = "--set=compactor.compaction_interval=10000h";
 const FAST_COMPACTION: [&str; 3] = [
@@ -25,46 +26,46 @@ const FAST_COMPACTION: [&str; 3] = [
     "--set=compactor.close_after=1s",
 ];
 const FAST_DELETES: &str = "--set=compactor.delete_request_cancel_period=1s";
-const ALL: &str = r#"{app=~".+"}"#;
+const ALL_STREAMS: &str = r#"{app=~".+"}"#;
 
-fn start_compacting(data: &Path, more: &[&str]) -> Server {
-    Server::start(data, &[&FAST_COMPACTION, more].concat())
+fn start_compacting(data: &Path, extra_args: &[&str]) -> Server {
+    Server::start(data, &[&FAST_COMPACTION, extra_args].concat())
 }
 
-fn await_condition(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + DEADLINE;
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < end, "timed out: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Runs a command on a data directory. Returns its success and its output.
-fn command(data: &Path, arguments: &[&str]) -> (bool, String) {
-    let output = support::run(&[arguments, &["--data", text(data)]].concat());
+/// Runs a command on a data directory. Returns whether it succeeded, and its combined output.
+fn run_command(data: &Path, arguments: &[&str]) -> (bool, String) {
+    let output = support::run(&[arguments, &["--data", path_str(data)]].concat());
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-fn succeed(data: &Path, arguments: &[&str]) -> String {
-    let (is_success, output) = command(data, arguments);
+fn assert_succeeds(data: &Path, arguments: &[&str]) -> String {
+    let (is_success, output) = run_command(data, arguments);
     assert!(is_success, "{arguments:?}: {output}");
     output
 }
 
 fn assert_fails(data: &Path, arguments: &[&str], message: &str) {
-    let (is_success, output) = command(data, arguments);
+    let (is_success, output) = run_command(data, arguments);
     assert!(!is_success && output.contains(message), "{arguments:?}: {output}");
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn encoded(query: &str) -> String {
+fn url_encode(query: &str) -> String {
     url::form_urlencoded::byte_serialize(query.as_bytes()).collect()
 }
 
-/// Returns the files below `dir`, sorted.
+/// Recursively lists the files in `dir`, sorted.
 fn walk(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<_> =
@@ -73,7 +74,7 @@ fn walk(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn write(path: &Path, content: &[u8]) {
+fn write_file(path: &Path, content: &[u8]) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, content).unwrap();
 }
@@ -81,31 +82,35 @@ fn write(path: &Path, content: &[u8]) {
 fn copy_dir(from: &Path, to: &Path) {
     walk(from)
         .iter()
-        .for_each(|file| write(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap()));
+        .for_each(|file| write_file(&to.join(file.strip_prefix(from).unwrap()), &fs::read(file).unwrap()));
 }
 
-/// Returns the blocks of the newest version.
+/// Returns the block paths of the latest table version.
 fn live_blocks(data: &Path) -> Vec<PathBuf> {
-    succeed(data, &["table", "files"]).lines().map(PathBuf::from).collect()
+    assert_succeeds(data, &["table", "files"]).lines().map(PathBuf::from).collect()
 }
 
-/// Ends the delays of vacuum and of log retention for all files of a stopped server.
+/// Backdates all table files of a stopped server, so that the vacuum delay and the Delta log retention have
+/// elapsed.
 fn backdate(data: &Path) {
-    let mut marks = serde_json::Map::new();
+    let mut unreferenced_since = serde_json::Map::new();
     for file in walk(&data.join("tables")) {
         fs::File::open(&file)
             .unwrap()
             .set_modified(SystemTime::now() - Duration::from_secs(2 * 24 * 3600))
             .unwrap();
-        marks.extend(
-            file.strip_prefix(data.join("tables/fake")).map(|path| (text(path).to_owned(), json!(0))),
+        unreferenced_since.extend(
+            file.strip_prefix(data.join("tables/fake")).map(|path| (path_str(path).to_owned(), json!(0))),
         );
     }
-    write(&data.join("tables/_skald/vacuum/fake.json"), json!({"files": marks}).to_string().as_bytes());
+    write_file(
+        &data.join("tables/_skald/vacuum/fake.json"),
+        json!({"files": unreferenced_since}).to_string().as_bytes(),
+    );
 }
 
 impl Server {
-    /// Pushes to `{app="…"}`, at the start of the day `days_ago`, or now if that is 0.
+    /// Pushes to `{app="…"}`, timestamped at the start of the day `days_ago`, or now if that is 0.
     fn push_lines(&self, app: &str, days_ago: i64, lines: &[impl AsRef<str>]) -> &Self {
         let start = if days_ago == 0 { now() } else { (now() / DAY - days_ago) * DAY };
         let values: Vec<_> =
@@ -122,25 +127,25 @@ impl Server {
 
     fn request_delete(&self, query: &str) {
         let path =
-            format!("/loki/api/v1/delete?query={}&start={}", encoded(query), (now() - 7 * DAY) / SECOND);
+            format!("/loki/api/v1/delete?query={}&start={}", url_encode(query), (now() - 7 * DAY) / SECOND);
         assert_eq!(self.post(&path, "text/plain", ""), (204, String::new()));
     }
 
-    fn await_text(&self, path: &str, part: &str) {
-        await_condition(&format!("{part} in {path}"), || self.get(path).1.contains(part));
+    fn wait_for_body(&self, path: &str, needle: &str) {
+        wait_until(&format!("{needle} in {path}"), || self.get(path).1.contains(needle));
     }
 
-    /// Returns the response to a query of the last week, or the message of a server error.
+    /// Queries the last 7 days. Returns the response, or the body of a 5xx error.
     fn query(&self, route: &str, query: &str) -> Result<Value, String> {
         let (status, body) =
-            self.get(&format!("/loki/api/v1/{route}?since=168h&limit=5000&query={}", encoded(query)));
+            self.get(&format!("/loki/api/v1/{route}?since=168h&limit=5000&query={}", url_encode(query)));
         assert!(matches!(status, 200 | 500 | 503), "{status} {body}");
         if status == 200 { Ok(serde_json::from_str(&body).unwrap()) } else { Err(body) }
     }
 
     /// Returns all lines, sorted.
     fn all_lines(&self) -> Result<Vec<String>, String> {
-        let response = self.query("query_range", ALL)?;
+        let response = self.query("query_range", ALL_STREAMS)?;
         let values = response["data"]["result"]
             .as_array()
             .unwrap()
@@ -158,11 +163,11 @@ impl Server {
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     }
 
-    /// Waits for a complete round of the compactor.
-    fn await_round(&self) {
+    /// Waits until the compactor has run one full round that started after this call.
+    fn wait_for_compaction_round(&self) {
         let rounds = || self.metric("loki_boltdb_shipper_compact_tables_operation_total");
         let before = rounds();
-        await_condition("a round of the compactor", || rounds() >= before + 2.0);
+        wait_until("a compaction round", || rounds() >= before + 2.0);
     }
 
     fn set_rules(&self, rules: &Value) {

@@ -1,9 +1,9 @@
-//! Shared stores, duplicate processes and wrong clocks.
+//! Operational hazards: shared stores, duplicate processes and clock jumps.
 
 use crate::*;
 
 #[test]
-fn two_standalone_processes_detect_each_other_and_share_their_entries() {
+fn standalone_processes_on_one_store_detect_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let store =
         format!("--set=common.storage.filesystem.chunks_directory={}", dir.path().join("store").display());
@@ -11,65 +11,65 @@ fn two_standalone_processes_detect_each_other_and_share_their_entries() {
     a.push_lines("app", 0, &["a"]);
     b.push_lines("app", 0, &["b"]);
     for server in [&a, &b] {
-        await_condition("both lines", || server.all_lines().unwrap() == ["a", "b"]);
+        wait_until("both lines", || server.all_lines().unwrap() == ["a", "b"]);
         assert_eq!(server.metric("skald_duplicate_processes"), 1.0);
     }
     b.terminate();
-    await_condition("the end of the conflict", || a.metric("skald_duplicate_processes") == 0.0);
+    wait_until("the conflict to clear", || a.metric("skald_duplicate_processes") == 0.0);
 }
 
 #[test]
-fn retention_ignores_a_clock_jump_until_it_is_confirmed() {
+fn retention_ignores_unconfirmed_clock_jump() {
     let dir = tempfile::tempdir().unwrap();
     let trusted = json!({"trusted": now() - 365 * DAY, "ahead_for": 0});
-    write(&dir.path().join("tables/_skald/clock.json"), trusted.to_string().as_bytes());
+    write_file(&dir.path().join("tables/_skald/clock.json"), trusted.to_string().as_bytes());
     let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
     let server = start_compacting(dir.path(), &retention);
-    server.push_lines("a", 3, &["kept"]).flush().await_round();
+    server.push_lines("a", 3, &["kept"]).flush().wait_for_compaction_round();
     assert_eq!(server.all_lines().unwrap(), ["kept"]);
     assert!(server.metric("skald_retention_clock_jump_seconds") > 364.0 * 86_400.0);
     server.terminate();
     start_compacting(dir.path(), &[&retention[..], &["--set=compactor.max_clock_jump=0s"]].concat())
-        .await_round();
+        .wait_for_compaction_round();
     assert!(live_blocks(dir.path()).is_empty());
 }
 
 #[test]
-fn copies_of_a_table_or_its_blocks_beside_it_are_left_alone() {
+fn ignores_table_and_block_copies_in_store() {
     let dir = tempfile::tempdir().unwrap();
     let tables = dir.path().join("tables");
     Server::start(dir.path(), &[NO_COMPACTION]).push_lines("a", 3, &["expired"]).flush();
-    let day = live_blocks(dir.path())[0].parent().unwrap().to_owned();
-    copy_dir(&day, &tables.join("legal-hold").join(day.file_name().unwrap()));
+    let partition = live_blocks(dir.path())[0].parent().unwrap().to_owned();
+    copy_dir(&partition, &tables.join("legal-hold").join(partition.file_name().unwrap()));
     copy_dir(&tables.join("fake"), &tables.join("fake.bak"));
-    let copies = || ["legal-hold", "fake.bak"].map(|name| support::files(&tables.join(name)));
+    let copies = || ["legal-hold", "fake.bak"].map(|name| support::list_files(&tables.join(name)));
     let before = copies();
     let retention = ["--set=compactor.retention_enabled=true", "--set=limits_config.retention_period=24h"];
-    start_compacting(dir.path(), &retention).await_round();
-    assert!(succeed(dir.path(), &["table", "files", "--tenant", "fake"]).is_empty());
-    succeed(dir.path(), &["table", "repair"]);
+    start_compacting(dir.path(), &retention).wait_for_compaction_round();
+    assert!(assert_succeeds(dir.path(), &["table", "files", "--tenant", "fake"]).is_empty());
+    assert_succeeds(dir.path(), &["table", "repair"]);
     assert_eq!(copies(), before);
 }
 
 #[test]
-fn tables_stay_out_of_lokis_directory() {
+fn does_not_write_to_loki_chunks_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (chunks, file) = (dir.path().join("chunks"), dir.path().join("loki.yaml"));
-    write(&chunks.join("fake/5c1d0e7a9b3f2468/chunk"), b"");
+    write_file(&chunks.join("fake/5c1d0e7a9b3f2468/chunk"), b"");
     let schema = json!({"configs": [{"from": "2024-04-01", "object_store": "filesystem"}]});
     let config = json!({"auth_enabled": false, "schema_config": schema, "common": {"storage": {"filesystem": {"chunks_directory": chunks}}}});
-    write(&file, config.to_string().as_bytes());
-    Server::start(&dir.path().join("skald"), &["--config.file", text(&file)])
+    write_file(&file, config.to_string().as_bytes());
+    Server::start(&dir.path().join("skald"), &["--config.file", path_str(&file)])
         .push_lines("a", 0, &["line"])
         .flush();
     assert_eq!(walk(&chunks).len(), 1);
 }
 
 #[test]
-fn a_bucket_with_object_lock_gets_upload_checksums() {
+fn sends_upload_checksums_to_object_lock_bucket() {
     use http::{HeaderMap, Method, StatusCode};
 
-    // Only the probe is served: the second create of an object is refused.
+    // A mock bucket that supports only the write probe: it rejects the second create of an object.
     let bucket = async |method: Method, headers: HeaderMap, body: String| match method {
         Method::PUT if !headers.contains_key("x-amz-checksum-sha256") => {
             (StatusCode::BAD_REQUEST, [("etag", "1")])
@@ -83,6 +83,6 @@ fn a_bucket_with_object_lock_gets_upload_checksums() {
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(bucket)).into_future());
         let s3 = json!({"s3": {"endpoint": endpoint, "bucketnames": "logs", "access_key_id": "a", "secret_access_key": "b"}});
         let store = skald_storage::store::open(&serde_json::from_value(s3).unwrap(), &prometheus::Registry::new()).await.unwrap();
-        skald_storage::store::put_whole(&store, &"block".into(), &"content".into()).await.unwrap();
+        skald_storage::store::put_object(&store, &"block".into(), &"content".into()).await.unwrap();
     });
 }

@@ -1,7 +1,8 @@
-//! `skald-harness` for the binary that Cargo built, with methods that panic instead of returning errors.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::disallowed_methods, reason = "a test starts threads and tells the time as it likes")]
-#![allow(dead_code, reason = "each file of tests uses a part of this")]
+//! Test helpers: wraps `skald-harness` for the binary that Cargo built, and panics instead of returning
+//! errors.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
+#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Output, Stdio};
@@ -9,21 +10,21 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skald_harness::process::{Process, TIMEOUT};
-use skald_harness::server::{Answer, Client};
+use skald_harness::server::{Client, Response};
 use tempfile::NamedTempFile;
 
-/// A test that waits this long has failed.
-pub(crate) const DEADLINE: Duration = TIMEOUT;
-const JSON: (&str, &str) = ("Content-Type", "application/json");
+/// How long a test waits for a condition before it fails.
+pub(crate) const WAIT_TIMEOUT: Duration = TIMEOUT;
+const JSON_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
 
-/// Returns a command of the binary whose environment has no setting of the caller's.
+/// Returns a command that runs the binary with an empty environment.
 pub(crate) fn skald(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_skald"));
     command.args(arguments).env_clear().stdin(Stdio::null());
     command
 }
 
-/// Runs a command that should end by itself.
+/// Runs a command to completion.
 pub(crate) fn run(arguments: &[&str]) -> Output {
     let (stdout, stderr) = (NamedTempFile::new().unwrap(), NamedTempFile::new().unwrap());
     let mut process = Process::spawn_with_logs(&mut skald(arguments), stdout.path(), stderr.path()).unwrap();
@@ -31,13 +32,14 @@ pub(crate) fn run(arguments: &[&str]) -> Output {
     Output { status, stdout: std::fs::read(stdout).unwrap(), stderr: std::fs::read(stderr).unwrap() }
 }
 
-/// Returns the error of a command that must fail.
-pub(crate) fn failure(arguments: &[&str]) -> String {
+/// Runs a command, asserts that it exits with 1 without panicking, and returns its standard error without log
+/// lines.
+pub(crate) fn expect_failure(arguments: &[&str]) -> String {
     let output = run(arguments);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let text = String::from_utf8(output.stderr).unwrap();
-    assert!(!text.contains("panicked") && !text.contains("stack backtrace"), "{text}");
-    text.lines().filter(|l| !l.starts_with("ts=")).collect::<Vec<_>>().join("\n")
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(!stderr.contains("panicked") && !stderr.contains("stack backtrace"), "{stderr}");
+    stderr.lines().filter(|l| !l.starts_with("ts=")).collect::<Vec<_>>().join("\n")
 }
 
 /// A running server; killed when dropped.
@@ -48,33 +50,37 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a server over `data` on a free port and waits until it is ready.
+    /// Starts a server on a free port with the data directory `data`, and waits until it is ready.
     pub(crate) fn start(data: &Path, arguments: &[&str]) -> Self {
         let server =
             Self::spawn(skald(&["serve", "--listen", "127.0.0.1:0", "--data"]).arg(data).args(arguments));
-        server.await_status("/ready", 200);
+        server.wait_for_status("/ready", 200);
         server
     }
 
-    /// Starts a command that serves HTTP, and waits until it listens.
+    /// Spawns `command` and waits until it listens for HTTP.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let log = NamedTempFile::new().unwrap();
         let mut process = Process::spawn(command, log.path()).unwrap();
-        let line = await_line(&mut process, "protocol=http");
+        let line = wait_for_log(&mut process, "protocol=http");
         let client = Client::new(format!("http://{}", line.split("address=").nth(1).unwrap()));
         Self { process, client, _log: log }
     }
 
-    /// Waits for a log line with `part`.
-    pub(crate) fn await_line(&mut self, part: &str) -> String {
-        await_line(&mut self.process, part)
+    /// Waits for a log line that contains `needle`, and returns it.
+    pub(crate) fn wait_for_log(&mut self, needle: &str) -> String {
+        wait_for_log(&mut self.process, needle)
     }
 
-    /// Waits until `path` answers with this status.
-    pub(crate) fn await_status(&self, path: &str, status: u16) {
-        let end = std::time::Instant::now() + DEADLINE;
+    /// Polls `path` until it returns `status`.
+    pub(crate) fn wait_for_status(&self, path: &str, status: u16) {
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         while self.get(path).0 != status {
-            assert!(std::time::Instant::now() < end, "{path} does not answer {status}:\n{}", self.log());
+            assert!(
+                std::time::Instant::now() < deadline,
+                "timed out waiting for status {status} from {path}:\n{}",
+                self.log()
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -86,57 +92,65 @@ impl Server {
 
     /// Returns `host:port`.
     pub(crate) fn address(&self) -> &str {
-        self.client.base().trim_start_matches("http://")
+        self.client.base_url().trim_start_matches("http://")
     }
 
-    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Answer {
-        let answer = self.client.request(method, path, headers, body);
-        answer.map_err(|error| format!("{error:#}\n{}", self.process.log_tail())).unwrap()
+    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Response {
+        let response = self.client.request(method, path, headers, body);
+        response.map_err(|error| format!("{error:#}\n{}", self.process.log_tail())).unwrap()
     }
 
-    /// Returns the status and the body.
+    /// Sends a GET request. Like the other request helpers, it returns the response status and body.
     pub(crate) fn get(&self, path: &str) -> (u16, String) {
-        self.get_with(path, &[])
+        self.get_with_headers(path, &[])
     }
 
-    /// Returns the status and the body of a request with headers.
-    pub(crate) fn get_with(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+    pub(crate) fn get_with_headers(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
         status_and_body(self.send("GET", path, headers, None))
     }
 
-    /// Returns the status and the body of a DELETE request.
     pub(crate) fn delete(&self, path: &str) -> (u16, String) {
         status_and_body(self.send("DELETE", path, &[], None))
     }
 
-    /// Returns the status and the body.
     pub(crate) fn post(&self, path: &str, content_type: &str, body: &str) -> (u16, String) {
         status_and_body(self.send("POST", path, &[("Content-Type", content_type)], Some(body)))
     }
 
-    /// Returns the status, the body and the header `Retry-After` of a request for `tenant`. With a body it is a POST.
-    pub(crate) fn ask(&self, tenant: &str, path: &str, body: Option<&str>) -> (u16, String, Option<String>) {
-        let answer = match body {
+    /// Sends a request as `tenant`: a POST if there is a body, otherwise a GET. Returns the status, the body
+    /// and the `Retry-After` header.
+    pub(crate) fn tenant_request(
+        &self,
+        tenant: &str,
+        path: &str,
+        body: Option<&str>,
+    ) -> (u16, String, Option<String>) {
+        let response = match body {
             None => self.send("GET", path, &[("X-Scope-OrgID", tenant)], None),
-            Some(_) => self.send("POST", path, &[("X-Scope-OrgID", tenant), JSON], body),
+            Some(_) => self.send("POST", path, &[("X-Scope-OrgID", tenant), JSON_CONTENT_TYPE], body),
         };
-        let retry_after = answer.headers.get("retry-after").map(|v| v.to_str().unwrap().to_owned());
-        let (status, body) = status_and_body(answer);
+        let retry_after = response.headers.get("retry-after").map(|v| v.to_str().unwrap().to_owned());
+        let (status, body) = status_and_body(response);
         (status, body, retry_after)
     }
 
-    /// Returns the status and the body of a JSON request with headers.
-    pub(crate) fn post_with(&self, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
-        status_and_body(self.send("POST", path, &[&[JSON], headers].concat(), Some(body)))
+    /// Sends a POST request with a JSON body.
+    pub(crate) fn post_with_headers(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> (u16, String) {
+        status_and_body(self.send("POST", path, &[&[JSON_CONTENT_TYPE], headers].concat(), Some(body)))
     }
 
-    /// Pushes entries of the stream `{app="test"}`; each is acknowledged or the test fails.
+    /// Pushes entries to the stream `{app="test"}` and asserts that they are acknowledged.
     pub(crate) fn push(&self, entries: &[(i64, &str)]) {
         let values: Vec<_> =
             entries.iter().map(|(t, line)| serde_json::json!([t.to_string(), line])).collect();
         let body = serde_json::json!({"streams": [{"stream": {"app": "test"}, "values": values}]});
-        let answer = self.post("/loki/api/v1/push", "application/json", &body.to_string());
-        assert_eq!(answer.0, 204, "{answer:?}");
+        let response = self.post("/loki/api/v1/push", "application/json", &body.to_string());
+        assert_eq!(response.0, 204, "{response:?}");
     }
 
     /// Returns the lines of the stream `{app="test"}`, oldest first.
@@ -145,8 +159,8 @@ impl Server {
             "/loki/api/v1/query_range?query=%7Bapp%3D%22test%22%7D&since=1h&direction=forward&limit=5000";
         let (status, body) = self.get(path);
         assert_eq!(status, 200, "{body}");
-        let answer: Value = serde_json::from_str(&body).unwrap();
-        let streams = answer["data"]["result"].as_array().unwrap().iter();
+        let response: Value = serde_json::from_str(&body).unwrap();
+        let streams = response["data"]["result"].as_array().unwrap().iter();
         let mut entries: Vec<_> = streams
             .flat_map(|s| s["values"].as_array().unwrap())
             .map(|v| (v[0].as_str().unwrap().to_owned(), v[1].as_str().unwrap().to_owned()))
@@ -155,64 +169,69 @@ impl Server {
         entries.into_iter().map(|(_, line)| line).collect()
     }
 
-    /// Asks the process to end and waits for it.
+    /// Sends SIGTERM and waits for the process to exit. Returns its exit status and log.
     pub(crate) fn terminate(mut self) -> (ExitStatus, String) {
         self.process.terminate().unwrap();
         (self.process.wait(TIMEOUT).unwrap(), self.log())
     }
 
-    /// Ends the process without a warning.
+    /// Sends SIGKILL to simulate a crash.
     pub(crate) fn kill(self) {
         self.process.kill().unwrap();
     }
 }
 
-fn await_line(process: &mut Process, part: &str) -> String {
+fn wait_for_log(process: &mut Process, needle: &str) -> String {
     // The last line may be incomplete.
     let find = |process: &Process| {
         let log = process.log();
-        log.split_inclusive('\n').find(|line| line.contains(part))?.strip_suffix('\n').map(str::to_owned)
+        log.split_inclusive('\n').find(|line| line.contains(needle))?.strip_suffix('\n').map(str::to_owned)
     };
-    process.wait_for(part, TIMEOUT, find).unwrap()
+    process.wait_for(needle, TIMEOUT, find).unwrap()
 }
 
-fn status_and_body(answer: Answer) -> (u16, String) {
-    (answer.status, String::from_utf8(answer.body).unwrap())
+fn status_and_body(response: Response) -> (u16, String) {
+    (response.status, String::from_utf8(response.body).unwrap())
 }
 
-/// Returns the nanoseconds since the Unix epoch.
+/// Percent-encodes every byte of `text`.
+pub(crate) fn url_encode(text: &str) -> String {
+    text.bytes().map(|b| format!("%{b:02X}")).collect()
+}
+
+/// Returns the current time in Unix nanoseconds.
 pub(crate) fn now() -> i64 {
     skald_harness::clock::now()
 }
 
-/// Returns all files below a directory with their sizes, to see that nothing has changed.
-pub(crate) fn files(dir: &Path) -> Vec<(String, u64)> {
-    let mut found = Vec::new();
-    let mut folders = vec![dir.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
+/// Recursively lists the files in `dir` with their sizes, sorted by path.
+pub(crate) fn list_files(dir: &Path) -> Vec<(String, u64)> {
+    let mut files = Vec::new();
+    let mut pending = vec![dir.to_owned()];
+    while let Some(directory) = pending.pop() {
+        for entry in std::fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();
             match entry.metadata() {
-                Ok(metadata) if metadata.is_dir() => folders.push(entry.path()),
-                Ok(metadata) => found.push((entry.path().display().to_string(), metadata.len())),
-                // A running server renames and deletes files.
+                Ok(metadata) if metadata.is_dir() => pending.push(entry.path()),
+                Ok(metadata) => files.push((entry.path().display().to_string(), metadata.len())),
+                // A running server may rename or delete the file concurrently.
                 Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::NotFound),
             }
         }
     }
-    found.sort();
-    found
+    files.sort();
+    files
 }
 
-/// Replaces a file in one step, so that readers see either the old or the new one.
-pub(crate) fn replace_file(path: &Path, text: &str) {
-    let next = path.with_extension("next");
-    std::fs::write(&next, text).unwrap();
-    std::fs::rename(&next, path).unwrap();
+/// Atomically replaces a file.
+pub(crate) fn replace_file(path: &Path, content: &str) {
+    let temp_path = path.with_extension("next");
+    std::fs::write(&temp_path, content).unwrap();
+    std::fs::rename(&temp_path, path).unwrap();
 }
 
-/// Returns a push of the line `one` with the present time to `{app="test"}`, as processes send it to each other.
-pub(crate) fn push_of_one_line() -> skald_model::Push {
+/// Returns an internal push request with the line `one` in the stream `{app="test"}`, at the current time.
+pub(crate) fn single_line_push() -> skald_model::Push {
     let entry = skald_model::EntryRef {
         timestamp: now(),
         line_start: 0,

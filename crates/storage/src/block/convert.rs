@@ -1,5 +1,7 @@
-//! Converts a Parquet file that another tool has written into a block. After `OPTIMIZE`, for example, a table has files
-//! with the right columns, but in any encoding and order, and without Skald's sections.
+//! Conversion of foreign Parquet files into blocks.
+//!
+//! A foreign file was written by another engine, for example by Delta's `OPTIMIZE`. It has the table's
+//! columns, but arbitrary encodings and row order, and none of Skald's sections.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +13,32 @@ use skald_model::{Labels, StreamId, Timestamp};
 use super::error::{Error, Result, corrupt};
 use super::writer::{BlockOptions, BlockWriter, FinishedBlock};
 
-/// Reads all rows of `file`, sorts them and writes them as a block in memory. Parquet's record reader is slow (under
-/// 100 MB/s), and the rows are all in memory at once. So a file with more than `bytes_max` bytes after decompression is
-/// refused.
+/// Reads all rows of `file`, sorts them and writes them to an in-memory block.
+///
+/// This buffers all rows and uses Parquet's slow record reader (under 100 MB/s), hence the size limit.
+///
+/// # Errors
+/// Returns [`Error::TooLarge`] if the uncompressed size exceeds `max_bytes`, and [`Error::Foreign`] if a row
+/// is missing a required column.
 pub fn convert_foreign(
     file: Bytes,
-    bytes_max: u64,
+    max_bytes: u64,
     options: &BlockOptions,
 ) -> Result<FinishedBlock<Vec<u8>>> {
     let reader = SerializedFileReader::new(file)?;
     let size: i64 = reader.metadata().row_groups().iter().map(|g| g.total_byte_size()).sum();
-    if size as u64 > bytes_max {
-        return Err(Error::TooLarge { what: "a foreign file", value: size as u64, limit: bytes_max });
+    if size as u64 > max_bytes {
+        return Err(Error::TooLarge { what: "foreign file size", value: size as u64, limit: max_bytes });
     }
     let mut streams: BTreeMap<(Labels, StreamId), Vec<ForeignRow>> = BTreeMap::new();
-    let mut known: BTreeMap<String, Labels> = BTreeMap::new();
+    let mut labels_cache: BTreeMap<String, Labels> = BTreeMap::new();
     for row in reader.get_row_iter(None)? {
-        let (stream, text, row) = read_row(row?)?;
-        let labels = match known.get(&text) {
+        let (stream, labels_json, row) = read_row(row?)?;
+        let labels = match labels_cache.get(&labels_json) {
             Some(labels) => labels.clone(),
             None => {
-                let labels = parse_labels(&text)?;
-                known.insert(text, labels.clone());
+                let labels = parse_labels(&labels_json)?;
+                labels_cache.insert(labels_json, labels.clone());
                 labels
             }
         };
@@ -41,10 +47,10 @@ pub fn convert_foreign(
     let mut writer = BlockWriter::new(options)?;
     for ((labels, id), mut rows) in streams {
         writer.begin_stream(&labels, id)?;
-        // The sort is stable: rows with equal times keep the order that they have in the file.
+        // A stable sort preserves the file order of rows with equal timestamps.
         rows.sort_by_key(|r| r.timestamp);
         for r in rows {
-            writer.row(r.timestamp, r.line.as_bytes(), r.metadata.as_ref())?;
+            writer.add_row(r.timestamp, r.line.as_bytes(), r.metadata.as_ref())?;
         }
     }
     writer.finish()
@@ -56,7 +62,7 @@ struct ForeignRow {
     metadata: Labels,
 }
 
-/// A row with the id and the labels of its stream.
+/// Converts a Parquet record into its stream ID, its labels as JSON, and the entry.
 fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
     let (mut timestamp, mut nanos, mut id, mut labels) = (None, 0, None, None);
     let (mut line, mut metadata) = (None, Labels::empty());
@@ -79,7 +85,7 @@ fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
             _ => {}
         }
     }
-    let missing = Error::Foreign("a row lacks its timestamp, stream_id, labels or line");
+    let missing = Error::Foreign("row is missing timestamp, stream_id, labels or line");
     match (timestamp, id, labels, line) {
         (Some(t), Some(id), Some(labels), Some(line)) => {
             Ok((id, labels, ForeignRow { timestamp: t.saturating_add(nanos), line, metadata }))
@@ -88,8 +94,8 @@ fn read_row(row: Row) -> Result<(StreamId, String, ForeignRow)> {
     }
 }
 
-fn parse_labels(text: &str) -> Result<Labels> {
-    let pairs: BTreeMap<String, String> = serde_json::from_str(text)
-        .map_err(|e| corrupt("labels", format!("{text:?} is not a JSON object of texts: {e}")))?;
+fn parse_labels(json: &str) -> Result<Labels> {
+    let pairs: BTreeMap<String, String> = serde_json::from_str(json)
+        .map_err(|e| corrupt("labels", format!("expected a JSON object of strings, got {json:?}: {e}")))?;
     Ok(Labels::from_pairs(pairs.iter().map(|(n, v)| (n.as_str(), v.as_str()))))
 }

@@ -1,18 +1,22 @@
-//! The count index: how many rows there are in each minute, and how many bytes of lines in five, by labels with few values.
+//! Count index: pre-aggregated row counts per minute and line bytes per five minutes, grouped by
+//! low-cardinality labels.
 //!
-//! Most queries that count ask by such labels: the application, the namespace, the level. A thousand streams may have one of a
-//! hundred different sets of them, so a query that adds up these few *classes* needs neither the streams nor the other parts of the
-//! block. The table log tells where the count index lies, so it costs one small read.
+//! Most counting queries group by such labels: application, namespace, level. Rows with the same values for
+//! them form a *class*. A thousand streams may have only a hundred classes, and a query that sums classes
+//! needs no other part of the block. The Delta log records the position of the index, so it costs one small
+//! read.
 //!
 //! ```text
-//! u32 CRC-32 of what follows · classes · rows · bytes; each as u32 raw length · u32 stored length · zstd
-//! classes: varint names left out · each: varint length, name · i64 first minute · varint minutes
-//!          · varint classes · each: varint length, labels · varint length, metadata · varint streams whose first row is in it
-//! rows:    for each class and minute: varint rows
-//! bytes:   for each class and run of five minutes: 0 if it has no rows; otherwise varint bytes of lines + 1
+//! u32 CRC-32 of the rest · classes · rows · bytes; each as u32 uncompressed length · u32 compressed length ·
+//! zstd
+//! classes: varint excluded name count · each: varint length, name · i64 first minute · varint minute count
+//!          · varint class count · each: varint length, labels · varint length, metadata
+//!            · varint count of streams whose first row is in the class
+//! rows:    per class and minute: varint row count
+//! bytes:   per class and five-minute bucket: varint line bytes + 1, or 0 if there are no rows
 //! ```
 //!
-//! Minutes and runs begin and end as those of the [minute index](super::minutes).
+//! As in the minute index, minutes and buckets exclude their start and include their end.
 
 mod build;
 
@@ -21,168 +25,182 @@ use skald_model::{Labels, Timestamp};
 
 pub(crate) use build::CountIndexBuilder;
 
+use super::codec::{take_length_prefixed, take_string, take_varint};
 use super::error::{Error, Result, corrupt};
-use super::minutes::{SUMMED_MINUTES, SUMMED_TIME};
+use super::minutes::{SUM_INTERVAL_MINUTES, SUM_INTERVAL_NANOS};
 use super::page::{Decompressor, take_compressed};
-use super::texts::{take_name, take_text, take_varint};
 use crate::cache::Weigh;
 
-/// Most classes of a block.
-const CLASSES_MAX: usize = 256;
-/// Minutes of a day. The first one has only the first nanosecond of the day.
-const DAY_MINUTES: usize = 24 * 60 + 1;
-/// An index with no more bytes of numbers is added up in some tenths of a millisecond.
-const SHORT_BYTES: usize = 64 << 10;
+/// Maximum number of classes in a block.
+const MAX_CLASSES: usize = 256;
+/// Maximum number of minutes in a block. Minutes include their end, so a day's first nanosecond has a minute
+/// to itself.
+const MINUTES_PER_BLOCK: usize = 24 * 60 + 1;
+/// Counters of up to this size can be summed in under a millisecond.
+const SMALL_INDEX_BYTES: usize = 64 << 10;
 
 /// The count index of a block.
 #[derive(Debug)]
 pub struct CountIndex {
-    left_out: Vec<String>,
+    excluded_names: Vec<String>,
     classes: Vec<RowClass>,
-    /// The number of the first minute: that of minutes up to its end.
-    first: i64,
-    rows: ClassNumbers,
-    bytes: ClassNumbers,
+    /// End of the first minute, in minutes since the Unix epoch.
+    first_minute: i64,
+    rows: ClassCounters,
+    bytes: ClassCounters,
 }
 
-/// All rows of a block that have the same labels and the same structured metadata, without the names that are left out.
+/// The rows of a block that have equal labels and structured metadata, ignoring the excluded names.
 #[derive(Debug)]
 pub struct RowClass {
-    /// The labels of their streams.
+    /// Stream labels, without the excluded names.
     pub labels: Labels,
-    /// Their structured metadata.
+    /// Structured metadata, without the excluded names.
     pub metadata: Labels,
-    /// Number of streams whose first row is one of them.
+    /// Number of streams whose first row is in this class.
     pub streams: u64,
-    number: usize,
+    index: usize,
 }
 
-/// As many numbers for each class, as they are stored.
+/// Varint-encoded counters, the same number for each class.
 #[derive(Debug)]
-struct ClassNumbers {
-    text: Vec<u8>,
-    /// The end of the numbers of each class.
+struct ClassCounters {
+    data: Vec<u8>,
+    /// End offset of each class's counters in `data`.
     ends: Vec<usize>,
-    /// What the numbers of each class add up to.
+    /// Sum of each class's counters.
     totals: Vec<u64>,
 }
 
-fn damaged(detail: &str) -> Error {
+fn corrupt_index(detail: &str) -> Error {
     corrupt("count index", detail)
 }
 
-/// Returns the number of the run of minutes that has the minute with this number.
-fn run_of(minute: i64) -> i64 {
-    (minute - 1).div_euclid(SUMMED_MINUTES) + 1
+/// Returns the five-minute bucket that contains `minute`.
+fn bucket_for_minute(minute: i64) -> i64 {
+    (minute - 1).div_euclid(SUM_INTERVAL_MINUTES) + 1
 }
 
 impl CountIndex {
-    /// Reads the part of a block that [`BlockSummary::counts_bytes`](super::BlockSummary::counts_bytes) tells.
-    pub fn read(part: &[u8]) -> Result<Self> {
-        let cut_short = || damaged("cut short");
-        let (crc, mut rest) = part.split_first_chunk::<4>().ok_or_else(cut_short)?;
+    /// Decodes the count index section, whose length is
+    /// [`BlockSummary::counts_bytes`](super::BlockSummary::counts_bytes).
+    ///
+    /// # Errors
+    /// Returns [`Error::Corrupt`] if the section is malformed or fails its checksum.
+    pub fn read(section: &[u8]) -> Result<Self> {
+        let truncated = || corrupt_index("truncated");
+        let (crc, mut rest) = section.split_first_chunk::<4>().ok_or_else(truncated)?;
         if crc32fast::hash(rest) != u32::from_le_bytes(*crc) {
-            return Err(damaged("the checksum does not match"));
+            return Err(corrupt_index("checksum mismatch"));
         }
-        let (mut decompressor, mut texts) = (Decompressor::default(), [const { Vec::new() }; 3]);
-        for text in &mut texts {
-            let ((raw_len, stored), after) = take_compressed(rest).ok_or_else(cut_short)?;
-            decompressor.decompress(stored, raw_len, text)?;
+        let (mut decompressor, mut buffers) = (Decompressor::default(), [const { Vec::new() }; 3]);
+        for data in &mut buffers {
+            let ((uncompressed_len, compressed), after) = take_compressed(rest).ok_or_else(truncated)?;
+            decompressor.decompress(compressed, uncompressed_len, data)?;
             rest = after;
         }
-        Self::of_texts(texts).ok_or_else(|| damaged("malformed"))
+        Self::decode(buffers).ok_or_else(|| corrupt_index("malformed"))
     }
 
-    fn of_texts([classes, rows, bytes]: [Vec<u8>; 3]) -> Option<Self> {
+    fn decode([classes, rows, bytes]: [Vec<u8>; 3]) -> Option<Self> {
         let rest = &mut &classes[..];
-        let left_out = (0..take_varint(rest)?).map(|_| take_name(rest)).collect::<Option<_>>()?;
-        let (first, after) = rest.split_first_chunk::<8>()?;
-        let first = i64::from_le_bytes(*first);
-        // So no time overflows.
-        let is_near = first.unsigned_abs() < i64::MAX as u64 / MINUTE as u64 - 2 * DAY_MINUTES as u64;
+        let excluded_names = (0..take_varint(rest)?).map(|_| take_string(rest)).collect::<Option<_>>()?;
+        let (first_minute, after) = rest.split_first_chunk::<8>()?;
+        let first_minute = i64::from_le_bytes(*first_minute);
+        // Reject values that would overflow a timestamp.
+        let is_in_range =
+            first_minute.unsigned_abs() < i64::MAX as u64 / MINUTE as u64 - 2 * MINUTES_PER_BLOCK as u64;
         *rest = after;
-        let minutes =
-            usize::try_from(take_varint(rest)?).ok().filter(|n| is_near && (1..=DAY_MINUTES).contains(n))?;
-        let count = usize::try_from(take_varint(rest)?).ok().filter(|n| *n <= CLASSES_MAX)?;
-        let class = |number| {
-            let labels = Labels::from_packed(take_text(rest)?)?;
-            let metadata = Labels::from_packed(take_text(rest)?)?;
-            Some(RowClass { labels, metadata, streams: take_varint(rest)?, number })
+        let minutes = usize::try_from(take_varint(rest)?)
+            .ok()
+            .filter(|n| is_in_range && (1..=MINUTES_PER_BLOCK).contains(n))?;
+        let count = usize::try_from(take_varint(rest)?).ok().filter(|n| *n <= MAX_CLASSES)?;
+        let class = |index| {
+            let labels = Labels::from_packed(take_length_prefixed(rest)?)?;
+            let metadata = Labels::from_packed(take_length_prefixed(rest)?)?;
+            Some(RowClass { labels, metadata, streams: take_varint(rest)?, index })
         };
         let classes = (0..count).map(class).collect::<Option<_>>()?;
-        let runs = run_of(first + minutes as i64 - 1) - run_of(first) + 1;
-        let (rows, bytes) =
-            (ClassNumbers::read(rows, count, minutes)?, ClassNumbers::read(bytes, count, runs as usize)?);
-        Some(Self { left_out, classes, first, rows, bytes })
+        let buckets =
+            bucket_for_minute(first_minute + minutes as i64 - 1) - bucket_for_minute(first_minute) + 1;
+        let (rows, bytes) = (
+            ClassCounters::read(rows, count, minutes)?,
+            ClassCounters::read(bytes, count, buckets as usize)?,
+        );
+        Some(Self { excluded_names, classes, first_minute, rows, bytes })
     }
 
-    /// Returns the names of labels and metadata with too many values. The index can't answer a query that looks at one of them.
-    pub fn left_out(&self) -> &[String] {
-        &self.left_out
+    /// Returns the label and metadata names that were excluded for high cardinality. The index cannot serve
+    /// queries that reference them.
+    pub fn excluded_names(&self) -> &[String] {
+        &self.excluded_names
     }
 
-    /// Returns the classes of all rows.
+    /// Returns all classes. Each row of the block is in exactly one.
     pub fn classes(&self) -> &[RowClass] {
         &self.classes
     }
 
-    /// Returns the number of all rows of a class.
+    /// Returns the total number of rows in `class`.
     pub fn rows(&self, class: &RowClass) -> u64 {
-        self.rows.totals[class.number]
+        self.rows.totals[class.index]
     }
 
-    /// Returns true if adding up all classes takes some tenths of a millisecond at most.
-    pub fn is_short(&self) -> bool {
-        self.rows.text.len() + self.bytes.text.len() <= SHORT_BYTES
+    /// Returns `true` if summing all classes takes under a millisecond.
+    pub fn is_small(&self) -> bool {
+        self.rows.data.len() + self.bytes.data.len() <= SMALL_INDEX_BYTES
     }
 
-    /// Returns the time of which the borders of a window have to be multiples, so that [`CountIndex::sums`] tells what is in it.
-    pub fn unit(lengths: bool) -> i64 {
-        if lengths { SUMMED_TIME } else { MINUTE }
+    /// Returns the resolution of [`CountIndex::sums`] in nanoseconds. Window boundaries must be multiples of
+    /// it.
+    pub fn unit(line_bytes: bool) -> i64 {
+        if line_bytes { SUM_INTERVAL_NANOS } else { MINUTE }
     }
 
-    /// Returns the number of rows of a class, or the bytes of their lines, in each [unit](CountIndex::unit) that has any, with the
-    /// time at which the unit ends.
-    pub fn sums(&self, class: &RowClass, lengths: bool) -> impl Iterator<Item = (Timestamp, u64)> {
-        let (numbers, first, less) = match lengths {
-            true => (&self.bytes, run_of(self.first), 1),
-            false => (&self.rows, self.first, 0),
+    /// Returns the end timestamp and row count of each non-empty [time unit](CountIndex::unit) of `class`. If
+    /// `line_bytes` is set, returns the line bytes instead of the row count.
+    pub fn sums(&self, class: &RowClass, line_bytes: bool) -> impl Iterator<Item = (Timestamp, u64)> {
+        let (counters, first, bias) = if line_bytes {
+            (&self.bytes, bucket_for_minute(self.first_minute), 1)
+        } else {
+            (&self.rows, self.first_minute, 0)
         };
-        let mut rest = numbers.of(class.number);
-        let numbers = std::iter::from_fn(move || take_varint(&mut rest));
-        let any = (first..).zip(numbers).filter(|(_, number)| *number > 0);
-        any.map(move |(end, number)| (end * Self::unit(lengths), number - less))
+        let mut rest = counters.get(class.index);
+        let values = std::iter::from_fn(move || take_varint(&mut rest));
+        let non_empty = (first..).zip(values).filter(|(_, value)| *value > 0);
+        non_empty.map(move |(end, value)| (end * Self::unit(line_bytes), value - bias))
     }
 }
 
-impl ClassNumbers {
-    /// Reads `each` numbers for each class. Returns `None` if there are more or fewer.
-    fn read(text: Vec<u8>, classes: usize, each: usize) -> Option<Self> {
-        let (mut rest, mut ends, mut totals) = (&text[..], Vec::new(), Vec::new());
+impl ClassCounters {
+    /// Parses `per_class` counters for each class. Returns `None` if `data` has a different number of them.
+    fn read(data: Vec<u8>, classes: usize, per_class: usize) -> Option<Self> {
+        let (mut rest, mut ends, mut totals) = (&data[..], Vec::new(), Vec::new());
         for _ in 0..classes {
             let mut total = 0u64;
-            for _ in 0..each {
+            for _ in 0..per_class {
                 total = total.saturating_add(take_varint(&mut rest)?);
             }
-            ends.push(text.len() - rest.len());
+            ends.push(data.len() - rest.len());
             totals.push(total);
         }
-        rest.is_empty().then_some(Self { text, ends, totals })
+        rest.is_empty().then_some(Self { data, ends, totals })
     }
 
-    fn of(&self, class: usize) -> &[u8] {
+    fn get(&self, class: usize) -> &[u8] {
         let start = if class == 0 { 0 } else { self.ends[class - 1] };
-        &self.text[start..self.ends[class]]
+        &self.data[start..self.ends[class]]
     }
 }
 
 impl Weigh for CountIndex {
     fn weight(&self) -> usize {
-        let names: usize = self.left_out.iter().map(String::capacity).sum();
+        let names: usize = self.excluded_names.iter().map(String::capacity).sum();
         let labels = |class: &RowClass| class.labels.packed().len() + class.metadata.packed().len();
         let classes: usize = self.classes.iter().map(|class| size_of::<RowClass>() + labels(class)).sum();
-        let numbers = |numbers: &ClassNumbers| numbers.text.capacity() + 16 * numbers.ends.capacity();
-        size_of::<Self>() + names + classes + numbers(&self.rows) + numbers(&self.bytes)
+        let counters_size =
+            |counters: &ClassCounters| counters.data.capacity() + 16 * counters.ends.capacity();
+        size_of::<Self>() + names + classes + counters_size(&self.rows) + counters_size(&self.bytes)
     }
 }
 

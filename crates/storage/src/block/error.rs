@@ -1,70 +1,71 @@
-//! Errors of blocks.
+//! Error type for reading and writing blocks.
 
-/// An error of writing or reading a block.
+/// An error while reading or writing a block.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file is a Parquet file that Skald did not write, or that another tool has rewritten.
-    /// [`super::convert_foreign`] reads its rows.
-    #[error("the file has no Skald sections: {0}")]
+    /// The Parquet file was written or rewritten by another engine. [`super::convert_foreign`] can convert
+    /// it.
+    #[error("not a Skald block: {0}")]
     Foreign(&'static str),
-    /// The block has a later version of the format.
-    #[error("the block has format version {found}, this build reads versions up to {known}")]
-    Version {
+    /// This build cannot read the block's format version.
+    #[error("unsupported block format version {found}: this build reads versions up to {supported}")]
+    UnsupportedVersion {
         /// The version in the file.
         found: u32,
         /// The newest version that this build reads.
-        known: u32,
+        supported: u32,
     },
-    /// The end of the file that was handed in is too short. The caller has to fetch it from `offset` on and try again.
-    #[error("the tail of the block begins at byte {offset}")]
+    /// The supplied file tail is too short. The caller must fetch from `offset` to the end of the file and
+    /// retry.
+    #[error("incomplete block tail: need bytes from offset {offset}")]
     NeedTail {
-        /// First byte needed.
+        /// File offset of the first required byte.
         offset: u64,
     },
-    /// The bytes are damaged.
-    #[error("the block is damaged: {what}: {detail}")]
+    /// The block is malformed or fails a checksum.
+    #[error("corrupt block: {what}: {detail}")]
     Corrupt {
-        /// Part of the file.
+        /// The affected part of the file.
         what: &'static str,
-        /// The fault.
+        /// Description of the corruption.
         detail: String,
     },
-    /// The caller did not hand in bytes that a plan asked for.
+    /// The caller did not supply a required byte range.
     #[error("bytes {start}..{end} of the block were not fetched")]
     NotFetched {
-        /// First byte.
+        /// Start offset, inclusive.
         start: u64,
-        /// First byte after the range.
+        /// End offset, exclusive.
         end: u64,
     },
-    /// Nobody waits for the scan any more.
-    #[error("the caller has gone away")]
+    /// The scan was cancelled.
+    #[error("scan was cancelled")]
     Cancelled,
-    /// The writer got rows in the wrong order; the right one is by labels, stream id, timestamp.
+    /// The writer's input is not sorted by labels, stream ID and timestamp.
     #[error("rows are out of order: {0}")]
-    Order(String),
-    /// A row or a file exceeds what the format can hold.
-    #[error("{what} of {value} exceeds the format's limit of {limit}")]
+    OutOfOrder(String),
+    /// A row, page or file exceeds a size limit.
+    #[error("{what} of {value} exceeds the limit of {limit}")]
     TooLarge {
-        /// The part that is too large.
+        /// The quantity that exceeds the limit.
         what: &'static str,
-        /// Its size.
+        /// Its value.
         value: u64,
         /// The limit.
         limit: u64,
     },
-    /// The Parquet library refused the file.
+    /// The `parquet` crate failed to read the file.
     #[error("failed to read the Parquet file: {0}")]
     Parquet(#[from] parquet::errors::ParquetError),
-    /// The destination refused bytes.
+    /// Writing to the output failed.
     #[error("failed to write the block: {0}")]
     Io(#[from] std::io::Error),
 }
 
-/// A result of block code.
+/// Result type for block operations.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An [`Error::Corrupt`].
+/// Creates an [`Error::Corrupt`].
 pub(crate) fn corrupt(what: &'static str, detail: impl Into<String>) -> Error {
     Error::Corrupt { what, detail: detail.into() }
 }

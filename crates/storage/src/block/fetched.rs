@@ -1,4 +1,4 @@
-//! Bytes of a block that the caller has fetched.
+//! Fetched byte ranges of a block, and coalescing of range requests.
 
 use std::ops::Range;
 
@@ -6,93 +6,95 @@ use bytes::Bytes;
 
 use super::error::{Error, Result};
 
-/// Pieces of one block. A page never reaches across the border of a piece that was fetched for it.
+/// A sparse in-memory copy of a block file. Each page must be contained in a single inserted buffer.
 #[derive(Clone, Debug, Default)]
 pub struct FetchedBytes {
     /// Sorted by offset.
-    pieces: Vec<(u64, Bytes)>,
+    buffers: Vec<(u64, Bytes)>,
 }
 
 impl FetchedBytes {
-    /// No bytes.
+    /// Creates an empty instance.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The whole file.
-    pub fn whole(file: Bytes) -> Self {
-        Self { pieces: vec![(0, file)] }
+    /// Wraps a complete file.
+    pub fn from_file(file: Bytes) -> Self {
+        Self { buffers: vec![(0, file)] }
     }
 
-    /// Adds the bytes from `offset` on.
+    /// Adds `bytes`, which start at file offset `offset`.
     pub fn insert(&mut self, offset: u64, bytes: Bytes) {
-        let at = self.pieces.partition_point(|(o, _)| *o < offset);
-        self.pieces.insert(at, (offset, bytes));
+        let index = self.buffers.partition_point(|(o, _)| *o < offset);
+        self.buffers.insert(index, (offset, bytes));
     }
 
-    /// Forgets all pieces.
+    /// Drops all buffers.
     pub fn clear(&mut self) {
-        self.pieces.clear();
+        self.buffers.clear();
     }
 
-    /// Number of bytes in all pieces.
+    /// Returns the total size of the buffers in bytes.
     pub fn len(&self) -> usize {
-        self.pieces.iter().map(|(_, b)| b.len()).sum()
+        self.buffers.iter().map(|(_, b)| b.len()).sum()
     }
 
-    /// Returns true if there are no pieces.
+    /// Returns `true` if there are no buffers.
     pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.buffers.is_empty()
     }
 
-    pub(crate) fn has(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn contains(&self, range: &Range<u64>) -> bool {
         self.find(range).is_some()
     }
 
-    /// Returns the bytes of this range of the file.
+    /// Returns the bytes in `range` of the file.
     ///
     /// # Errors
-    /// [`Error::NotFetched`] if they are not all here.
+    /// Returns [`Error::NotFetched`] if no single buffer contains the range.
     pub fn get(&self, range: Range<u64>) -> Result<&[u8]> {
         let (start, end) = (range.start, range.end);
         self.find(&range).ok_or(Error::NotFetched { start, end })
     }
 
-    /// The bytes of `range`, which stay valid when `self` is dropped.
-    pub(crate) fn bytes(&self, range: &Range<u64>) -> Option<Bytes> {
-        let piece =
-            self.pieces.iter().find(|(at, b)| *at <= range.start && range.end <= at + b.len() as u64)?;
-        Some(piece.1.slice((range.start - piece.0) as usize..(range.end - piece.0) as usize))
+    /// Like [`Self::get`], but returns a reference-counted slice that can outlive `self`.
+    pub(crate) fn get_bytes(&self, range: &Range<u64>) -> Option<Bytes> {
+        let buffer = self
+            .buffers
+            .iter()
+            .find(|(offset, b)| *offset <= range.start && range.end <= offset + b.len() as u64)?;
+        Some(buffer.1.slice((range.start - buffer.0) as usize..(range.end - buffer.0) as usize))
     }
 
     fn find(&self, range: &Range<u64>) -> Option<&[u8]> {
-        let at = self.pieces.partition_point(|(o, _)| *o <= range.start);
-        // Pieces may overlap, so the nearest is not always the one that reaches far enough.
-        self.pieces[..at].iter().rev().find_map(|(offset, bytes)| {
+        let index = self.buffers.partition_point(|(o, _)| *o <= range.start);
+        // Buffers may overlap, so an earlier one may extend further than the nearest one.
+        self.buffers[..index].iter().rev().find_map(|(offset, bytes)| {
             let end = range.end.checked_sub(*offset)?;
             bytes.get((range.start - offset) as usize..end as usize)
         })
     }
 }
 
-/// Puts the places of pages in order, each once.
-pub(crate) fn distinct(mut pages: Vec<Range<u64>>) -> Vec<Range<u64>> {
+/// Sorts page ranges and removes duplicates.
+pub(crate) fn sort_and_dedup(mut pages: Vec<Range<u64>>) -> Vec<Range<u64>> {
     pages.sort_unstable_by_key(|page| (page.start, page.end));
     pages.dedup();
     pages
 }
 
-/// Joins pages to fewer and larger requests. `pages` are in order, and each of them lies in one request as a whole. Pages that are
-/// at most `gap` bytes apart are joined, unless the request would have more than `bytes_max`.
-pub(crate) fn coalesce(pages: &[Range<u64>], gap: u64, bytes_max: u64) -> Vec<Range<u64>> {
-    let joins = |last: &Range<u64>, page: &Range<u64>| {
-        let is_near = page.start <= last.end.saturating_add(gap);
-        page.start < last.end || (is_near && page.end - last.start <= bytes_max)
+/// Coalesces sorted page ranges into fewer, larger requests. Pages at most `max_gap` bytes apart are merged
+/// unless the request would exceed `max_bytes`. A page is never split.
+pub(crate) fn coalesce(pages: &[Range<u64>], max_gap: u64, max_bytes: u64) -> Vec<Range<u64>> {
+    let should_merge = |last: &Range<u64>, page: &Range<u64>| {
+        let is_near = page.start <= last.end.saturating_add(max_gap);
+        page.start < last.end || (is_near && page.end - last.start <= max_bytes)
     };
     let mut requests: Vec<Range<u64>> = Vec::new();
     for page in pages {
         match requests.last_mut() {
-            Some(last) if joins(last, page) => last.end = last.end.max(page.end),
+            Some(last) if should_merge(last, page) => last.end = last.end.max(page.end),
             _ => requests.push(page.clone()),
         }
     }
@@ -104,22 +106,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_found_and_holes_are_told() {
-        let mut f = FetchedBytes::new();
-        f.insert(100, Bytes::from_static(b"0123456789"));
-        f.insert(10, Bytes::from_static(b"abc"));
-        assert_eq!(f.get(102..105).unwrap(), b"234");
-        assert_eq!(f.get(10..13).unwrap(), b"abc");
-        assert!(matches!(f.get(12..14), Err(Error::NotFetched { start: 12, end: 14 })));
-        assert!(!f.has(&(0..1)) && f.has(&(100..110)));
-        f.insert(103, Bytes::from_static(b"34"));
-        assert_eq!(f.get(104..107).unwrap(), b"456", "the longer of two that overlap");
+    fn finds_ranges_and_reports_gaps() {
+        let mut fetched = FetchedBytes::new();
+        fetched.insert(100, Bytes::from_static(b"0123456789"));
+        fetched.insert(10, Bytes::from_static(b"abc"));
+        assert_eq!(fetched.get(102..105).unwrap(), b"234");
+        assert_eq!(fetched.get(10..13).unwrap(), b"abc");
+        assert!(matches!(fetched.get(12..14), Err(Error::NotFetched { start: 12, end: 14 })));
+        assert!(!fetched.contains(&(0..1)) && fetched.contains(&(100..110)));
+        fetched.insert(103, Bytes::from_static(b"34"));
+        assert_eq!(fetched.get(104..107).unwrap(), b"456", "should use the longer overlapping buffer");
     }
 
     #[test]
-    fn near_ranges_are_joined() {
-        let joined = |pages| coalesce(&distinct(pages), 3, u64::MAX);
-        assert_eq!(joined(vec![20..30, 0..5, 8..10, 25..28]), [0..10, 20..30]);
-        assert_eq!(joined(vec![]), []);
+    fn coalesces_nearby_ranges() {
+        let coalesced = |pages| coalesce(&sort_and_dedup(pages), 3, u64::MAX);
+        assert_eq!(coalesced(vec![20..30, 0..5, 8..10, 25..28]), [0..10, 20..30]);
+        assert_eq!(coalesced(vec![]), []);
     }
 }

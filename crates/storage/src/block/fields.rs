@@ -1,25 +1,28 @@
-//! The fields of structured lines as columns, so that queries can look at them without reading lines.
+//! Field columns: fields of JSON and logfmt lines stored as Parquet columns, so that queries can use them
+//! without reading lines.
 //!
-//! A block has the fields of JSON and logfmt lines beside the lines, which stay what they were. Fields with few different
-//! values, and numbers, are cheap; others are left out. The index tells for each row group the form of each line, which fields
-//! have a column, and which names lines have besides. So a field that is not named is in no line.
+//! The lines themselves are stored unchanged. Only low-cardinality and numeric fields get a column. For each
+//! row group, the field index records the format of each line, the fields that have a column, and the names
+//! of the excluded fields. A field in neither list does not occur in the row group.
 //!
 //! ```text
-//! field index, a part for each row group (see `group_parts`):
-//!       forms: u32 raw length · u32 stored length · zstd( the form of each row; one byte if all are the same )
-//!       · varint names left out (0: none; otherwise their number + 1, and 1 if there are too many to list) · each: varint length, name
-//!       · varint columns · each: varint length, name · varints place, length of the dictionary page, length, raw length, rows with a value
+//! field index, one part per row group (see `row_group_parts`):
+//!   formats:  u32 uncompressed length · u32 compressed length · zstd( u8 per row, or one u8 if all are equal
+//!   )
+//!   excluded: varint 0 (none), 1 (too many to list) or count + 1 · each: varint length, name
+//!   columns:  varint count · each: varint length, name
+//!             · varints: offset, dictionary page length, length, uncompressed length, non-null count
 //! ```
 //!
-//! The columns themselves are Parquet's (see `column`). They lie in their row groups, behind the columns that every block has, and their
-//! places count from the start of the row group. So a copy of a row group keeps them.
+//! The column chunks (see `column`) follow the fixed columns of their row group. Their offsets are relative
+//! to the row group's `line` chunk, so they stay valid when the row group is copied.
 
+mod budget;
 mod build;
 mod check;
-mod choice;
 mod column;
-mod group;
 mod plan;
+mod row_group;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,250 +30,267 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use skald_model::{FieldNeed, FieldNeeds, LineForm};
+use skald_model::{FieldProjection, LineFormat, ProjectedField};
 
 pub use build::FieldOptions;
 pub(crate) use build::FieldsBuilder;
-pub(crate) use check::FieldCheck;
-pub(crate) use group::GroupFields;
-pub use plan::FieldTest;
+pub(crate) use check::FieldVerifier;
+pub use plan::FieldPredicate;
+pub(crate) use row_group::RowGroupFields;
 
+use super::codec::{take_string, take_varint};
 use super::error::{Error, Result, corrupt};
 use super::footer::FieldChunk;
-use super::group_parts::GroupParts;
 use super::page::{Decompressor, take_compressed};
-use super::texts::{take_name, take_varint};
+use super::row_group_parts::RowGroupParts;
 
-/// Most different values of a column. With the rows of a row group there can't be more.
-const VALUES_MAX: usize = u16::MAX as usize - 1;
-/// Most rows of a row group with an index: each may have a set of its own.
-const ROWS_MAX: usize = u16::MAX as usize + 1;
-/// Most fields of a block that are columns for other engines, too. Each makes the footer longer with every row group.
-const SHOWN_MAX: usize = 32;
+/// Maximum number of distinct values in a column chunk. Dictionary codes are `u16`.
+const MAX_DICTIONARY_VALUES: usize = u16::MAX as usize - 1;
+/// Maximum number of rows in an indexed row group. Each row may need its own `u16` field set ID.
+const MAX_ROWS: usize = u16::MAX as usize + 1;
+/// Maximum number of field columns in a block's Parquet schema. Each one enlarges the footer for every row
+/// group.
+const MAX_EXPOSED_FIELDS: usize = 32;
 
-fn damaged(detail: &str) -> Error {
+fn corrupt_index(detail: &str) -> Error {
     corrupt("field index", detail)
 }
 
 /// The field index of a block.
 #[derive(Debug)]
 pub(crate) struct FieldIndex {
-    section: GroupParts,
-    /// The place of each row group in the file.
-    starts: Vec<u64>,
-    heads: Vec<OnceLock<Option<GroupHead>>>,
+    section: RowGroupParts,
+    /// File offset of each row group's `line` chunk.
+    base_offsets: Vec<u64>,
+    headers: Vec<OnceLock<Option<RowGroupHeader>>>,
 }
 
-/// The part of one row group.
+/// The decoded field index entry of one row group.
 #[derive(Debug)]
-struct GroupHead {
-    /// The raw length and the place of the compressed forms in the part.
-    forms: (usize, Range<usize>),
-    /// Names that lines have and that have no column; `None` if there are too many.
-    left_out: Option<Vec<String>>,
-    columns: Vec<ColumnPlace>,
+struct RowGroupHeader {
+    /// Uncompressed length of the line formats, and the range of their compressed bytes within the part.
+    formats: (usize, Range<usize>),
+    /// Fields that occur in lines but have no column, or `None` if there are too many to list.
+    excluded_names: Option<Vec<String>>,
+    columns: Vec<ColumnLocation>,
 }
 
-/// A field that has a column.
+/// Location and size of a field's column chunk.
 #[derive(Debug)]
-struct ColumnPlace {
+struct ColumnLocation {
     name: String,
-    /// Its place, counted from the start of the row group.
-    place: Range<u64>,
+    /// Byte range relative to the row group's `line` chunk.
+    range: Range<u64>,
     dictionary_len: usize,
-    raw_len: u64,
-    /// The number of rows that have a value.
-    present: u64,
+    uncompressed_len: u64,
+    non_null_count: u64,
 }
 
-impl ColumnPlace {
+impl ColumnLocation {
     fn read(rest: &mut &[u8]) -> Option<Self> {
-        let name = take_name(rest)?;
-        let [offset, dictionary_len, length, raw_len, present] = [(); 5].map(|()| take_varint(rest));
+        let name = take_string(rest)?;
+        let [offset, dictionary_len, length, uncompressed_len, non_null_count] =
+            [(); 5].map(|()| take_varint(rest));
         let (offset, dictionary_len) = (offset?, usize::try_from(dictionary_len?).ok()?);
-        let place = offset..offset.checked_add(length?)?;
-        Some(Self { name, place, dictionary_len, raw_len: raw_len?, present: present? })
+        let range = offset..offset.checked_add(length?)?;
+        Some(Self {
+            name,
+            range,
+            dictionary_len,
+            uncompressed_len: uncompressed_len?,
+            non_null_count: non_null_count?,
+        })
     }
 
-    /// Returns the description for the footer of a block in which the row group begins at `start`.
-    fn chunk(&self, start: u64) -> FieldChunk {
-        let offset = start + self.place.start;
+    /// Returns the column chunk metadata for the footer. `base_offset` is the file offset of the row group's
+    /// `line` chunk.
+    fn to_chunk(&self, base_offset: u64) -> FieldChunk {
+        let offset = base_offset + self.range.start;
         FieldChunk {
             dictionary_offset: Some(offset),
-            page_offset: offset + self.dictionary_len as u64,
-            stored_bytes: self.place.end - self.place.start,
-            raw_bytes: self.raw_len,
-            present: self.present,
+            data_page_offset: offset + self.dictionary_len as u64,
+            compressed_size: self.range.end - self.range.start,
+            uncompressed_size: self.uncompressed_len,
+            non_null_count: self.non_null_count,
         }
     }
 }
 
-impl GroupHead {
+impl RowGroupHeader {
     fn read(bytes: &[u8]) -> Option<Self> {
-        let ((raw_len, stored), mut rest) = take_compressed(bytes)?;
+        let ((uncompressed_len, compressed), mut rest) = take_compressed(bytes)?;
         let end = bytes.len() - rest.len();
-        let forms = (raw_len, end - stored.len()..end);
-        let mut left_out = Some(Vec::new());
+        let formats = (uncompressed_len, end - compressed.len()..end);
+        let mut excluded_names = Some(Vec::new());
         match take_varint(&mut rest)? {
             0 => {}
-            1 => left_out = None,
-            more => {
-                for _ in 1..more {
-                    left_out.as_mut()?.push(take_name(&mut rest)?);
+            1 => excluded_names = None,
+            count_plus_one => {
+                for _ in 1..count_plus_one {
+                    excluded_names.as_mut()?.push(take_string(&mut rest)?);
                 }
             }
         }
         let mut columns = Vec::new();
         for _ in 0..take_varint(&mut rest)? {
-            columns.push(ColumnPlace::read(&mut rest)?);
+            columns.push(ColumnLocation::read(&mut rest)?);
         }
-        rest.is_empty().then_some(Self { forms, left_out, columns })
+        rest.is_empty().then_some(Self { formats, excluded_names, columns })
     }
 
-    fn column(&self, name: &str) -> Option<&ColumnPlace> {
+    fn column(&self, name: &str) -> Option<&ColumnLocation> {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// Returns true if the head tells of each line whether it has the field.
-    fn knows(&self, name: &str) -> bool {
-        let is_left_out = |names: &Vec<String>| names.iter().any(|left_out| left_out == name);
-        self.column(name).is_some() || self.left_out.as_ref().is_some_and(|names| !is_left_out(names))
+    /// Returns `true` if the field has a column or is known not to occur in the row group.
+    fn covers(&self, name: &str) -> bool {
+        let is_excluded = |names: &Vec<String>| names.iter().any(|excluded| excluded == name);
+        self.column(name).is_some() || self.excluded_names.as_ref().is_some_and(|names| !is_excluded(names))
     }
 }
 
-/// Returns the names of the fields that other engines see: those that most rows have. Of names that differ only in case, which SQL
-/// takes for one, it is the most frequent.
-fn shown_names<'h>(heads: impl Iterator<Item = &'h GroupHead>) -> Vec<String> {
+/// Selects the fields to expose in the Parquet schema: those with the most non-null values. SQL names are
+/// case-insensitive, so only the most frequent of names that differ in case is exposed.
+fn select_exposed_fields<'h>(headers: impl Iterator<Item = &'h RowGroupHeader>) -> Vec<String> {
     let mut rows: BTreeMap<&str, u64> = BTreeMap::new();
-    for column in heads.flat_map(|head| &head.columns) {
-        *rows.entry(&column.name).or_default() += column.present;
+    for column in headers.flat_map(|header| &header.columns) {
+        *rows.entry(&column.name).or_default() += column.non_null_count;
     }
     let mut names: Vec<(&str, u64)> = rows.into_iter().collect();
     names.sort_by_key(|(_, rows)| Reverse(*rows));
-    let mut known = BTreeSet::new();
-    names.retain(|(name, _)| known.insert(name.to_lowercase()));
-    names.truncate(SHOWN_MAX);
+    let mut seen = BTreeSet::new();
+    names.retain(|(name, _)| seen.insert(name.to_lowercase()));
+    names.truncate(MAX_EXPOSED_FIELDS);
     names.sort_unstable();
     names.into_iter().map(|(name, _)| name.to_owned()).collect()
 }
 
 impl FieldIndex {
-    /// Reads the index, whose checksum has been verified. `starts` has the place of each row group in the file.
-    pub(crate) fn open(section: Bytes, starts: Vec<u64>) -> Result<Self> {
-        let section = GroupParts::open(section, starts.len(), "field index")?;
-        Ok(Self { section, heads: starts.iter().map(|_| OnceLock::new()).collect(), starts })
+    /// Opens the index from a checksum-verified section. `base_offsets` has the file offset of each row
+    /// group's `line` chunk.
+    pub(crate) fn open(section: Bytes, base_offsets: Vec<u64>) -> Result<Self> {
+        let section = RowGroupParts::open(section, base_offsets.len(), "field index")?;
+        Ok(Self { section, headers: base_offsets.iter().map(|_| OnceLock::new()).collect(), base_offsets })
     }
 
-    /// Returns what the index has of a row group, for a copy of it.
+    /// Returns the encoded part of a row group, for copying it to another block.
     pub(crate) fn part_bytes(&self, group: usize) -> &[u8] {
         self.section.get(group)
     }
 
-    /// Returns the places in the file of the pages of a row group's columns, in the order of the file.
-    pub(crate) fn pages(&self, group: usize) -> Result<Vec<Range<u64>>> {
-        let columns = self.head(group)?.map_or(&[][..], |head| &head.columns);
+    /// Returns the byte ranges of a row group's field column pages, in file order.
+    pub(crate) fn page_ranges(&self, group: usize) -> Result<Vec<Range<u64>>> {
+        let columns = self.header(group)?.map_or(&[][..], |header| &header.columns);
         let pages = columns.iter().flat_map(|column| {
-            let place = self.place(group, column);
-            let data = place.start.saturating_add(column.dictionary_len as u64).min(place.end);
-            [place.start..data, data..place.end]
+            let range = self.column_range(group, column);
+            let data_offset = range.start.saturating_add(column.dictionary_len as u64).min(range.end);
+            [range.start..data_offset, data_offset..range.end]
         });
         Ok(pages.collect())
     }
 
-    fn head(&self, group: usize) -> Result<Option<&GroupHead>> {
+    fn header(&self, group: usize) -> Result<Option<&RowGroupHeader>> {
         let bytes = self.section.get(group);
-        let Some(cell) = self.heads.get(group).filter(|_| !bytes.is_empty()) else { return Ok(None) };
-        match cell.get_or_init(|| GroupHead::read(bytes)) {
-            Some(head) => Ok(Some(head)),
-            None => Err(damaged("a malformed part")),
+        let Some(cell) = self.headers.get(group).filter(|_| !bytes.is_empty()) else { return Ok(None) };
+        match cell.get_or_init(|| RowGroupHeader::read(bytes)) {
+            Some(header) => Ok(Some(header)),
+            None => Err(corrupt_index("malformed row group entry")),
         }
     }
 
-    /// Returns the needed fields of which a row group can't tell which lines have them; `None` if nothing is known of it.
-    pub(crate) fn unknown<'n>(
+    /// Returns the projected fields that may occur in the row group but have no column, or `None` if the row
+    /// group is not indexed.
+    pub(crate) fn uncovered_fields<'n>(
         &self,
         group: usize,
-        needs: &'n FieldNeeds,
-    ) -> Result<Option<Vec<&'n FieldNeed>>> {
-        let Some(head) = self.head(group)? else { return Ok(None) };
-        Ok(Some(needs.names.iter().filter(|need| !head.knows(&need.name)).collect()))
+        projection: &'n FieldProjection,
+    ) -> Result<Option<Vec<&'n ProjectedField>>> {
+        let Some(header) = self.header(group)? else { return Ok(None) };
+        Ok(Some(projection.names.iter().filter(|field| !header.covers(&field.name)).collect()))
     }
 
-    /// Returns the places in the file of the needed columns of a row group.
-    pub(crate) fn places(&self, group: usize, needs: &FieldNeeds) -> Result<Vec<Range<u64>>> {
-        let Some(head) = self.head(group)? else { return Ok(Vec::new()) };
-        let columns = needs.names.iter().filter_map(|need| head.column(&need.name));
-        Ok(columns.map(|column| self.place(group, column)).collect())
+    /// Returns the byte ranges of the projected column chunks of a row group.
+    pub(crate) fn projected_column_ranges(
+        &self,
+        group: usize,
+        projection: &FieldProjection,
+    ) -> Result<Vec<Range<u64>>> {
+        let Some(header) = self.header(group)? else { return Ok(Vec::new()) };
+        let columns = projection.names.iter().filter_map(|field| header.column(&field.name));
+        Ok(columns.map(|column| self.column_range(group, column)).collect())
     }
 
-    /// Returns the places in the file of all columns of a row group.
-    pub(crate) fn columns_of(&self, group: usize) -> Result<Vec<Range<u64>>> {
-        let columns = self.head(group)?.map_or(&[][..], |head| &head.columns);
-        Ok(columns.iter().map(|column| self.place(group, column)).collect())
+    /// Returns the byte ranges of all field column chunks of a row group.
+    pub(crate) fn column_ranges(&self, group: usize) -> Result<Vec<Range<u64>>> {
+        let columns = self.header(group)?.map_or(&[][..], |header| &header.columns);
+        Ok(columns.iter().map(|column| self.column_range(group, column)).collect())
     }
 
-    fn place(&self, group: usize, column: &ColumnPlace) -> Range<u64> {
-        let place = |at: u64| self.starts[group].saturating_add(at);
-        place(column.place.start)..place(column.place.end)
+    fn column_range(&self, group: usize, column: &ColumnLocation) -> Range<u64> {
+        let to_absolute = |offset: u64| self.base_offsets[group].saturating_add(offset);
+        to_absolute(column.range.start)..to_absolute(column.range.end)
     }
 
-    /// Reads the form of each row of a row group.
-    pub(crate) fn read_forms(
+    /// Decodes the line format of each row of a row group into `formats`.
+    pub(crate) fn read_formats(
         &self,
         group: usize,
         rows: usize,
         decompressor: &mut Decompressor,
-        forms: &mut Vec<u8>,
+        formats: &mut Vec<u8>,
     ) -> Result<()> {
-        let head = self.head(group)?.ok_or_else(|| damaged("a row group has none"))?;
-        let (raw_len, place) = &head.forms;
-        decompressor.decompress(&self.section.get(group)[place.clone()], *raw_len, forms)?;
-        if let [form] = forms[..] {
-            forms.resize(rows, form);
+        let header = self.header(group)?.ok_or_else(|| corrupt_index("row group is not indexed"))?;
+        let (uncompressed_len, range) = &header.formats;
+        decompressor.decompress(&self.section.get(group)[range.clone()], *uncompressed_len, formats)?;
+        if let [format] = formats[..] {
+            formats.resize(rows, format);
         }
-        let greatest = forms.iter().copied().fold(0, u8::max);
-        let is_valid = forms.len() == rows && greatest <= LineForm::Unknown as u8;
-        if is_valid { Ok(()) } else { Err(damaged("the forms do not fit the rows")) }
+        let max_format = formats.iter().copied().fold(0, u8::max);
+        let is_valid = formats.len() == rows && max_format <= LineFormat::Unknown as u8;
+        if is_valid { Ok(()) } else { Err(corrupt_index("line formats do not match the rows")) }
     }
 
-    /// Returns the places in the file of all columns. What is damaged is noticed when it is read.
-    pub(crate) fn all_places(&self) -> impl Iterator<Item = Range<u64>> {
-        let head = |group| self.head(group).ok().flatten().map(|head| (group, head));
-        let groups = (0..self.heads.len()).filter_map(head);
-        groups.flat_map(move |(group, head)| head.columns.iter().map(move |column| self.place(group, column)))
+    /// Returns the byte ranges of all field column chunks. Skips corrupt entries, which fail when they are
+    /// read.
+    pub(crate) fn all_column_ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let header = |group| self.header(group).ok().flatten().map(|header| (group, header));
+        let groups = (0..self.headers.len()).filter_map(header);
+        groups.flat_map(move |(group, header)| {
+            header.columns.iter().map(move |column| self.column_range(group, column))
+        })
     }
 
-    /// Returns the names of the fields that other engines see.
-    pub(crate) fn shown(&self) -> Result<Vec<String>> {
-        let heads = (0..self.heads.len()).map(|group| self.head(group)).collect::<Result<Vec<_>>>()?;
-        Ok(shown_names(heads.into_iter().flatten()))
+    /// Returns the names of the fields in the Parquet schema.
+    pub(crate) fn exposed_fields(&self) -> Result<Vec<String>> {
+        let headers = (0..self.headers.len()).map(|group| self.header(group)).collect::<Result<Vec<_>>>()?;
+        Ok(select_exposed_fields(headers.into_iter().flatten()))
     }
 
-    /// Returns each field that has a column, with the bytes of its columns.
-    pub(crate) fn columns(&self) -> Result<Vec<(&str, u64)>> {
-        let mut sums: Vec<(&str, u64)> = Vec::new();
-        for group in 0..self.heads.len() {
-            for column in self.head(group)?.map_or(&[][..], |head| &head.columns) {
-                let bytes = column.place.end - column.place.start;
-                match sums.iter_mut().find(|(name, _)| *name == column.name) {
+    /// Returns each field that has a column, with the compressed size of its chunks in bytes.
+    pub(crate) fn column_sizes(&self) -> Result<Vec<(&str, u64)>> {
+        let mut sizes: Vec<(&str, u64)> = Vec::new();
+        for group in 0..self.headers.len() {
+            for column in self.header(group)?.map_or(&[][..], |header| &header.columns) {
+                let bytes = column.range.end - column.range.start;
+                match sizes.iter_mut().find(|(name, _)| *name == column.name) {
                     Some((_, sum)) => *sum += bytes,
-                    None => sums.push((&column.name, bytes)),
+                    None => sizes.push((&column.name, bytes)),
                 }
             }
         }
-        Ok(sums)
+        Ok(sizes)
     }
 
-    /// Returns the bytes of the index and of the columns in the file.
-    pub(crate) fn stored_bytes(&self) -> Result<(u64, u64)> {
-        let columns = self.columns()?.iter().map(|(_, bytes)| bytes).sum();
+    /// Returns the sizes in bytes of the index section and of all field column chunks.
+    pub(crate) fn compressed_sizes(&self) -> Result<(u64, u64)> {
+        let columns = self.column_sizes()?.iter().map(|(_, bytes)| bytes).sum();
         Ok((self.section.section_len() as u64, columns))
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        // Heads that were read take about as much as their parts.
-        let group = size_of::<OnceLock<Option<GroupHead>>>() + size_of::<u64>();
-        2 * self.section.memory_bytes() + self.heads.capacity() * group
+        // A decoded header is about as large as its encoded part.
+        let group = size_of::<OnceLock<Option<RowGroupHeader>>>() + size_of::<u64>();
+        2 * self.section.memory_bytes() + self.headers.capacity() * group
     }
 }
 

@@ -1,160 +1,171 @@
-//! Writes the page index and the footer.
+//! Writes the Parquet page index and footer.
+//!
+//! Numeric field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 
 use super::format::{
-    Column, Encoding, KEY_PAGES, KEY_VERSION, MAGIC, PageTableCrc, Physical, READ_COLUMNS, Section, VERSION,
+    Column, Encoding, KEY_PAGES, KEY_VERSION, MAGIC, PageIndexCrc, PhysicalType, READ_COLUMNS, Section,
+    VERSION,
 };
-use super::thrift::{Element, Items, Writer};
+use super::thrift::{ElementType, ListWriter, Writer};
 
-const CODEC_NONE: i32 = 0;
+const CODEC_UNCOMPRESSED: i32 = 0;
 const CODEC_ZSTD: i32 = 6;
 const CREATED_BY: &str = concat!("skald version ", env!("CARGO_PKG_VERSION"));
 
-/// A page as the offset index tells it.
+/// An entry of the offset index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WrittenPage {
-    /// First byte; while a row group is being built, counted from the start of the column's first data page.
+pub(crate) struct PageLocation {
+    /// File offset. While the row group is buffered, it is relative to the column's first data page.
     pub(crate) offset: u64,
-    /// Bytes with the header.
+    /// Compressed size in bytes, including the page header.
     pub(crate) size: u32,
-    /// First row, counted from the row group's.
+    /// Index of the first row within the row group.
     pub(crate) first_row: u64,
 }
 
-/// The smallest and the largest value of a page or of a column chunk, in Parquet's plain encoding.
+/// Min and max statistics of a page or column chunk, `PLAIN`-encoded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bounds {
     pub(crate) min: Vec<u8>,
     pub(crate) max: Vec<u8>,
-    /// True if the bounds are values of the column, false if they were shortened.
-    pub(crate) exact: bool,
+    /// `false` if the bounds were truncated and are not actual values.
+    pub(crate) is_exact: bool,
 }
 
-/// A column chunk that has been written.
+/// Footer and page index metadata of a column chunk.
 #[derive(Clone, Debug)]
-pub(crate) struct WrittenChunk {
+pub(crate) struct ColumnChunkMeta {
     pub(crate) column: Column,
-    pub(crate) values: u64,
-    pub(crate) raw_bytes: u64,
-    pub(crate) stored_bytes: u64,
+    pub(crate) num_values: u64,
+    pub(crate) uncompressed_size: u64,
+    pub(crate) compressed_size: u64,
     pub(crate) dictionary_offset: Option<u64>,
-    pub(crate) pages: Vec<WrittenPage>,
-    /// The bounds of the whole chunk and of each page. Left out where they are not worth their bytes.
+    pub(crate) pages: Vec<PageLocation>,
+    /// Statistics of the chunk and of each page. Omitted for columns that are not useful for pruning.
     pub(crate) bounds: Option<(Bounds, Vec<Bounds>)>,
 }
 
-/// A row group that has been written.
+/// Footer and page index metadata of a row group.
 #[derive(Clone, Debug)]
-pub(crate) struct WrittenRowGroup {
-    pub(crate) rows: u64,
-    pub(crate) chunks: Vec<WrittenChunk>,
+pub(crate) struct RowGroupMeta {
+    pub(crate) num_rows: u64,
+    pub(crate) chunks: Vec<ColumnChunkMeta>,
 }
 
-impl WrittenRowGroup {
+impl RowGroupMeta {
     /// Returns the file offset of its `line` chunk. The field index stores offsets relative to it.
     pub(crate) fn line_offset(&self) -> u64 {
         self.chunks.get(Column::Line as usize).map_or(0, first_offset)
     }
 }
 
-/// The prefix that the column of a field has before the name of the field.
+/// Prefix of a field's column name in the Parquet schema.
 pub(crate) const FIELD_PREFIX: &str = "field_";
 
-/// The column of a field of lines, which only other engines find here.
+/// Footer metadata of a field column. Only other engines read it; Skald uses the field index.
 #[derive(Clone, Debug)]
 pub(crate) struct FieldColumn {
-    /// The name of the field.
+    /// Field name, without [`FIELD_PREFIX`].
     pub(crate) name: String,
-    /// Its chunk in each row group.
+    /// One chunk per row group.
     pub(crate) chunks: Vec<FieldChunk>,
 }
 
-/// The column chunk of a field. It has one data page.
+/// Metadata of a field's column chunk, which has a single data page.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FieldChunk {
-    /// Absent if no row has a value.
+    /// `None` if all values are null.
     pub(crate) dictionary_offset: Option<u64>,
-    pub(crate) page_offset: u64,
-    /// Bytes of both pages.
-    pub(crate) stored_bytes: u64,
-    pub(crate) raw_bytes: u64,
-    /// The number of rows that have a value.
-    pub(crate) present: u64,
+    pub(crate) data_page_offset: u64,
+    /// Size of the dictionary page and the data page together.
+    pub(crate) compressed_size: u64,
+    pub(crate) uncompressed_size: u64,
+    pub(crate) non_null_count: u64,
 }
 
 impl FieldChunk {
     fn end(&self) -> u64 {
-        self.dictionary_offset.unwrap_or(self.page_offset) + self.stored_bytes
+        self.dictionary_offset.unwrap_or(self.data_page_offset) + self.compressed_size
     }
 }
 
-/// Appends everything from the column index to the end of the file to `out`, which will begin at `position` in the
-/// file.
+/// Appends the column indexes, offset indexes, footer, footer length and magic to `out`. `position` is the
+/// file offset of `out[0]`.
 pub(crate) fn write(
     out: &mut Vec<u8>,
     position: u64,
-    groups: &[WrittenRowGroup],
+    groups: &[RowGroupMeta],
     fields: &[FieldColumn],
     sections: &[(&'static str, Section)],
 ) {
-    let mut places = Vec::new();
+    let mut locations = Vec::new();
     let chunks = || groups.iter().flat_map(|g| &g.chunks);
     for chunk in chunks() {
         let start = out.len();
         if let Some((_, pages)) = &chunk.bounds {
             write_column_index(out, pages);
         }
-        places.push(IndexPlace { column: place(position, start, out.len()), offset: (0, 0) });
+        locations.push(PageIndexLocation {
+            column_index: index_location(position, start, out.len()),
+            offset_index: (0, 0),
+        });
     }
-    for (chunk, place_of) in chunks().zip(&mut places) {
+    for (chunk, location) in chunks().zip(&mut locations) {
         let start = out.len();
         write_offset_index(out, &chunk.pages);
-        place_of.offset = place(position, start, out.len());
+        location.offset_index = index_location(position, start, out.len());
     }
-    let mut field_places = Vec::with_capacity(groups.len());
+    let mut field_locations = Vec::with_capacity(groups.len());
     for group in 0..groups.len() {
-        let places = fields.iter().map(|field| {
+        let locations = fields.iter().map(|field| {
             let (start, chunk) = (out.len(), &field.chunks[group]);
-            let size = (chunk.end() - chunk.page_offset) as u32;
-            write_offset_index(out, &[WrittenPage { offset: chunk.page_offset, size, first_row: 0 }]);
-            place(position, start, out.len())
+            let size = (chunk.end() - chunk.data_page_offset) as u32;
+            write_offset_index(out, &[PageLocation { offset: chunk.data_page_offset, size, first_row: 0 }]);
+            index_location(position, start, out.len())
         });
-        field_places.push(places.collect());
+        field_locations.push(locations.collect());
     }
     let start = out.len();
-    write_metadata(out, groups, &places, &Fields { columns: fields, places: field_places }, sections);
+    write_file_metadata(
+        out,
+        groups,
+        &locations,
+        &FieldColumnSet { columns: fields, offset_indexes: field_locations },
+        sections,
+    );
     out.extend_from_slice(&((out.len() - start) as u32).to_le_bytes());
     out.extend_from_slice(MAGIC);
 }
 
-/// The columns of fields, with the places of their offset indexes in each row group.
-struct Fields<'a> {
+/// The field columns, with the offset and length of each offset index, by row group.
+struct FieldColumnSet<'a> {
     columns: &'a [FieldColumn],
-    places: Vec<Vec<(i64, i32)>>,
+    offset_indexes: Vec<Vec<(i64, i32)>>,
 }
 
-/// The places of the two indexes of a column chunk: offset and length.
-struct IndexPlace {
-    column: (i64, i32),
-    offset: (i64, i32),
+/// Offset and length of a column chunk's column index and offset index.
+struct PageIndexLocation {
+    column_index: (i64, i32),
+    offset_index: (i64, i32),
 }
 
-fn place(position: u64, start: usize, end: usize) -> (i64, i32) {
+fn index_location(position: u64, start: usize, end: usize) -> (i64, i32) {
     ((position + start as u64) as i64, (end - start) as i32)
 }
 
 fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
     Writer::write(out, |w| {
-        w.list(1, Element::Bool, pages.iter(), |i, _| i.bool(false));
-        w.list(2, Element::Binary, pages.iter(), |i, p| i.binary(&p.min));
-        w.list(3, Element::Binary, pages.iter(), |i, p| i.binary(&p.max));
-        // Streams follow each other, so nothing is in order over the whole chunk.
+        w.list(1, ElementType::Bool, pages.iter(), |i, _| i.bool(false));
+        w.list(2, ElementType::Binary, pages.iter(), |i, p| i.binary(&p.min));
+        w.list(3, ElementType::Binary, pages.iter(), |i, p| i.binary(&p.max));
+        // `boundary_order` is `UNORDERED`, because values are only sorted within a stream.
         w.i32(4, 0);
     });
 }
 
-fn write_offset_index(out: &mut Vec<u8>, pages: &[WrittenPage]) {
+fn write_offset_index(out: &mut Vec<u8>, pages: &[PageLocation]) {
     Writer::write(out, |w| {
-        w.list(1, Element::Struct, pages.iter(), |i, p| {
+        w.list(1, ElementType::Struct, pages.iter(), |i, p| {
             i.structure(|w| {
                 w.i64(1, p.offset as i64);
                 w.i32(2, p.size as i32);
@@ -164,57 +175,57 @@ fn write_offset_index(out: &mut Vec<u8>, pages: &[WrittenPage]) {
     });
 }
 
-fn write_metadata(
+fn write_file_metadata(
     out: &mut Vec<u8>,
-    groups: &[WrittenRowGroup],
-    places: &[IndexPlace],
-    fields: &Fields<'_>,
+    groups: &[RowGroupMeta],
+    locations: &[PageIndexLocation],
+    fields: &FieldColumnSet<'_>,
     sections: &[(&'static str, Section)],
 ) {
     let columns = fields.columns.len();
-    let mut pairs = vec![(KEY_VERSION, VERSION.to_string()), (KEY_PAGES, page_table_crc(groups).to_string())];
-    pairs.extend(sections.iter().map(|(key, place)| (*key, place.to_text())));
-    let mut places = places.iter();
+    let mut pairs = vec![(KEY_VERSION, VERSION.to_string()), (KEY_PAGES, page_index_crc(groups).to_string())];
+    pairs.extend(sections.iter().map(|(key, section)| (*key, section.to_footer_value())));
+    let mut locations = locations.iter();
     Writer::write(out, |w| {
         w.i32(1, 2);
-        w.list(2, Element::Struct, 0..SCHEMA.len() + columns, |i, n| match n {
+        w.list(2, ElementType::Struct, 0..SCHEMA.len() + columns, |i, n| match n {
             0 => write_schema_element(i, "schema", &group("schema", None, 6 + columns as i32)),
             _ if n < SCHEMA.len() => write_schema_element(i, SCHEMA[n].name, &SCHEMA[n]),
-            _ => write_schema_element(i, &field_column(&fields.columns[n - SCHEMA.len()].name), &FIELD),
+            _ => write_schema_element(i, &field_column_name(&fields.columns[n - SCHEMA.len()].name), &FIELD),
         });
-        w.i64(3, groups.iter().map(|g| g.rows as i64).sum());
-        w.list(4, Element::Struct, groups.iter().enumerate(), |i, (ordinal, g)| {
-            i.structure(|w| write_row_group(w, ordinal, g, &mut places, fields));
+        w.i64(3, groups.iter().map(|g| g.num_rows as i64).sum());
+        w.list(4, ElementType::Struct, groups.iter().enumerate(), |i, (ordinal, g)| {
+            i.structure(|w| write_row_group(w, ordinal, g, &mut locations, fields));
         });
-        w.list(5, Element::Struct, pairs.iter(), |i, (key, value)| {
+        w.list(5, ElementType::Struct, pairs.iter(), |i, (key, value)| {
             i.structure(|w| {
                 w.binary(1, key.as_bytes());
                 w.binary(2, value.as_bytes());
             });
         });
         w.binary(6, CREATED_BY.as_bytes());
-        let order = |i: &mut Items<'_>, _| i.structure(|w| w.structure(1, |_| {}));
-        w.list(7, Element::Struct, 0..Column::ALL.len() + columns, order);
+        let column_order = |i: &mut ListWriter<'_>, _| i.structure(|w| w.structure(1, |_| {}));
+        w.list(7, ElementType::Struct, 0..Column::ALL.len() + columns, column_order);
     });
 }
 
-fn page_table_crc(groups: &[WrittenRowGroup]) -> u32 {
-    let mut crc = PageTableCrc::default();
+fn page_index_crc(groups: &[RowGroupMeta]) -> u32 {
+    let mut crc = PageIndexCrc::default();
     let chunks = |column: Column| groups.iter().map(move |g| &g.chunks[column as usize]);
     for column in READ_COLUMNS {
-        let mut group_row = 0;
+        let mut group_first_row = 0;
         for (chunk, group) in chunks(column).zip(groups) {
             let pages = chunk.pages.iter();
-            pages.for_each(|p| crc.page(p.offset, p.size, (group_row + p.first_row) as u32));
-            group_row += group.rows;
+            pages.for_each(|p| crc.add_page(p.offset, p.size, (group_first_row + p.first_row) as u32));
+            group_first_row += group.num_rows;
         }
     }
-    let number = |b: &[u8]| u64::from_le_bytes(b.try_into().unwrap_or_default());
+    let read_u64 = |b: &[u8]| u64::from_le_bytes(b.try_into().unwrap_or_default());
     for bounds in chunks(Column::Timestamp).filter_map(|c| c.bounds.as_ref()) {
-        bounds.1.iter().for_each(|b| crc.numbers(&[number(&b.min), number(&b.max)]));
+        bounds.1.iter().for_each(|b| crc.add_values(&[read_u64(&b.min), read_u64(&b.max)]));
     }
     for start in chunks(Column::Nanos).filter_map(|c| c.dictionary_offset) {
-        crc.numbers(&[start]);
+        crc.add_values(&[start]);
     }
     crc.finish()
 }
@@ -222,110 +233,116 @@ fn page_table_crc(groups: &[WrittenRowGroup]) -> u32 {
 fn write_row_group<'a>(
     w: &mut Writer<'_>,
     ordinal: usize,
-    group: &WrittenRowGroup,
-    places: &mut impl Iterator<Item = &'a IndexPlace>,
-    fields: &Fields<'_>,
+    group: &RowGroupMeta,
+    locations: &mut impl Iterator<Item = &'a PageIndexLocation>,
+    fields: &FieldColumnSet<'_>,
 ) {
     let field_chunks = fields.columns.iter().map(|field| &field.chunks[ordinal]);
-    let sizes = group.chunks.iter().map(|c| (c.raw_bytes, c.stored_bytes));
-    let sizes = sizes.chain(field_chunks.map(|c| (c.raw_bytes, c.stored_bytes)));
-    let (raw, stored) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+    let sizes = group.chunks.iter().map(|c| (c.uncompressed_size, c.compressed_size));
+    let sizes = sizes.chain(field_chunks.map(|c| (c.uncompressed_size, c.compressed_size)));
+    let (uncompressed, compressed) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
     let first = group.chunks.iter().map(first_offset).min().unwrap_or(0);
     let columns = group.chunks.len();
-    w.list(1, Element::Struct, 0..columns + fields.columns.len(), |i, number| {
-        let Some(chunk) = group.chunks.get(number) else {
-            let (field, place) =
-                (&fields.columns[number - columns], fields.places[ordinal][number - columns]);
-            return i
-                .structure(|w| write_field_chunk(w, &field.name, &field.chunks[ordinal], group.rows, place));
+    w.list(1, ElementType::Struct, 0..columns + fields.columns.len(), |i, index| {
+        let Some(chunk) = group.chunks.get(index) else {
+            let (field, location) =
+                (&fields.columns[index - columns], fields.offset_indexes[ordinal][index - columns]);
+            return i.structure(|w| {
+                write_field_chunk(w, &field.name, &field.chunks[ordinal], group.num_rows, location)
+            });
         };
-        let place = places.next();
+        let location = locations.next();
         i.structure(|w| {
             w.i64(2, 0);
-            w.structure(3, |w| write_column(w, chunk));
-            if let Some(p) = place {
-                w.i64(4, p.offset.0);
-                w.i32(5, p.offset.1);
-                if p.column.1 > 0 {
-                    w.i64(6, p.column.0);
-                    w.i32(7, p.column.1);
+            w.structure(3, |w| write_column_metadata(w, chunk));
+            if let Some(p) = location {
+                w.i64(4, p.offset_index.0);
+                w.i32(5, p.offset_index.1);
+                if p.column_index.1 > 0 {
+                    w.i64(6, p.column_index.0);
+                    w.i32(7, p.column_index.1);
                 }
             }
         });
     });
-    w.i64(2, raw as i64);
-    w.i64(3, group.rows as i64);
+    w.i64(2, uncompressed as i64);
+    w.i64(3, group.num_rows as i64);
     w.i64(5, first as i64);
-    w.i64(6, stored as i64);
+    w.i64(6, compressed as i64);
     w.i16(7, ordinal as i16);
 }
 
-/// The part of its description that every column chunk has.
-struct ChunkHead<'a> {
-    physical: Physical,
+/// The fields of Parquet's `ColumnMetaData` that fixed columns and field columns share.
+struct ColumnMetaData<'a> {
+    physical_type: PhysicalType,
     encodings: &'a [Encoding],
     path: &'a [&'a str],
     codec: i32,
-    values: u64,
-    raw_bytes: u64,
-    stored_bytes: u64,
-    /// The place of the first data page.
-    page_offset: u64,
+    num_values: u64,
+    uncompressed_size: u64,
+    compressed_size: u64,
+    data_page_offset: u64,
     dictionary_offset: Option<u64>,
 }
 
-impl ChunkHead<'_> {
+impl ColumnMetaData<'_> {
     fn write(&self, w: &mut Writer<'_>) {
-        w.i32(1, self.physical as i32);
-        w.list(2, Element::I32, self.encodings.iter(), |i, e| i.i32(*e as i32));
-        w.list(3, Element::Binary, self.path.iter(), |i, p| i.binary(p.as_bytes()));
+        w.i32(1, self.physical_type as i32);
+        w.list(2, ElementType::I32, self.encodings.iter(), |i, e| i.i32(*e as i32));
+        w.list(3, ElementType::Binary, self.path.iter(), |i, p| i.binary(p.as_bytes()));
         w.i32(4, self.codec);
-        w.i64(5, self.values as i64);
-        w.i64(6, self.raw_bytes as i64);
-        w.i64(7, self.stored_bytes as i64);
-        w.i64(9, self.page_offset as i64);
+        w.i64(5, self.num_values as i64);
+        w.i64(6, self.uncompressed_size as i64);
+        w.i64(7, self.compressed_size as i64);
+        w.i64(9, self.data_page_offset as i64);
         if let Some(offset) = self.dictionary_offset {
             w.i64(11, offset as i64);
         }
     }
 }
 
-/// Writes the description of a field's column chunk. `place` is that of its offset index.
-fn write_field_chunk(w: &mut Writer<'_>, name: &str, chunk: &FieldChunk, rows: u64, place: (i64, i32)) {
+/// Writes a field's `ColumnChunk` struct. `offset_index` is the offset and length of its offset index.
+fn write_field_chunk(
+    w: &mut Writer<'_>,
+    name: &str,
+    chunk: &FieldChunk,
+    num_rows: u64,
+    offset_index: (i64, i32),
+) {
     let encodings: &[Encoding] = match chunk.dictionary_offset {
         Some(_) => &[Encoding::Plain, Encoding::RleDictionary, Encoding::Rle],
         None => &[Encoding::Plain, Encoding::Rle],
     };
     w.i64(2, 0);
     w.structure(3, |w| {
-        let head = ChunkHead {
-            physical: Physical::ByteArray,
+        let metadata = ColumnMetaData {
+            physical_type: PhysicalType::ByteArray,
             encodings,
-            path: &[&field_column(name)],
+            path: &[&field_column_name(name)],
             codec: CODEC_ZSTD,
-            values: rows,
-            raw_bytes: chunk.raw_bytes,
-            stored_bytes: chunk.stored_bytes,
-            page_offset: chunk.page_offset,
+            num_values: num_rows,
+            uncompressed_size: chunk.uncompressed_size,
+            compressed_size: chunk.compressed_size,
+            data_page_offset: chunk.data_page_offset,
             dictionary_offset: chunk.dictionary_offset,
         };
-        head.write(w);
-        w.structure(12, |w| w.i64(3, (rows - chunk.present) as i64));
+        metadata.write(w);
+        w.structure(12, |w| w.i64(3, (num_rows - chunk.non_null_count) as i64));
     });
-    w.i64(4, place.0);
-    w.i32(5, place.1);
+    w.i64(4, offset_index.0);
+    w.i32(5, offset_index.1);
 }
 
-/// Returns the name of the column of a field.
-pub(crate) fn field_column(name: &str) -> String {
+/// Returns the Parquet column name for a field.
+pub(crate) fn field_column_name(name: &str) -> String {
     format!("{FIELD_PREFIX}{name}")
 }
 
-fn first_offset(chunk: &WrittenChunk) -> u64 {
+fn first_offset(chunk: &ColumnChunkMeta) -> u64 {
     chunk.dictionary_offset.unwrap_or_else(|| chunk.pages.first().map_or(0, |p| p.offset))
 }
 
-fn write_column(w: &mut Writer<'_>, chunk: &WrittenChunk) {
+fn write_column_metadata(w: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
     let c = chunk.column;
     let mut encodings = match c {
         Column::Timestamp => vec![Encoding::DeltaBinaryPacked],
@@ -333,25 +350,25 @@ fn write_column(w: &mut Writer<'_>, chunk: &WrittenChunk) {
         _ => vec![Encoding::DeltaLengthByteArray],
     };
     encodings.push(Encoding::Rle);
-    let head = ChunkHead {
-        physical: c.physical(),
+    let metadata = ColumnMetaData {
+        physical_type: c.physical_type(),
         encodings: &encodings,
         path: c.path(),
-        codec: if c.is_compressed() { CODEC_ZSTD } else { CODEC_NONE },
-        values: chunk.values,
-        raw_bytes: chunk.raw_bytes,
-        stored_bytes: chunk.stored_bytes,
-        page_offset: chunk.pages.first().map_or(0, |p| p.offset),
+        codec: if c.is_compressed() { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
+        num_values: chunk.num_values,
+        uncompressed_size: chunk.uncompressed_size,
+        compressed_size: chunk.compressed_size,
+        data_page_offset: chunk.pages.first().map_or(0, |p| p.offset),
         dictionary_offset: chunk.dictionary_offset,
     };
-    head.write(w);
+    metadata.write(w);
     if let Some((bounds, _)) = &chunk.bounds {
         w.structure(12, |w| {
             w.i64(3, 0);
             w.binary(5, &bounds.max);
             w.binary(6, &bounds.min);
-            w.bool(7, bounds.exact);
-            w.bool(8, bounds.exact);
+            w.bool(7, bounds.is_exact);
+            w.bool(8, bounds.is_exact);
         });
     }
 }
@@ -360,84 +377,92 @@ fn write_column(w: &mut Writer<'_>, chunk: &WrittenChunk) {
 struct SchemaElement {
     name: &'static str,
     /// Physical type of a leaf.
-    physical: Option<i32>,
-    /// 0 required, 1 optional, 2 repeated; none for the root.
+    physical_type: Option<i32>,
+    /// 0 is `REQUIRED`, 1 `OPTIONAL`, 2 `REPEATED`. `None` for the root.
     repetition: Option<i32>,
-    children: Option<i32>,
-    /// Parquet's older (`converted`) and newer (`logical`) name for the meaning of the values.
-    converted: Option<i32>,
-    logical: Option<Logical>,
+    num_children: Option<i32>,
+    /// The deprecated `ConvertedType`, written alongside `LogicalType` for older readers.
+    converted_type: Option<i32>,
+    logical_type: Option<LogicalType>,
 }
 
 #[derive(Clone, Copy)]
-enum Logical {
+enum LogicalType {
     String,
     Map,
     TimestampMicros,
 }
 
-const fn leaf(name: &'static str, physical: i32) -> SchemaElement {
+const fn leaf(name: &'static str, physical_type: i32) -> SchemaElement {
     SchemaElement {
         name,
-        physical: Some(physical),
+        physical_type: Some(physical_type),
         repetition: Some(0),
-        children: None,
-        converted: None,
-        logical: None,
+        num_children: None,
+        converted_type: None,
+        logical_type: None,
     }
 }
 
 const fn string(name: &'static str) -> SchemaElement {
-    SchemaElement { converted: Some(0), logical: Some(Logical::String), ..leaf(name, 6) }
+    SchemaElement { converted_type: Some(0), logical_type: Some(LogicalType::String), ..leaf(name, 6) }
 }
 
-const fn group(name: &'static str, repetition: Option<i32>, children: i32) -> SchemaElement {
+const fn group(name: &'static str, repetition: Option<i32>, num_children: i32) -> SchemaElement {
     SchemaElement {
         name,
-        physical: None,
+        physical_type: None,
         repetition,
-        children: Some(children),
-        converted: None,
-        logical: None,
+        num_children: Some(num_children),
+        converted_type: None,
+        logical_type: None,
     }
 }
 
-/// The column of a field.
+/// Template for a field column: an optional string.
 const FIELD: SchemaElement = SchemaElement { repetition: Some(1), ..string("field") };
 
-/// The columns that every block of version 1 has. Those of fields come after them.
+/// The fixed columns of format version 1. Field columns follow them.
 const SCHEMA: [SchemaElement; 10] = [
     group("schema", None, 6),
-    SchemaElement { converted: Some(10), logical: Some(Logical::TimestampMicros), ..leaf("timestamp", 2) },
+    SchemaElement {
+        converted_type: Some(10),
+        logical_type: Some(LogicalType::TimestampMicros),
+        ..leaf("timestamp", 2)
+    },
     leaf("nanos", 1),
     leaf("stream_id", 2),
     string("labels"),
     string("line"),
-    SchemaElement { converted: Some(1), logical: Some(Logical::Map), ..group("metadata", Some(0), 1) },
+    SchemaElement {
+        converted_type: Some(1),
+        logical_type: Some(LogicalType::Map),
+        ..group("metadata", Some(0), 1)
+    },
     group("key_value", Some(2), 2),
     string("key"),
     string("value"),
 ];
 
-fn write_schema_element(items: &mut Items<'_>, name: &str, e: &SchemaElement) {
+fn write_schema_element(items: &mut ListWriter<'_>, name: &str, e: &SchemaElement) {
     items.structure(|w| {
-        if let Some(v) = e.physical {
+        if let Some(v) = e.physical_type {
             w.i32(1, v);
         }
         if let Some(v) = e.repetition {
             w.i32(3, v);
         }
         w.binary(4, name.as_bytes());
-        if let Some(v) = e.children {
+        if let Some(v) = e.num_children {
             w.i32(5, v);
         }
-        if let Some(v) = e.converted {
+        if let Some(v) = e.converted_type {
             w.i32(6, v);
         }
-        match e.logical {
-            Some(Logical::String) => w.structure(10, |w| w.structure(1, |_| {})),
-            Some(Logical::Map) => w.structure(10, |w| w.structure(2, |_| {})),
-            Some(Logical::TimestampMicros) => w.structure(10, |w| {
+        match e.logical_type {
+            Some(LogicalType::String) => w.structure(10, |w| w.structure(1, |_| {})),
+            Some(LogicalType::Map) => w.structure(10, |w| w.structure(2, |_| {})),
+            Some(LogicalType::TimestampMicros) => w.structure(10, |w| {
                 w.structure(8, |w| {
                     w.bool(1, true);
                     w.structure(2, |w| w.structure(2, |_| {}));

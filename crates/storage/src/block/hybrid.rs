@@ -1,22 +1,23 @@
-//! Encodes and decodes Parquet's hybrid of run lengths and bit-packing, for dictionary indexes and levels.
+//! Parquet's RLE/bit-packing hybrid encoding, used for dictionary indices and for repetition and definition
+//! levels.
 
 use skald_model::labels::{get_varint, put_varint};
 
 use super::delta::{Unpacker, pack};
 use super::error::{Result, corrupt};
 
-/// Bits needed for numbers up to `max`.
-pub(crate) fn width_for(max: u32) -> u32 {
+/// Returns the bit width for values up to `max`.
+pub(crate) fn bit_width(max: u32) -> u32 {
     32 - max.leading_zeros()
 }
 
-/// Appends one run that repeats `value` `n` times.
+/// Appends an RLE run of `n` copies of `value`.
 pub(crate) fn encode_run(value: u32, n: usize, width: u32, out: &mut Vec<u8>) {
     put_varint(out, (n as u64) << 1);
     out.extend_from_slice(&value.to_le_bytes()[..width.div_ceil(8) as usize]);
 }
 
-/// Appends `values`: one run if they are all the same, else bit-packed.
+/// Appends `values` as a single run: RLE if they are all equal, bit-packed otherwise.
 pub(crate) fn encode(values: &[u32], width: u32, out: &mut Vec<u8>) {
     let Some(first) = values.first() else { return };
     if values.iter().all(|v| v == first) {
@@ -29,7 +30,7 @@ pub(crate) fn encode(values: &[u32], width: u32, out: &mut Vec<u8>) {
     pack(padded.map(u64::from), width, out);
 }
 
-/// Appends levels, which `write` does, with their length before them.
+/// Appends the levels that `write` encodes, prefixed with their 4-byte length as in a v1 data page.
 pub(crate) fn put_levels(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -38,38 +39,38 @@ pub(crate) fn put_levels(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Appends the `n` values in `bytes` to `out`.
+/// Decodes `n` values from `bytes` and appends them to `out`.
 pub(crate) fn decode(bytes: &[u8], width: u32, n: usize, out: &mut Vec<u32>) -> Result<()> {
     if width > 32 {
-        return Err(corrupt("dictionary page", format!("a width of {width} bits")));
+        return Err(corrupt("RLE data", format!("invalid bit width {width}")));
     }
     let end = out.len() + n;
     out.reserve(n);
     let mut rest = bytes;
     let mut unpacker = Unpacker::default();
     while out.len() < end {
-        let (head, after) = get_varint(rest).ok_or_else(|| corrupt("dictionary page", "cut short"))?;
-        let len = usize::try_from(head >> 1).map_err(|_| corrupt("dictionary page", "a run is too long"))?;
-        let left = end - out.len();
-        if head & 1 == 0 {
+        let (header, after) = get_varint(rest).ok_or_else(|| corrupt("RLE data", "truncated"))?;
+        let len = usize::try_from(header >> 1).map_err(|_| corrupt("RLE data", "invalid run length"))?;
+        let remaining = end - out.len();
+        if header & 1 == 0 {
             let size = width.div_ceil(8) as usize;
-            let value = after.get(..size).ok_or_else(|| corrupt("dictionary page", "cut short"))?;
+            let value = after.get(..size).ok_or_else(|| corrupt("RLE data", "truncated"))?;
             let mut word = [0u8; 4];
             word[..size].copy_from_slice(value);
             if len == 0 {
-                return Err(corrupt("dictionary page", "an empty run"));
+                return Err(corrupt("RLE data", "empty run"));
             }
-            out.extend(std::iter::repeat_n(u32::from_le_bytes(word), len.min(left)));
+            out.extend(std::iter::repeat_n(u32::from_le_bytes(word), len.min(remaining)));
             rest = &after[size..];
         } else {
-            // Some writers leave out the padding of the last group.
+            // Some writers omit the padding of the last group.
             let size = len.checked_mul(width as usize).filter(|_| len > 0);
-            let size = size.ok_or_else(|| corrupt("dictionary page", "a run is too long"))?;
-            let values = len.saturating_mul(8).min(left);
+            let size = size.ok_or_else(|| corrupt("RLE data", "invalid run length"))?;
+            let values = len.saturating_mul(8).min(remaining);
             if after.len() < (values * width as usize).div_ceil(8) {
-                return Err(corrupt("dictionary page", "cut short"));
+                return Err(corrupt("RLE data", "truncated"));
             }
-            unpacker.unpack(after, width, values, |all| out.extend(all.iter().map(|v| *v as u32)));
+            unpacker.unpack(after, width, values, |batch| out.extend(batch.iter().map(|v| *v as u32)));
             rest = &after[size.min(after.len())..];
         }
     }
@@ -87,25 +88,25 @@ mod tests {
             let mut bytes = vec![];
             encode_run(5, run + 1, 10, &mut bytes);
             encode(&v, 10, &mut bytes);
-            let mut all = vec![5; run + 1];
-            all.extend(&v);
-            let mut back = vec![];
-            decode(&bytes, 10, all.len(), &mut back).unwrap();
-            prop_assert_eq!(back, all);
+            let mut expected = vec![5; run + 1];
+            expected.extend(&v);
+            let mut decoded = vec![];
+            decode(&bytes, 10, expected.len(), &mut decoded).unwrap();
+            prop_assert_eq!(decoded, expected);
         }
 
         #[test]
-        fn damaged_bytes_never_panic(b in proptest::collection::vec(any::<u8>(), 0..60), width in 0u32..40) {
+        fn corrupt_input_never_panics(b in proptest::collection::vec(any::<u8>(), 0..60), width in 0u32..40) {
             let _ = decode(&b, width, 500, &mut vec![]);
         }
     }
 
     #[test]
-    fn width_zero_needs_no_bytes_per_value() {
+    fn round_trips_zero_bit_width() {
         let mut bytes = vec![];
-        encode(&[0; 40], width_for(0), &mut bytes);
-        let mut back = vec![];
-        decode(&bytes, 0, 40, &mut back).unwrap();
-        assert_eq!(back, [0; 40]);
+        encode(&[0; 40], bit_width(0), &mut bytes);
+        let mut decoded = vec![];
+        decode(&bytes, 0, 40, &mut decoded).unwrap();
+        assert_eq!(decoded, [0; 40]);
     }
 }

@@ -1,4 +1,4 @@
-//! Describes a block for people.
+//! Human-readable description of a block, for `skald block inspect`.
 
 use std::fmt::Write;
 
@@ -10,60 +10,75 @@ use super::fields::FieldIndex;
 use super::format::Column;
 use super::meta::BlockMeta;
 
-/// Number of streams that the description lists.
+/// Number of largest streams to list.
 const TOP_STREAMS: usize = 10;
 
-/// Describes the block whose last bytes are `tail`; see [`BlockMeta::parse`].
+/// Describes a block: its totals, the size of each column and section, and its largest streams.
+///
+/// # Errors
+/// Fails like [`BlockMeta::parse`], which takes the same arguments, or if an index is corrupt.
 pub fn inspect(tail: &Bytes, file_size: u64) -> Result<String> {
     let meta = BlockMeta::parse(tail, file_size)?;
     let footer_len = tail.len() - footer_start(tail);
     let parquet = ParquetMetaDataReader::decode_metadata(&tail[footer_start(tail)..tail.len() - 8])?;
     let mut out = String::new();
-    let fields = meta.fields().map_or(Ok((0, 0)), FieldIndex::stored_bytes)?;
-    describe(&mut out, &meta, fields, &parquet, footer_len as u64)
-        .expect("writing text to memory does not fail");
+    let (field_index, field_columns) = meta.field_index().map_or(Ok((0, 0)), FieldIndex::compressed_sizes)?;
+    describe(&mut out, &meta, field_index, field_columns, &parquet, footer_len as u64)
+        .expect("writing to a String cannot fail");
     describe_streams(&mut out, &meta)?;
     Ok(out)
 }
 
-/// The position of the footer in a tail that has been parsed.
+/// Returns the offset of the footer in a validated tail.
 fn footer_start(tail: &[u8]) -> usize {
-    let at = tail.len() - 8;
-    let len = u32::from_le_bytes([tail[at], tail[at + 1], tail[at + 2], tail[at + 3]]);
-    at - len as usize
+    let len_offset = tail.len() - 8;
+    let len = u32::from_le_bytes([
+        tail[len_offset],
+        tail[len_offset + 1],
+        tail[len_offset + 2],
+        tail[len_offset + 3],
+    ]);
+    len_offset - len as usize
 }
 
 fn describe(
     out: &mut String,
     meta: &BlockMeta,
-    (fields, field_columns): (u64, u64),
+    field_index: u64,
+    field_columns: u64,
     parquet: &ParquetMetaData,
-    footer: u64,
+    footer_len: u64,
 ) -> std::fmt::Result {
-    let t = meta.streams().totals();
-    let file = meta.file_size();
+    let totals = meta.streams().totals();
+    let file_size = meta.file_size();
     let written_by = parquet.file_metadata().created_by().unwrap_or("unknown");
     writeln!(out, "block format {}, written by {written_by}", meta.version())?;
-    writeln!(out, "time    {} to {}", time(t.min_ts), time(t.max_ts))?;
-    writeln!(out, "rows    {} in {} row groups, {} streams", t.rows, parquet.num_row_groups(), t.streams)?;
-    let ratio = t.raw_bytes as f64 / file as f64;
+    writeln!(out, "time    {} to {}", format_timestamp(totals.min_ts), format_timestamp(totals.max_ts))?;
     writeln!(
         out,
-        "bytes   {} lines, {} metadata, {file} file (ratio {ratio:.2})",
-        t.raw_bytes, t.metadata_bytes
+        "rows    {} in {} row groups, {} streams",
+        totals.rows,
+        parquet.num_row_groups(),
+        totals.streams
     )?;
-    writeln!(out, "digest  {} rows, {:032x}", t.digest.count, t.digest.sum)?;
+    let ratio = totals.raw_bytes as f64 / file_size as f64;
+    writeln!(
+        out,
+        "bytes   {} lines, {} metadata, {file_size} file (ratio {ratio:.2})",
+        totals.raw_bytes, totals.metadata_bytes
+    )?;
+    writeln!(out, "digest  {} rows, {:032x}", totals.digest.count, totals.digest.sum)?;
     writeln!(out)?;
     writeln!(
         out,
         "{:<24} {:>12} {:>12} {:>7} {:>9} {:>7}",
         "part", "encoded", "stored", "of file", "B/row", "pages"
     )?;
-    let mut part = |name: &str, encoded: u64, stored: u64, pages: Option<usize>| {
-        let share = stored as f64 * 100.0 / file as f64;
-        let per_row = stored as f64 / (t.rows as f64).max(1.0);
+    let mut write_part = |name: &str, encoded: u64, stored: u64, pages: Option<usize>| {
+        let percent = stored as f64 * 100.0 / file_size as f64;
+        let per_row = stored as f64 / (totals.rows as f64).max(1.0);
         let pages = pages.map(|p| p.to_string()).unwrap_or_default();
-        writeln!(out, "{name:<24} {encoded:>12} {stored:>12} {share:>6.2}% {per_row:>9.3} {pages:>7}")
+        writeln!(out, "{name:<24} {encoded:>12} {stored:>12} {percent:>6.2}% {per_row:>9.3} {pages:>7}")
     };
     for column in Column::ALL {
         let chunks = || parquet.row_groups().iter().map(|g| g.column(column as usize));
@@ -78,41 +93,49 @@ fn describe(
             Column::MetadataValue => Some(p.metadata_value.len()),
             _ => None,
         };
-        part(&column.path().join("."), encoded as u64, stored as u64, pages)?;
+        write_part(&column.path().join("."), encoded as u64, stored as u64, pages)?;
     }
     let streams = meta.streams().section_len() as u64;
-    let ((id_head, id_slices), ids_in_tail) = (meta.id_bytes(), meta.id_bytes_in_tail() as u64);
-    let filter = id_head + id_slices + ids_in_tail;
-    part("stream index", streams, streams, None)?;
-    part("id filter", filter, filter, meta.filter().map(|f| f.pages()))?;
-    let words = meta.words().map_or(0, |w| w.section_len()) as u64;
-    part("word index", words, words, meta.words().map(|w| w.pages()))?;
-    let sets = meta.sets().map_or(0, |s| s.section_len()) as u64;
-    part("metadata sets", sets, sets, None)?;
-    let minutes = meta.minutes().map_or(0, |m| m.section_len()) as u64;
-    part("minute index", minutes, minutes, None)?;
-    part("count index", meta.counts_bytes(), meta.counts_bytes(), None)?;
-    part("field index", fields, fields, None)?;
-    part("field columns", field_columns, field_columns, None)?;
-    let page_index =
-        file - meta.tail_offset() - streams - ids_in_tail - words - sets - minutes - fields - footer;
-    part("page index", page_index, page_index, None)?;
-    part("footer", footer, footer, None)?;
-    if let Some(f) = meta.filter() {
-        let share = filter as f64 * 100.0 / (t.raw_bytes as f64).max(1.0);
+    let ((id_header, id_slices), ids_in_tail) =
+        (meta.id_filter_sizes(), meta.legacy_id_filter_bytes() as u64);
+    let filter = id_header + id_slices + ids_in_tail;
+    write_part("stream index", streams, streams, None)?;
+    write_part("id filter", filter, filter, meta.id_filter().map(|f| f.pages()))?;
+    let words = meta.word_index().map_or(0, |w| w.section_len()) as u64;
+    write_part("word index", words, words, meta.word_index().map(|w| w.pages()))?;
+    let sets = meta.metadata_sets().map_or(0, |s| s.section_len()) as u64;
+    write_part("metadata sets", sets, sets, None)?;
+    let minutes = meta.minute_index().map_or(0, |m| m.section_len()) as u64;
+    write_part("minute index", minutes, minutes, None)?;
+    write_part("count index", meta.counts_bytes(), meta.counts_bytes(), None)?;
+    write_part("field index", field_index, field_index, None)?;
+    write_part("field columns", field_columns, field_columns, None)?;
+    let page_index = file_size
+        - meta.tail_offset()
+        - streams
+        - ids_in_tail
+        - words
+        - sets
+        - minutes
+        - field_index
+        - footer_len;
+    write_part("page index", page_index, page_index, None)?;
+    write_part("footer", footer_len, footer_len, None)?;
+    if let Some(f) = meta.id_filter() {
+        let percent = filter as f64 * 100.0 / (totals.raw_bytes as f64).max(1.0);
         writeln!(
             out,
-            "\nfilter  {share:.2} % of the lines, {} of {} pages without ids",
+            "\nfilter  {percent:.2} % of the lines, {} of {} pages without ids",
             f.empty_pages(),
             f.pages()
         )?;
     }
-    if let Some(w) = meta.words() {
+    if let Some(w) = meta.word_index() {
         writeln!(
             out,
-            "words   {} listed, {} of {} pages with unknown ones",
-            w.words(),
-            w.unknown_pages(),
+            "words   {} indexed, {} of {} pages with unindexed words",
+            w.word_count(),
+            w.overflow_pages(),
             w.pages()
         )?;
     }
@@ -123,13 +146,13 @@ fn describe_streams(out: &mut String, meta: &BlockMeta) -> Result<()> {
     let n = meta.streams().len() as u32;
     let mut streams = (0..n).map(|i| meta.streams().get(i)).collect::<Result<Vec<_>>>()?;
     streams.sort_by_key(|s| std::cmp::Reverse(s.bytes));
-    let _ = writeln!(out, "\n{:>12} {:>10}  stream (the largest of {n})", "bytes", "rows");
+    let _ = writeln!(out, "\n{:>12} {:>10}  stream (largest of {n})", "bytes", "rows");
     for s in streams.iter().take(TOP_STREAMS) {
         let _ = writeln!(out, "{:>12} {:>10}  {}", s.bytes, s.rows.len(), s.labels);
     }
     Ok(())
 }
 
-fn time(ns: i64) -> String {
+fn format_timestamp(ns: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(ns).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true)
 }

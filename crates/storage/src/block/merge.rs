@@ -1,20 +1,20 @@
-//! Merges blocks of one day. The rows come out in order, exact copies once, and without the rows that have to go.
+//! K-way merge of blocks from one day. The output is sorted and deduplicated, and omits deleted and expired
+//! rows.
 //!
-//! [`Merge`] does no I/O. [`Rewriter::step`] works as far as the fetched bytes allow and then says what it needs next: an
-//! input to be opened, some of its bytes, or bytes of the output to be taken away. So the memory does not depend on the size
-//! of the blocks: it has the fetched bytes of the inputs, a decoded page of each, and the parts that the writer keeps for the
-//! end of a block.
+//! [`Merge`] is a sans-I/O state machine. [`Rewriter::step`] runs until the caller must open an input, fetch
+//! byte ranges or write output. Memory usage is therefore independent of block size. It consists of the
+//! fetched bytes, one decoded page per input, and the indexes that the writer buffers until the block ends.
 //!
-//! Inputs come in *runs*: blocks whose streams follow each other, so that only one block of a run is open at a time. Runs come
-//! in the order of their age, which decides the order of rows of one stream and time.
+//! Inputs are grouped into *sorted runs*: sequences of blocks in stream order, of which only one is open at a
+//! time. Runs are ordered oldest first, which breaks ties between rows with the same stream and timestamp.
 //!
-//! [`Prune`] is for one block that only loses rows.
+//! [`Purge`] is a faster path that only removes rows from a single block.
 
 mod cursor;
 mod fetch;
 mod output;
-mod prune;
-mod row_test;
+mod purge;
+mod row_filter;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -30,32 +30,34 @@ use super::fetched::FetchedBytes;
 use super::fields::FieldOptions;
 use super::meta::BlockMeta;
 use super::writer::BlockOptions;
-use cursor::{Cursor, Head};
+use cursor::{Cursor, Position};
 use output::Output;
-pub use prune::Prune;
-pub use row_test::RowTest;
+pub use purge::Purge;
+pub use row_filter::RowFilter;
 
-/// Returns the verdict on one stream of an input, by its labels and by the times of its first and its last row.
-pub type StreamVerdicts = Box<dyn FnMut(LabelsRef<'_>, Timestamp, Timestamp) -> Verdict<RowTest> + Send>;
+/// Decides whether to keep, drop or filter the rows of one stream of an input, given its labels and its first
+/// and last timestamp.
+pub type StreamFilter = Box<dyn FnMut(LabelsRef<'_>, Timestamp, Timestamp) -> Verdict<RowFilter> + Send>;
 
-/// Options of a merge.
+/// Options for a merge.
 #[derive(Clone, Debug)]
 pub struct MergeOptions {
-    /// Options of the written blocks.
+    /// Options for the output blocks.
     pub block: BlockOptions,
-    /// Finds the fields of lines, if the written blocks shall have them.
+    /// How to extract field columns, or `None` to write none.
     pub fields: Option<FieldOptions>,
-    /// The wanted times; other rows are left out.
+    /// The time range to keep. Rows outside it are skipped.
     pub range: TimeRange,
-    /// The size of a file at which the next block begins with the next stream. At one and a half times this size the next
-    /// block begins within a stream.
+    /// Target file size. Once a block reaches it, the next stream starts a new block. At 1.5 times this size,
+    /// a stream is split across blocks.
     pub target_bytes: u64,
-    /// Compressed bytes of lines that are fetched of an input at a time.
+    /// Compressed bytes of line pages to fetch from an input at a time.
     pub fetch_bytes: u64,
-    /// Bytes of the output that are gathered before they have to be taken away.
+    /// Bytes of output to buffer before returning [`MergeStep::Output`].
     pub output_bytes: usize,
-    /// Bytes that the writer may keep for the end of a block (line index, stream index) before the next block begins.
-    pub writer_bytes: usize,
+    /// Memory limit for the writer, which buffers the line index and the stream index. Reaching it starts a
+    /// new block.
+    pub max_writer_bytes: usize,
 }
 
 impl Default for MergeOptions {
@@ -67,69 +69,69 @@ impl Default for MergeOptions {
             target_bytes: 128 << 20,
             fetch_bytes: 1 << 20,
             output_bytes: 8 << 20,
-            writer_bytes: 96 << 20,
+            max_writer_bytes: 96 << 20,
         }
     }
 }
 
-/// The next step of a merge, which the caller has to do.
+/// The action that the caller must take before it calls [`Rewriter::step`] again.
 #[derive(Debug)]
 pub enum MergeStep {
-    /// Open this input, and call [`Rewriter::opened`].
+    /// Open an input and call [`Rewriter::supply_meta`].
     Open {
-        /// The number of the input.
+        /// The index of the input.
         input: usize,
     },
-    /// Fetch these bytes of this input, and call [`Rewriter::fetched`].
+    /// Fetch byte ranges of an input and call [`Rewriter::supply_bytes`].
     Fetch {
-        /// The number of the input.
+        /// The index of the input.
         input: usize,
-        /// The place of the bytes in the file.
+        /// The byte ranges in the input file.
         ranges: Vec<Range<u64>>,
     },
-    /// Take away the next bytes of the open block.
+    /// Append these bytes to the current output block.
     Output(Vec<u8>),
-    /// Take note that this block is complete; all of its bytes were given out.
-    Block(Box<MergedBlock>),
-    /// Take note that the only input stays as it is, and nothing was written.
+    /// The current output block is complete. All of its bytes have been returned.
+    BlockFinished(Box<MergedBlock>),
+    /// The single input has no rows to remove, so nothing was written.
     Unchanged {
-        /// The least and the greatest stream id, as the signed column has them.
+        /// The minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
         stream_ids: (i64, i64),
     },
-    /// Nothing: everything is merged.
+    /// The merge is complete.
     Done,
 }
 
-/// A block that a merge has written.
+/// An output block of a merge.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedBlock {
-    /// The summary of the block.
+    /// The block's summary.
     pub summary: super::BlockSummary,
-    /// The least and the greatest stream id, as the signed column has them.
+    /// The minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
     pub stream_ids: (i64, i64),
-    /// The place of the list of pushes, if the block has one.
-    pub pushes: Option<super::PushesPlace>,
+    /// The location of the push list, if the block has one.
+    pub pushes: Option<super::PushListLocation>,
 }
 
-/// Counts the work of a merge.
+/// Row and byte counters of a merge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeStats {
-    /// Rows that were read.
+    /// Rows decoded.
     pub rows_read: u64,
-    /// Rows that were written.
+    /// Rows written.
     pub rows_written: u64,
-    /// Rows that were left out as exact copies.
+    /// Rows dropped by deduplication.
     pub duplicates: u64,
-    /// Bytes of the lines of these copies.
+    /// Line bytes of the duplicate rows.
     pub duplicate_bytes: u64,
-    /// Rows that were read and had to go.
+    /// Rows decoded and then dropped by a [`RowFilter`].
     pub removed: u64,
-    /// Written rows whose row groups were copied without decoding them.
+    /// Written rows whose row group was copied verbatim.
     pub rows_copied: u64,
 }
 
 impl MergeStats {
-    /// Adds the counts of another merge.
+    /// Adds the counters of another merge.
     pub fn add(&mut self, other: &Self) {
         self.rows_read += other.rows_read;
         self.rows_written += other.rows_written;
@@ -140,65 +142,68 @@ impl MergeStats {
     }
 }
 
-/// The place of a stream in the order of blocks.
+/// The sort key of a stream within a block.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct StreamKey {
     labels: Labels,
     id: StreamId,
 }
 
-/// Reads the blocks of a run.
+/// Reads the blocks of one sorted run, one at a time.
 struct RunReader {
     blocks: VecDeque<usize>,
     cursor: Option<Cursor>,
 }
 
-/// Rewrites blocks, step by step, as far as the fetched bytes allow.
+/// A sans-I/O block rewrite, which the caller drives with [`Rewriter::step`].
 pub trait Rewriter: Send {
-    /// Gives the first written block a list of pushes.
+    /// Sets the push list of the first output block.
     fn set_pushes(&mut self, pushes: super::PushList);
 
-    /// Hands in the end of an input that a step asked for.
-    fn opened(&mut self, input: usize, meta: BlockMeta);
+    /// Supplies an input's metadata in response to [`MergeStep::Open`].
+    fn supply_meta(&mut self, input: usize, meta: BlockMeta);
 
-    /// Hands in bytes of an input that a step asked for.
-    fn fetched(&mut self, input: usize, bytes: FetchedBytes);
+    /// Supplies an input's bytes in response to [`MergeStep::Fetch`].
+    fn supply_bytes(&mut self, input: usize, bytes: FetchedBytes);
 
-    /// Works as far as possible, and returns the next step for the caller.
+    /// Runs until the caller must act, and returns that action.
+    ///
+    /// # Errors
+    /// Fails if an input is corrupt or out of order, or if the output exceeds a limit of the format.
     fn step(&mut self) -> Result<MergeStep>;
 
-    /// The counts so far.
+    /// Returns the counters so far.
     fn stats(&self) -> MergeStats;
 }
 
-/// Merges runs of blocks.
+/// A k-way merge of sorted runs of blocks.
 pub struct Merge {
     options: MergeOptions,
-    /// One for each run, by age.
-    sources: Vec<RunReader>,
-    /// The verdicts on the streams of each input, taken when it is opened.
-    verdicts: Vec<Option<StreamVerdicts>>,
-    /// The runs whose next stream is not known yet.
-    unsettled: Vec<usize>,
-    /// The next streams of the other runs.
-    waiting: BinaryHeap<Reverse<(StreamKey, usize)>>,
-    /// The stream that is being written, and the runs that have rows of it.
+    /// One reader per run, oldest first.
+    readers: Vec<RunReader>,
+    /// The stream filter of each input. It moves into the input's cursor when the input is opened.
+    stream_filters: Vec<Option<StreamFilter>>,
+    /// The runs that must advance to their next stream before they can enter the heap.
+    unpositioned: Vec<usize>,
+    /// Min-heap of the other runs, keyed by their next stream.
+    heap: BinaryHeap<Reverse<(StreamKey, usize)>>,
+    /// The stream being written, and the runs that have rows for it.
     current: Option<(StreamKey, Vec<usize>)>,
     output: Output,
     stats: MergeStats,
 }
 
 impl Merge {
-    /// Creates a merge. `runs` has the numbers of the inputs, the oldest run first, and `verdicts` has for each input the
-    /// verdicts on its streams.
-    pub fn new(runs: Vec<Vec<usize>>, verdicts: Vec<StreamVerdicts>, options: MergeOptions) -> Self {
-        let sources: Vec<_> =
+    /// Creates a merge. `runs` lists the input indexes of each sorted run, oldest run first. `stream_filters`
+    /// has one element per input.
+    pub fn new(runs: Vec<Vec<usize>>, stream_filters: Vec<StreamFilter>, options: MergeOptions) -> Self {
+        let readers: Vec<_> =
             runs.into_iter().map(|blocks| RunReader { blocks: blocks.into(), cursor: None }).collect();
         Self {
-            unsettled: (0..sources.len()).collect(),
-            sources,
-            verdicts: verdicts.into_iter().map(Some).collect(),
-            waiting: BinaryHeap::new(),
+            unpositioned: (0..readers.len()).collect(),
+            readers,
+            stream_filters: stream_filters.into_iter().map(Some).collect(),
+            heap: BinaryHeap::new(),
             current: None,
             output: Output::new(&options),
             options,
@@ -212,16 +217,17 @@ impl Rewriter for Merge {
         self.output.set_pushes(pushes);
     }
 
-    fn opened(&mut self, input: usize, meta: BlockMeta) {
-        let source = self.sources.iter_mut().find(|s| s.blocks.front() == Some(&input));
-        if let (Some(source), Some(verdicts)) = (source, self.verdicts.get_mut(input).and_then(Option::take))
+    fn supply_meta(&mut self, input: usize, meta: BlockMeta) {
+        let reader = self.readers.iter_mut().find(|s| s.blocks.front() == Some(&input));
+        if let (Some(reader), Some(stream_filter)) =
+            (reader, self.stream_filters.get_mut(input).and_then(Option::take))
         {
-            source.cursor = Some(Cursor::new(input, meta, verdicts, &self.options));
+            reader.cursor = Some(Cursor::new(input, meta, stream_filter, &self.options));
         }
     }
 
-    fn fetched(&mut self, input: usize, bytes: FetchedBytes) {
-        let mut cursors = self.sources.iter_mut().filter_map(|s| s.cursor.as_mut());
+    fn supply_bytes(&mut self, input: usize, bytes: FetchedBytes) {
+        let mut cursors = self.readers.iter_mut().filter_map(|s| s.cursor.as_mut());
         if let Some(cursor) = cursors.find(|c| c.input() == input) {
             cursor.set_fetched(bytes);
         }
@@ -232,14 +238,14 @@ impl Rewriter for Merge {
             if let Some(step) = self.output.take_step() {
                 return Ok(step);
             }
-            if let Some(step) = self.settle()? {
+            if let Some(step) = self.refill_heap()? {
                 return Ok(step);
             }
             if self.current.is_some() {
-                if let Some(step) = self.advance()? {
+                if let Some(step) = self.merge_rows()? {
                     return Ok(step);
                 }
-            } else if !self.begin_stream() {
+            } else if !self.start_next_stream() {
                 self.output.finish()?;
                 return Ok(self.output.take_step().unwrap_or(MergeStep::Done));
             }
@@ -252,93 +258,93 @@ impl Rewriter for Merge {
 }
 
 impl Merge {
-    /// Finds the next stream of each run for which it is not known.
-    fn settle(&mut self) -> Result<Option<MergeStep>> {
-        while let Some(&number) = self.unsettled.last() {
-            let source = &mut self.sources[number];
-            let Some(cursor) = &mut source.cursor else {
-                match source.blocks.front() {
-                    Some(&input) if self.verdicts[input].is_some() => {
+    /// Advances each unpositioned run to its next stream. Returns a step if an input must be opened first.
+    fn refill_heap(&mut self) -> Result<Option<MergeStep>> {
+        while let Some(&run) = self.unpositioned.last() {
+            let reader = &mut self.readers[run];
+            let Some(cursor) = &mut reader.cursor else {
+                match reader.blocks.front() {
+                    Some(&input) if self.stream_filters[input].is_some() => {
                         return Ok(Some(MergeStep::Open { input }));
                     }
-                    Some(&input) => return Err(Error::Order(format!("input {input} comes twice"))),
-                    None => drop(self.unsettled.pop()),
+                    Some(&input) => return Err(Error::OutOfOrder(format!("duplicate input {input}"))),
+                    None => drop(self.unpositioned.pop()),
                 }
                 continue;
             };
-            let Some(piece) = cursor.piece()? else {
-                source.cursor = None;
-                source.blocks.pop_front();
+            let Some(span) = cursor.current_span()? else {
+                reader.cursor = None;
+                reader.blocks.pop_front();
                 continue;
             };
-            let key = StreamKey { labels: piece.labels.clone(), id: piece.id };
-            self.unsettled.pop();
+            let key = StreamKey { labels: span.labels.clone(), id: span.id };
+            self.unpositioned.pop();
             match &mut self.current {
-                // The next block of a run may go on with the last stream of the one before it.
-                Some((current, members)) if *current == key => members.push(number),
-                _ => self.waiting.push(Reverse((key, number))),
+                // A stream may continue from one block of a run into the next.
+                Some((current, active_runs)) if *current == key => active_runs.push(run),
+                _ => self.heap.push(Reverse((key, run))),
             }
         }
         Ok(None)
     }
 
-    /// Turns to the next stream. Returns false if there is none.
-    fn begin_stream(&mut self) -> bool {
-        let Some(Reverse((key, number))) = self.waiting.pop() else { return false };
-        let mut members = vec![number];
-        while let Some(Reverse((next, _))) = self.waiting.peek()
+    /// Pops the next stream from the heap. Returns `false` if there is none.
+    fn start_next_stream(&mut self) -> bool {
+        let Some(Reverse((key, run))) = self.heap.pop() else { return false };
+        let mut active_runs = vec![run];
+        while let Some(Reverse((next, _))) = self.heap.peek()
             && *next == key
         {
-            members.extend(self.waiting.pop().map(|Reverse((_, number))| number));
+            active_runs.extend(self.heap.pop().map(|Reverse((_, run))| run));
         }
-        self.output.turn_to(key.labels.clone(), key.id, None);
-        self.current = Some((key, members));
+        self.output.start_stream(key.labels.clone(), key.id, None);
+        self.current = Some((key, active_runs));
         true
     }
 
-    /// Copies rows of the current stream from the run with the earliest row, up to the time at which another run has an
-    /// earlier one.
-    fn advance(&mut self) -> Result<Option<MergeStep>> {
-        let Some((_, members)) = &mut self.current else { return Ok(None) };
-        let mut first: Option<(Timestamp, usize)> = None;
-        let mut second: Option<(Timestamp, usize)> = None;
-        for at in 0..members.len() {
-            let number = members[at];
-            let Some(cursor) = &mut self.sources[number].cursor else { continue };
-            match cursor.head()? {
-                Head::Fetch => {
+    /// Writes rows of the current stream from the run with the earliest row, until another run has an earlier
+    /// one.
+    fn merge_rows(&mut self) -> Result<Option<MergeStep>> {
+        let Some((_, active_runs)) = &mut self.current else { return Ok(None) };
+        let mut min_row: Option<(Timestamp, usize)> = None;
+        let mut runner_up: Option<(Timestamp, usize)> = None;
+        for i in 0..active_runs.len() {
+            let run = active_runs[i];
+            let Some(cursor) = &mut self.readers[run].cursor else { continue };
+            match cursor.peek()? {
+                Position::NeedsFetch => {
                     let ranges = cursor.plan_fetch()?;
                     return Ok(Some(MergeStep::Fetch { input: cursor.input(), ranges }));
                 }
-                Head::End => {
-                    cursor.end_stream();
-                    members.swap_remove(at);
-                    self.unsettled.push(number);
+                Position::End => {
+                    cursor.next_span();
+                    active_runs.swap_remove(i);
+                    self.unpositioned.push(run);
                     return Ok(None);
                 }
-                Head::At(ts) => {
-                    let head = Some((ts, number));
-                    if first.is_none_or(|f| head < Some(f)) {
-                        second = first;
-                        first = head;
-                    } else if second.is_none_or(|s| head < Some(s)) {
-                        second = head;
+                Position::At(ts) => {
+                    let next_row = Some((ts, run));
+                    if min_row.is_none_or(|f| next_row < Some(f)) {
+                        runner_up = min_row;
+                        min_row = next_row;
+                    } else if runner_up.is_none_or(|s| next_row < Some(s)) {
+                        runner_up = next_row;
                     }
                 }
             }
         }
-        let Some((_, number)) = first else {
+        let Some((_, run)) = min_row else {
             self.current = None;
             return Ok(None);
         };
-        // Rows of one time come in the order of the runs' age.
-        let last = match second {
+        // On equal timestamps, the older run comes first.
+        let max_ts = match runner_up {
             None => Timestamp::MAX,
-            Some((ts, other)) if number < other => ts,
+            Some((ts, other)) if run < other => ts,
             Some((ts, _)) => ts - 1,
         };
-        let Some(cursor) = &mut self.sources[number].cursor else { return Ok(None) };
-        cursor.copy(last, &mut self.output, &mut self.stats)?;
+        let Some(cursor) = &mut self.readers[run].cursor else { return Ok(None) };
+        cursor.emit_rows(max_ts, &mut self.output, &mut self.stats)?;
         Ok(None)
     }
 }

@@ -1,18 +1,20 @@
-//! The sets of structured metadata that many rows share.
+//! Metadata sets: a dictionary encoding of structured metadata, per row group.
 //!
-//! The column `metadata` is a map, and slow to decode. But most rows have one of a few sets, such as
-//! `{detected_level="info"}`. So a section lists the sets of each row group, and tells the set of each row by a number. Two numbers
-//! share a byte if there are no more than 16 sets: where neighbours differ at random, this takes a quarter less than a byte for each,
-//! and is read three times as fast. Compression leaves little of these numbers: nothing where neighbours are alike, and at most three
-//! bits.
+//! The `metadata` column is a Parquet map and slow to decode, but most rows have one of a few sets, such as
+//! `{detected_level="info"}`. This section stores a dictionary of sets for each row group, and a set ID for
+//! each row.
 //!
-//! Names with many values (`trace_id`) would make too many sets. They are left out of the sets of a row group, and only
-//! the map has them.
+//! With up to 16 sets, IDs are bit-packed at 4 bits. For random IDs, that compresses 25% smaller than one
+//! byte per row and decodes three times as fast. Compressed, the IDs cost almost nothing for runs of equal
+//! rows, and at most 3 bits per row.
+//!
+//! High-cardinality names, such as `trace_id`, would produce too many sets. They are excluded from the row
+//! group's sets and stored only in the map.
 //!
 //! ```text
-//! part of a row group (see `group_parts`): varint names left out · each: varint length, name · u32 raw length
-//!       · zstd( varint sets · each: varint length, packed labels · the number of each row's set; nothing if there is one set )
-//! numbers: of two rows in a byte, the first in the lower bits; or of one row in a byte, as blocks of older builds have them
+//! per row group (see `row_group_parts`): varint excluded names · each: varint length, name · u32 raw length
+//!     · zstd( varint sets · each: varint length, packed labels · set IDs, omitted if there is one set )
+//! set IDs: two per byte, low nibble first; or one per byte (over 16 sets, and in legacy blocks)
 //! ```
 
 mod build;
@@ -24,48 +26,49 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use skald_model::labels::get_varint;
-use skald_model::{Labels, LabelsRef, MetadataNeeds};
+use skald_model::{Labels, LabelsRef, MetadataProjection};
 
 pub(crate) use build::{MetadataSetsBuilder, project};
 pub(crate) use conditions::{ConditionSet, SetConditions};
 
-use super::delta::unpack_pairs;
+use super::codec::{take_length_prefixed, take_string};
+use super::delta::unpack_nibbles;
 use super::error::{Result, corrupt};
-use super::group_parts::GroupParts;
 use super::page::Decompressor;
-use super::texts::{take_name, take_text};
+use super::row_group_parts::RowGroupParts;
 
-/// Most sets of a row group.
-const SETS_MAX: usize = 255;
-/// Most sets of a row group with two numbers in a byte.
-const PAIRED_SETS_MAX: usize = 16;
+/// Maximum number of sets per row group.
+const MAX_SETS: usize = 255;
+/// Maximum number of sets for which IDs are packed at 4 bits.
+const MAX_4_BIT_SETS: usize = 16;
 
-/// The section of a block, of which each part is decoded when it is needed.
+/// The metadata sets section of a block. Row groups are decoded on demand.
 #[derive(Debug)]
 pub(crate) struct MetadataSets {
-    section: GroupParts,
-    parts: Vec<Option<Part>>,
+    section: RowGroupParts,
+    headers: Vec<Option<GroupHeader>>,
 }
 
-/// The part of one row group.
+/// The uncompressed fields at the start of a row group's part.
 #[derive(Debug)]
-struct Part {
-    /// The place of the compressed bytes in the part.
-    stored: usize,
+struct GroupHeader {
+    /// Offset of the compressed payload within the part.
+    payload_offset: usize,
     raw_len: usize,
-    left_out: Vec<String>,
-    /// The names in the sets, once somebody has asked for them.
+    excluded_names: Vec<String>,
+    /// The names that occur in the sets, computed on first use.
     names: OnceLock<BTreeSet<String>>,
 }
 
-/// The decoded sets of the row group at hand, and of those before it, as a search goes to and fro between them.
+/// Decodes the sets of the current row group. Recent row groups stay in a FIFO cache, because a top-k scan
+/// alternates between them.
 #[derive(Debug, Default)]
 pub(crate) struct GroupSets {
-    recent: [DecodedSets; Self::RECENT],
-    /// The place of the row group at hand.
+    cache: [DecodedSets; Self::CACHE_SLOTS],
+    /// The cache slot of the current row group.
     current: usize,
-    /// The place that the next row group gets.
-    next: usize,
+    /// The cache slot to evict next.
+    next_slot: usize,
     buffer: Vec<u8>,
 }
 
@@ -75,69 +78,75 @@ struct DecodedSets {
     group: Option<usize>,
     first_row: u32,
     sets: Vec<Labels>,
-    /// The numbers of all rows; nothing if there is only one set.
-    numbers: Vec<u8>,
+    /// The set ID of each row. Empty if there is only one set.
+    set_ids: Vec<u8>,
 }
 
-fn damaged(detail: &str) -> super::Error {
+fn corrupt_sets(detail: &str) -> super::Error {
     corrupt("metadata sets", detail)
 }
 
 impl MetadataSets {
-    /// Reads the head of a section whose checksum has been verified.
+    /// Opens the section and parses the row group headers. The caller must have verified its checksum.
     pub(crate) fn open(section: Bytes, groups: usize) -> Result<Self> {
-        let section = GroupParts::open(section, groups, "metadata sets")?;
-        let read = |part: &[u8]| match part {
+        let section = RowGroupParts::open(section, groups, "metadata sets")?;
+        let parse = |part: &[u8]| match part {
             [] => Ok(None),
-            part => Part::read(part).map(Some).ok_or_else(|| damaged("cut short")),
+            part => GroupHeader::parse(part).map(Some).ok_or_else(|| corrupt_sets("truncated header")),
         };
-        let parts = section.iter().map(read).collect::<Result<_>>()?;
-        Ok(Self { section, parts })
+        let headers = section.iter().map(parse).collect::<Result<_>>()?;
+        Ok(Self { section, headers })
     }
 
-    /// Returns true if the sets of a row group tell all metadata that a query looks at.
-    pub(crate) fn tell_all(&self, group: usize, needs: &MetadataNeeds) -> bool {
-        self.part(group).is_some_and(|part| !part.left_out.iter().any(|name| needs.includes(name)))
+    /// Returns `true` if the row group has sets and excludes none of the names in `needs`.
+    pub(crate) fn covers(&self, group: usize, needs: &MetadataProjection) -> bool {
+        self.header(group)
+            .is_some_and(|header| !header.excluded_names.iter().any(|name| needs.includes(name)))
     }
 
-    /// Returns true if any set of a row group has metadata that a query looks at.
-    pub(crate) fn have_any(
+    /// Returns `true` if any set of the row group contains a name in `needs`.
+    pub(crate) fn contains_any(
         &self,
         group: usize,
-        needs: &MetadataNeeds,
+        needs: &MetadataProjection,
         decompressor: &mut Decompressor,
     ) -> Result<bool> {
-        let part = self.part(group).ok_or_else(|| damaged("a row group has none"))?;
-        let names = match part.names.get() {
+        let header = self.header(group).ok_or_else(|| corrupt_sets("missing for row group"))?;
+        let names = match header.names.get() {
             Some(names) => names,
             None => {
                 let (mut buffer, mut sets) = (Vec::new(), Vec::new());
-                decompressor.decompress(&self.part_bytes(group)[part.stored..], part.raw_len, &mut buffer)?;
-                read_sets(&buffer, &mut sets).ok_or_else(|| damaged("malformed sets"))?;
+                decompressor.decompress(
+                    &self.part_bytes(group)[header.payload_offset..],
+                    header.raw_len,
+                    &mut buffer,
+                )?;
+                read_sets(&buffer, &mut sets).ok_or_else(|| corrupt_sets("malformed sets"))?;
                 let names = sets.iter().flat_map(Labels::iter).map(|(name, _)| name.to_owned()).collect();
-                part.names.get_or_init(|| names)
+                header.names.get_or_init(|| names)
             }
         };
         Ok(names.iter().any(|name| needs.includes(name)))
     }
 
-    /// Returns true if the sets of a row group tell the metadata with this name.
-    fn tell(&self, group: usize, name: &str) -> bool {
-        self.part(group).is_some_and(|part| !part.left_out.iter().any(|left_out| left_out == name))
+    /// Returns `true` if the row group has sets and does not exclude `name`.
+    fn covers_name(&self, group: usize, name: &str) -> bool {
+        self.header(group)
+            .is_some_and(|header| !header.excluded_names.iter().any(|excluded| excluded == name))
     }
 
-    /// Returns true if the row group has sets.
+    /// Returns `true` if the row group has sets.
     pub(crate) fn has_group(&self, group: usize) -> bool {
-        self.part(group).is_some()
+        self.header(group).is_some()
     }
 
-    /// Returns the bytes of a row group's part; none if nothing is known of it.
+    /// Returns the row group's encoded part, which is empty if it has no sets.
     pub(crate) fn part_bytes(&self, group: usize) -> &[u8] {
         self.section.get(group)
     }
 
-    fn part(&self, group: usize) -> Option<&Part> {
-        self.parts.get(group)?.as_ref()
+    fn header(&self, group: usize) -> Option<&GroupHeader> {
+        self.headers.get(group)?.as_ref()
     }
 
     pub(crate) fn section_len(&self) -> usize {
@@ -145,54 +154,56 @@ impl MetadataSets {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        let names = |p: &Part| p.left_out.iter().map(|n| n.capacity() + size_of::<String>()).sum::<usize>();
+        let names = |p: &GroupHeader| {
+            p.excluded_names.iter().map(|n| n.capacity() + size_of::<String>()).sum::<usize>()
+        };
         self.section.memory_bytes()
-            + self.parts.capacity() * size_of::<Option<Part>>()
-            + self.parts.iter().flatten().map(names).sum::<usize>()
+            + self.headers.capacity() * size_of::<Option<GroupHeader>>()
+            + self.headers.iter().flatten().map(names).sum::<usize>()
     }
 }
 
-impl Part {
-    fn read(bytes: &[u8]) -> Option<Self> {
+impl GroupHeader {
+    fn parse(bytes: &[u8]) -> Option<Self> {
         let (count, mut rest) = get_varint(bytes)?;
-        let mut left_out = Vec::new();
+        let mut excluded_names = Vec::new();
         for _ in 0..count {
-            left_out.push(take_name(&mut rest)?);
+            excluded_names.push(take_string(&mut rest)?);
         }
-        let (raw_len, stored) = rest.split_first_chunk::<4>()?;
-        let stored = bytes.len() - stored.len();
+        let (raw_len, payload) = rest.split_first_chunk::<4>()?;
+        let payload_offset = bytes.len() - payload.len();
         Some(Self {
-            stored,
+            payload_offset,
             raw_len: u32::from_le_bytes(*raw_len) as usize,
-            left_out,
+            excluded_names,
             names: OnceLock::new(),
         })
     }
 }
 
-/// Reads the sets at the start of a decompressed part, and returns the place after them.
+/// Parses the dictionary at the start of a decompressed payload. Returns the offset at which it ends.
 fn read_sets(buffer: &[u8], sets: &mut Vec<Labels>) -> Option<usize> {
     let (count, mut rest) = get_varint(buffer)?;
     sets.clear();
     for _ in 0..count {
-        sets.push(Labels::from_packed(take_text(&mut rest)?)?);
+        sets.push(Labels::from_packed(take_length_prefixed(&mut rest)?)?);
     }
     Some(buffer.len() - rest.len())
 }
 
 impl GroupSets {
-    /// Number of row groups whose sets are kept.
-    const RECENT: usize = 8;
+    /// Number of row groups to cache.
+    const CACHE_SLOTS: usize = 8;
 
-    /// Forgets the sets, which may be another block's.
+    /// Invalidates the cache. Must be called before reading another block.
     pub(crate) fn reset(&mut self) {
-        self.recent.iter_mut().for_each(|sets| sets.group = None);
+        self.cache.iter_mut().for_each(|sets| sets.group = None);
     }
 
-    /// Turns to a row group, which has these rows.
-    pub(crate) fn turn_to(
+    /// Makes `group` the current row group, decoding it on a cache miss. `rows` is its row range.
+    pub(crate) fn load_group(
         &mut self,
-        all: &MetadataSets,
+        section: &MetadataSets,
         group: usize,
         rows: Range<u32>,
         decompressor: &mut Decompressor,
@@ -200,75 +211,81 @@ impl GroupSets {
         if self.group() == Some(group) {
             return Ok(());
         }
-        if let Some(known) = self.recent.iter().position(|sets| sets.group == Some(group)) {
-            self.current = known;
+        if let Some(slot) = self.cache.iter().position(|sets| sets.group == Some(group)) {
+            self.current = slot;
             return Ok(());
         }
-        self.current = self.next;
-        self.next = (self.next + 1) % Self::RECENT;
-        self.recent[self.current].decode(all, group, rows, (decompressor, &mut self.buffer))
+        self.current = self.next_slot;
+        self.next_slot = (self.next_slot + 1) % Self::CACHE_SLOTS;
+        self.cache[self.current].decode(section, group, rows, decompressor, &mut self.buffer)
     }
 
-    /// Returns the number of the row group at hand.
+    /// Returns the index of the current row group.
     fn group(&self) -> Option<usize> {
-        self.recent[self.current].group
+        self.cache[self.current].group
     }
 
-    /// Returns the metadata of a row of the row group at hand, without the names that are left out.
+    /// Returns the metadata of a row in the current row group, without the excluded names.
     #[inline]
     pub(crate) fn get(&self, row: u32) -> LabelsRef<'_> {
-        self.recent[self.current].sets[usize::from(self.number(row))].as_ref()
+        self.cache[self.current].sets[usize::from(self.set_id(row))].as_ref()
     }
 
-    /// Returns the number of a row's set.
+    /// Returns the set ID of a row in the current row group.
     #[inline]
-    pub(crate) fn number(&self, row: u32) -> u8 {
-        let sets = &self.recent[self.current];
-        sets.numbers.get((row - sets.first_row) as usize).copied().unwrap_or(0)
+    pub(crate) fn set_id(&self, row: u32) -> u8 {
+        let sets = &self.cache[self.current];
+        sets.set_ids.get((row - sets.first_row) as usize).copied().unwrap_or(0)
     }
 
-    /// Returns all sets of the row group at hand.
+    /// Returns the dictionary of the current row group.
     pub(crate) fn sets(&self) -> &[Labels] {
-        &self.recent[self.current].sets
+        &self.cache[self.current].sets
     }
 
-    /// Returns the numbers of the sets of some rows; nothing if there is only one set.
-    pub(crate) fn numbers(&self, rows: &Range<u32>) -> &[u8] {
-        let sets = &self.recent[self.current];
-        let place = (rows.start - sets.first_row) as usize..(rows.end - sets.first_row) as usize;
-        sets.numbers.get(place).unwrap_or_default()
+    /// Returns the set IDs of `rows`, or an empty slice if there is only one set.
+    pub(crate) fn set_ids(&self, rows: &Range<u32>) -> &[u8] {
+        let sets = &self.cache[self.current];
+        let range = (rows.start - sets.first_row) as usize..(rows.end - sets.first_row) as usize;
+        sets.set_ids.get(range).unwrap_or_default()
     }
 }
 
 impl DecodedSets {
     fn decode(
         &mut self,
-        all: &MetadataSets,
+        section: &MetadataSets,
         group: usize,
         rows: Range<u32>,
-        (decompressor, buffer): (&mut Decompressor, &mut Vec<u8>),
+        decompressor: &mut Decompressor,
+        buffer: &mut Vec<u8>,
     ) -> Result<()> {
         self.group = None;
-        let part = all.part(group).ok_or_else(|| damaged("a row group has none"))?;
-        decompressor.decompress(&all.part_bytes(group)[part.stored..], part.raw_len, buffer)?;
-        let numbers_at = read_sets(buffer, &mut self.sets).ok_or_else(|| damaged("malformed sets"))?;
-        let stored = &buffer[numbers_at..];
-        self.numbers.clear();
-        if self.sets.len() <= PAIRED_SETS_MAX && stored.len() == rows.len().div_ceil(2) {
-            unpack_pairs(stored, &mut self.numbers);
-            self.numbers.truncate(rows.len());
+        let header = section.header(group).ok_or_else(|| corrupt_sets("missing for row group"))?;
+        decompressor.decompress(
+            &section.part_bytes(group)[header.payload_offset..],
+            header.raw_len,
+            buffer,
+        )?;
+        let set_ids_offset =
+            read_sets(buffer, &mut self.sets).ok_or_else(|| corrupt_sets("malformed sets"))?;
+        let encoded = &buffer[set_ids_offset..];
+        self.set_ids.clear();
+        if self.sets.len() <= MAX_4_BIT_SETS && encoded.len() == rows.len().div_ceil(2) {
+            unpack_nibbles(encoded, &mut self.set_ids);
+            self.set_ids.truncate(rows.len());
         } else {
-            self.numbers.extend_from_slice(stored);
+            self.set_ids.extend_from_slice(encoded);
         }
-        let fits = match self.sets.len() {
-            1 => stored.is_empty(),
+        let is_valid = match self.sets.len() {
+            1 => encoded.is_empty(),
             sets => {
-                let greatest = self.numbers.iter().copied().max().map_or(0, usize::from);
-                self.numbers.len() == rows.len() && greatest < sets
+                let max_id = self.set_ids.iter().copied().max().map_or(0, usize::from);
+                self.set_ids.len() == rows.len() && max_id < sets
             }
         };
-        if !fits {
-            return Err(damaged("the numbers of sets do not fit the rows"));
+        if !is_valid {
+            return Err(corrupt_sets("set IDs do not match the row count or the dictionary"));
         }
         self.first_row = rows.start;
         self.group = Some(group);
@@ -281,30 +298,30 @@ mod tests {
     use skald_model::labels::put_varint;
 
     use super::*;
-    use crate::block::group_parts::GroupPartsBuilder;
+    use crate::block::codec::put_length_prefixed;
     use crate::block::page::Compressor;
-    use crate::block::texts::put_text;
+    use crate::block::row_group_parts::RowGroupPartsBuilder;
 
     #[test]
-    fn two_numbers_in_a_byte_and_one_are_the_same() {
+    fn decodes_4_bit_and_8_bit_set_ids() {
         let sets = ["info", "error", "warn"].map(|level| Labels::from_pairs([("level", level)]));
-        let numbers = |stored: &[u8]| {
+        let decode = |encoded: &[u8]| {
             let (mut raw, mut part) = (Vec::new(), vec![0]);
             put_varint(&mut raw, sets.len() as u64);
-            sets.iter().for_each(|set| put_text(&mut raw, set.packed()));
-            raw.extend_from_slice(stored);
+            sets.iter().for_each(|set| put_length_prefixed(&mut raw, set.packed()));
+            raw.extend_from_slice(encoded);
             part.extend_from_slice(&(raw.len() as u32).to_le_bytes());
             part.extend_from_slice(Compressor::new(1).unwrap().compress(&raw).unwrap());
-            let mut parts = GroupPartsBuilder::default();
+            let mut parts = RowGroupPartsBuilder::default();
             parts.add(&part);
-            let all = MetadataSets::open(parts.finish().into(), 1).unwrap();
+            let section = MetadataSets::open(parts.finish().into(), 1).unwrap();
             let mut group = GroupSets::default();
-            let outcome = group.turn_to(&all, 0, 10..15, &mut Decompressor::default());
-            outcome.map(|()| group.numbers(&(10..15)).to_vec()).map_err(|e| e.to_string())
+            let result = group.load_group(&section, 0, 10..15, &mut Decompressor::default());
+            result.map(|()| group.set_ids(&(10..15)).to_vec()).map_err(|e| e.to_string())
         };
-        assert_eq!(numbers(&[0, 2, 1, 1, 2]), Ok(vec![0, 2, 1, 1, 2]));
-        assert_eq!(numbers(&[0x20, 0x11, 0x02]), Ok(vec![0, 2, 1, 1, 2]));
-        assert!(numbers(&[0x30, 0x11, 0x02]).is_err(), "there is no fourth set");
-        assert!(numbers(&[0x20, 0x11]).is_err(), "a row is missing");
+        assert_eq!(decode(&[0, 2, 1, 1, 2]), Ok(vec![0, 2, 1, 1, 2]));
+        assert_eq!(decode(&[0x20, 0x11, 0x02]), Ok(vec![0, 2, 1, 1, 2]));
+        assert!(decode(&[0x30, 0x11, 0x02]).is_err(), "set ID 3 is out of range");
+        assert!(decode(&[0x20, 0x11]).is_err(), "too few rows");
     }
 }

@@ -1,17 +1,17 @@
-//! The minute index: how many rows each stream has in each minute, and how many bytes of lines in five.
+//! Minute index: row counts per stream and minute, and line bytes per stream and five minutes.
 //!
-//! Most queries that count have steps of whole minutes. They need to know the minute of each row, not its time, and the minutes
-//! take a fifth of the space of the times. Rows of a stream follow each other in order of time, so the numbers of rows in one
-//! minute after the other tell the minute of each row.
+//! Most metric queries have steps of whole minutes. They need only the minute of each row, which takes a
+//! fifth of the space of its timestamp. A stream's rows are sorted by timestamp, so the counts per minute are
+//! a run-length encoding of each row's minute.
 //!
 //! ```text
-//! part of a row group (see `group_parts`): minutes · sums, or nothing; both as u32 raw length · u32 stored length · zstd
-//! minutes: of one stream after the other, each minute with rows: varint rows. Before the first one of a stream, and after a gap,
-//!          a zero, and the signed varint distance from the minute after the last one
-//! sums:    varint bytes of the lines in each run of minutes, which ends with a stream, before a gap, and every five minutes
+//! per row group (see `row_group_parts`): minutes · optional sums; each as u32 raw length · u32 stored length · zstd
+//! minutes: per stream and non-empty minute: varint rows. A stream's first minute, and a minute after a gap,
+//!          is preceded by a zero and the zigzag varint offset from the successor of the previous minute
+//! sums:    per run of minutes: varint line bytes. A run ends with its stream, at a gap, and every 5 minutes
 //! ```
 //!
-//! A minute begins after its first nanosecond and ends with the first one of the next, as the windows of queries do.
+//! Minutes are left-open intervals, `(start, end]`, like the range windows of queries.
 
 mod build;
 
@@ -25,45 +25,46 @@ use skald_model::time::MINUTE;
 pub(crate) use build::MinuteIndexBuilder;
 
 use super::error::{Error, Result, corrupt};
-use super::group_parts::GroupParts;
 use super::page::{Decompressor, take_compressed};
+use super::row_group_parts::RowGroupParts;
 use super::thrift::unzigzag;
 
-/// Number of minutes for which the bytes of lines are summed up. Sums for each minute would take more than twice the space.
-pub(crate) const SUMMED_MINUTES: i64 = 5;
-/// The borders of sums are multiples of this time.
-pub(crate) const SUMMED_TIME: i64 = SUMMED_MINUTES * MINUTE;
+/// The interval over which line bytes are summed. Sums per minute would take more than twice the space.
+pub(crate) const SUM_INTERVAL_MINUTES: i64 = 5;
+/// The same interval in nanoseconds. Its boundaries are multiples of this value.
+pub(crate) const SUM_INTERVAL_NANOS: i64 = SUM_INTERVAL_MINUTES * MINUTE;
 
 /// The minute index of a block.
 #[derive(Debug)]
-pub(crate) struct MinuteIndex(GroupParts);
+pub(crate) struct MinuteIndex(RowGroupParts);
 
-fn damaged(detail: &str) -> Error {
+fn corrupt_index(detail: &str) -> Error {
     corrupt("minute index", detail)
 }
 
-/// Returns true if a run of minutes ends before the minute with this number: `distance` minutes lie between.
-fn begins_run(minute: i64, distance: Option<i64>) -> bool {
-    distance.is_some() || minute.wrapping_sub(1) % SUMMED_MINUTES == 0
+/// Returns `true` if `minute` starts a new run. `gap` is set at the start of a stream and after empty
+/// minutes.
+fn starts_run(minute: i64, gap: Option<i64>) -> bool {
+    gap.is_some() || minute.wrapping_sub(1) % SUM_INTERVAL_MINUTES == 0
 }
 
 impl MinuteIndex {
-    /// Reads the head of a section whose checksum has been verified.
+    /// Opens the section. The caller must have verified its checksum.
     pub(crate) fn open(section: Bytes, groups: usize) -> Result<Self> {
-        Ok(Self(GroupParts::open(section, groups, "minute index")?))
+        Ok(Self(RowGroupParts::open(section, groups, "minute index")?))
     }
 
-    /// Returns true if the minutes of the rows of a row group are known.
+    /// Returns `true` if the index has row counts for the row group.
     pub(crate) fn has_minutes(&self, group: usize) -> bool {
         !self.part_bytes(group).is_empty()
     }
 
-    /// Returns true if the sums of a row group are known, too.
+    /// Returns `true` if the index also has line byte sums for the row group.
     pub(crate) fn has_sums(&self, group: usize) -> bool {
         take_compressed(self.part_bytes(group)).is_some_and(|(_, sums)| !sums.is_empty())
     }
 
-    /// Returns the bytes of a row group's part; none if nothing is known of it.
+    /// Returns the row group's encoded part, which is empty if the row group is not indexed.
     pub(crate) fn part_bytes(&self, group: usize) -> &[u8] {
         self.0.get(group)
     }
@@ -77,105 +78,108 @@ impl MinuteIndex {
     }
 }
 
-/// The minutes of the rows of one row group, and the sums of their lines if they are wanted.
+/// Decodes the minute of each row in one row group, and optionally the line byte sums.
 #[derive(Debug, Default)]
 pub(crate) struct GroupMinutes {
     first_row: u32,
-    rows: MinuteRows,
+    decoded: DecodedMinutes,
     buffer: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
-struct MinuteRows {
-    /// The end of the minute of each row.
-    ends: Vec<Timestamp>,
+struct DecodedMinutes {
+    /// The end timestamp of each row's minute.
+    minute_ends: Vec<Timestamp>,
     /// The first row of each run of minutes.
-    runs: Vec<usize>,
-    /// For the first row of a run the bytes of all lines of the run; 0 for the others.
+    run_starts: Vec<usize>,
+    /// A run's total line bytes at its first row, and 0 at all other rows.
     lengths: Vec<u32>,
 }
 
 impl GroupMinutes {
-    /// Turns to the wanted ones of the rows of a row group. Sums are known only of all rows.
-    pub(crate) fn turn_to(
+    /// Decodes the `selected` rows of a row group whose row range is `rows`. With `with_sums`, decodes all
+    /// rows, because the sums require it.
+    pub(crate) fn load_group(
         &mut self,
-        all: &MinuteIndex,
+        index: &MinuteIndex,
         group: usize,
-        (rows, wanted): (Range<u32>, Range<u32>),
+        rows: Range<u32>,
+        selected: Range<u32>,
         with_sums: bool,
         decompressor: &mut Decompressor,
     ) -> Result<()> {
-        let wanted = if with_sums { rows.clone() } else { wanted };
-        let place = |row: u32| (row - rows.start) as usize;
-        let do_not_fit = || damaged("it does not fit the rows");
-        let missing = || damaged("a row group has none");
-        let ((raw_len, stored), sums) = take_compressed(all.part_bytes(group)).ok_or_else(missing)?;
-        decompressor.decompress(stored, raw_len, &mut self.buffer)?;
-        let places = place(wanted.start)..place(wanted.end);
-        self.rows.read_minutes(&self.buffer, rows.len(), places).ok_or_else(do_not_fit)?;
+        let selected = if with_sums { rows.clone() } else { selected };
+        let relative = |row: u32| (row - rows.start) as usize;
+        let mismatch = || corrupt_index("does not match the rows of the row group");
+        let missing = || corrupt_index("missing for row group");
+        let ((raw_len, compressed), sums) = take_compressed(index.part_bytes(group)).ok_or_else(missing)?;
+        decompressor.decompress(compressed, raw_len, &mut self.buffer)?;
+        let range = relative(selected.start)..relative(selected.end);
+        self.decoded.read_minutes(&self.buffer, rows.len(), range).ok_or_else(mismatch)?;
         if with_sums {
-            let ((raw_len, stored), _) = take_compressed(sums).ok_or_else(missing)?;
-            decompressor.decompress(stored, raw_len, &mut self.buffer)?;
-            self.rows.read_sums(&self.buffer).ok_or_else(do_not_fit)?;
+            let ((raw_len, compressed), _) = take_compressed(sums).ok_or_else(missing)?;
+            decompressor.decompress(compressed, raw_len, &mut self.buffer)?;
+            self.decoded.read_sums(&self.buffer).ok_or_else(mismatch)?;
         }
-        self.first_row = wanted.start;
+        self.first_row = selected.start;
         Ok(())
     }
 
-    /// Returns the ends of the minutes of some rows of the row group at hand.
-    pub(crate) fn ends(&self, rows: &Range<u32>) -> &[Timestamp] {
-        &self.rows.ends[self.places(rows)]
+    /// Returns the end timestamp of the minute of each of `rows`, which must have been loaded.
+    pub(crate) fn minute_ends(&self, rows: &Range<u32>) -> &[Timestamp] {
+        &self.decoded.minute_ends[self.relative_range(rows)]
     }
 
-    /// Returns numbers for some rows of the row group at hand. In any window whose borders are multiples of [`SUMMED_TIME`], they
-    /// have the same sum as the lengths of the lines.
+    /// Returns surrogate line lengths for `rows`. Over any window aligned to [`SUM_INTERVAL_NANOS`], they
+    /// have the same sum as the real lengths.
     pub(crate) fn lengths(&self, rows: &Range<u32>) -> &[u32] {
-        &self.rows.lengths[self.places(rows)]
+        &self.decoded.lengths[self.relative_range(rows)]
     }
 
-    fn places(&self, rows: &Range<u32>) -> Range<usize> {
+    fn relative_range(&self, rows: &Range<u32>) -> Range<usize> {
         (rows.start - self.first_row) as usize..(rows.end - self.first_row) as usize
     }
 }
 
-impl MinuteRows {
-    /// Reads the minutes of the wanted ones of `rows` rows. Returns `None` if there are more or fewer rows.
-    fn read_minutes(&mut self, mut bytes: &[u8], rows: usize, wanted: Range<usize>) -> Option<()> {
-        let Self { ends, runs, .. } = self;
-        ends.clear();
-        ends.reserve(wanted.len());
-        runs.clear();
+impl DecodedMinutes {
+    /// Decodes the minutes of the `selected` rows. Returns `None` if the data is malformed or does not
+    /// describe `rows` rows.
+    fn read_minutes(&mut self, mut bytes: &[u8], rows: usize, selected: Range<usize>) -> Option<()> {
+        let Self { minute_ends, run_starts, .. } = self;
+        minute_ends.clear();
+        minute_ends.reserve(selected.len());
+        run_starts.clear();
         let (mut minute, mut row) = (0i64, 0);
-        // Nothing is read after the last wanted row.
-        let end = if wanted.end == rows { usize::MAX } else { wanted.end };
+        // Stop after the last selected row.
+        let end = if selected.end == rows { usize::MAX } else { selected.end };
         while !bytes.is_empty() && row < end {
             let (mut count, mut rest) = get_varint(bytes)?;
-            let mut distance = None;
+            let mut gap = None;
             minute = minute.wrapping_add(1);
             if count == 0 {
-                let (told, after) = get_varint(rest)?;
-                minute = minute.wrapping_add(unzigzag(told));
-                distance = Some(unzigzag(told));
+                let (encoded_gap, after) = get_varint(rest)?;
+                minute = minute.wrapping_add(unzigzag(encoded_gap));
+                gap = Some(unzigzag(encoded_gap));
                 (count, rest) = get_varint(after)?;
             }
-            if begins_run(minute, distance) {
-                runs.push(ends.len());
+            if starts_run(minute, gap) {
+                run_starts.push(minute_ends.len());
             }
             row = usize::try_from(count).ok()?.checked_add(row).filter(|row| *row <= rows)?;
-            let known = row.min(wanted.end).saturating_sub(wanted.start);
-            ends.resize(known.max(ends.len()), minute.saturating_mul(MINUTE));
+            let selected_so_far = row.min(selected.end).saturating_sub(selected.start);
+            minute_ends.resize(selected_so_far.max(minute_ends.len()), minute.saturating_mul(MINUTE));
             bytes = rest;
         }
         (row == rows || row >= end).then_some(())
     }
 
-    /// Reads the sums of the runs. Returns `None` if there are more or fewer.
+    /// Decodes the sums. Returns `None` unless there is exactly one per run.
     fn read_sums(&mut self, mut bytes: &[u8]) -> Option<()> {
         self.lengths.clear();
-        self.lengths.resize(self.ends.len(), 0);
-        for first in &self.runs {
+        self.lengths.resize(self.minute_ends.len(), 0);
+        for run_start in &self.run_starts {
             let (sum, rest) = get_varint(bytes)?;
-            *self.lengths.get_mut(*first)? = u32::try_from(sum).ok()?;
+            *self.lengths.get_mut(*run_start)? = u32::try_from(sum).ok()?;
             bytes = rest;
         }
         bytes.is_empty().then_some(())

@@ -1,4 +1,4 @@
-//! Writes and reads single pages: header, checksum, compression.
+//! Parquet page framing (header and CRC) and zstd compression.
 
 use zstd_safe::zstd_sys::ZSTD_EndDirective;
 use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective};
@@ -10,50 +10,51 @@ use super::thrift::{Reader, Writer};
 const DATA_PAGE: i32 = 0;
 const DICTIONARY_PAGE: i32 = 2;
 
-/// Size of the largest page that is decompressed: twice the longest line.
-const PAGE_BYTES: usize = 1 << 31;
+/// Maximum uncompressed page size: twice the maximum row size.
+const MAX_PAGE_BYTES: usize = 1 << 31;
 
-/// More bytes than the head of a page, the head of a compressed frame, and those of its first blocks.
-pub(crate) const HEADS_BYTES: u64 = 256;
+/// Upper bound on the combined size of the page header, the zstd frame header and the first zstd block
+/// headers.
+pub(crate) const MAX_HEADER_BYTES: u64 = 256;
 
-/// The head of a page.
+/// The fields of Parquet's `PageHeader` that blocks use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PageHead {
-    /// True if the page is a dictionary.
-    pub(crate) dictionary: bool,
-    /// Number of values. In a repeated column, empty places count, too.
-    pub(crate) values: usize,
+pub(crate) struct PageHeader {
+    pub(crate) is_dictionary: bool,
+    /// Number of values, including nulls and empty maps.
+    pub(crate) num_values: usize,
     pub(crate) encoding: i32,
-    /// Bytes before compression, without the header.
-    pub(crate) raw_len: usize,
-    /// Bytes after compression, without the header.
-    pub(crate) stored_len: usize,
+    /// Size of the body before compression.
+    pub(crate) uncompressed_size: usize,
+    /// Size of the body as stored.
+    pub(crate) compressed_size: usize,
     pub(crate) crc: Option<u32>,
 }
 
-/// Appends a page: header and `body`, which is `raw_len` bytes when decompressed. Returns the bytes appended.
+/// Appends a page header and `body`, which is already compressed if applicable. Returns the number of bytes
+/// appended.
 pub(crate) fn write(
     out: &mut Vec<u8>,
-    dictionary: bool,
+    is_dictionary: bool,
     encoding: Encoding,
-    values: usize,
-    raw_len: usize,
+    num_values: usize,
+    uncompressed_size: usize,
     body: &[u8],
 ) -> usize {
     let start = out.len();
     Writer::write(out, |w| {
-        w.i32(1, if dictionary { DICTIONARY_PAGE } else { DATA_PAGE });
-        w.i32(2, raw_len as i32);
+        w.i32(1, if is_dictionary { DICTIONARY_PAGE } else { DATA_PAGE });
+        w.i32(2, uncompressed_size as i32);
         w.i32(3, body.len() as i32);
         w.i32(4, crc32fast::hash(body) as i32);
-        if dictionary {
+        if is_dictionary {
             w.structure(7, |w| {
-                w.i32(1, values as i32);
+                w.i32(1, num_values as i32);
                 w.i32(2, encoding as i32);
             });
         } else {
             w.structure(5, |w| {
-                w.i32(1, values as i32);
+                w.i32(1, num_values as i32);
                 w.i32(2, encoding as i32);
                 w.i32(3, Encoding::Rle as i32);
                 w.i32(4, Encoding::Rle as i32);
@@ -64,53 +65,60 @@ pub(crate) fn write(
     out.len() - start
 }
 
-/// Reads the page at the start of `bytes`: its header and its body as stored, with the checksum verified.
-pub(crate) fn read(bytes: &[u8]) -> Result<(PageHead, &[u8])> {
-    let (head, rest) = read_start(bytes)?;
+/// Reads the page at the start of `bytes` and verifies its CRC. Returns the header and the body as stored.
+pub(crate) fn read(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
+    let (header, rest) = read_header(bytes)?;
     let body = rest
-        .get(..head.stored_len)
-        .ok_or_else(|| corrupt("page", "its bytes reach beyond the page's place in the file"))?;
-    if head.crc != Some(crc32fast::hash(body)) {
-        return Err(corrupt("page", "the checksum does not match"));
+        .get(..header.compressed_size)
+        .ok_or_else(|| corrupt("page", "body extends past the page's byte range"))?;
+    if header.crc != Some(crc32fast::hash(body)) {
+        return Err(corrupt("page", "checksum mismatch"));
     }
-    Ok((head, body))
+    Ok((header, body))
 }
 
-/// Reads the header at the start of `bytes`. Returns the bytes after it, too, which may be only the start of the page's body.
-pub(crate) fn read_start(bytes: &[u8]) -> Result<(PageHead, &[u8])> {
-    let mut r = Reader::new(bytes);
-    let mut head =
-        PageHead { dictionary: false, values: 0, encoding: -1, raw_len: 0, stored_len: 0, crc: None };
-    let mut last = 0;
-    while let Some(f) = r.field(last)? {
-        last = f.id;
-        match f.id {
-            1 => match r.i32(f)? {
+/// Parses the page header at the start of `bytes`. Also returns the remaining bytes, which may be only a
+/// prefix of the body.
+pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
+    let mut reader = Reader::new(bytes);
+    let mut header = PageHeader {
+        is_dictionary: false,
+        num_values: 0,
+        encoding: -1,
+        uncompressed_size: 0,
+        compressed_size: 0,
+        crc: None,
+    };
+    let mut last_id = 0;
+    while let Some(field) = reader.field(last_id)? {
+        last_id = field.id;
+        match field.id {
+            1 => match reader.i32(field)? {
                 DATA_PAGE => {}
-                DICTIONARY_PAGE => head.dictionary = true,
-                other => return Err(corrupt("page header", format!("a page of type {other}"))),
+                DICTIONARY_PAGE => header.is_dictionary = true,
+                other => return Err(corrupt("page header", format!("unsupported page type {other}"))),
             },
-            2 => head.raw_len = r.size(f)?,
-            3 => head.stored_len = r.size(f)?,
-            4 => head.crc = Some(r.i32(f)? as u32),
+            2 => header.uncompressed_size = reader.size(field)?,
+            3 => header.compressed_size = reader.size(field)?,
+            4 => header.crc = Some(reader.i32(field)? as u32),
             5 | 7 => {
-                let mut last = 0;
-                while let Some(f) = r.field(last)? {
-                    last = f.id;
-                    match f.id {
-                        1 => head.values = r.size(f)?,
-                        2 => head.encoding = r.i32(f)?,
-                        _ => r.skip(f)?,
+                let mut last_id = 0;
+                while let Some(field) = reader.field(last_id)? {
+                    last_id = field.id;
+                    match field.id {
+                        1 => header.num_values = reader.size(field)?,
+                        2 => header.encoding = reader.i32(field)?,
+                        _ => reader.skip(field)?,
                     }
                 }
             }
-            _ => r.skip(f)?,
+            _ => reader.skip(field)?,
         }
     }
-    Ok((head, &bytes[r.position()..]))
+    Ok((header, &bytes[reader.position()..]))
 }
 
-/// A zstd compressor and its output buffer, used again for every page.
+/// A zstd compression context and output buffer, reused across pages.
 pub(crate) struct Compressor {
     context: CCtx<'static>,
     buffer: Vec<u8>,
@@ -123,40 +131,41 @@ impl Compressor {
         Ok(Self { context, buffer: Vec::new() })
     }
 
-    /// The compressed form of `raw`, valid until the next call.
+    /// Compresses `raw` into the internal buffer.
     pub(crate) fn compress(&mut self, raw: &[u8]) -> Result<&[u8]> {
         self.reserve(raw.len());
         let n = self.context.compress2(&mut self.buffer[..], raw).map_err(zstd_error)?;
         Ok(&self.buffer[..n])
     }
 
-    /// The compressed form of `numbers` and `text` together. Each begins a block of its own inside the one frame. So
-    /// packed numbers, which look like noise, do not spoil the statistics of the text, and pages of lines are 1.5 %
-    /// smaller.
-    pub(crate) fn compress_parts(&mut self, numbers: &[u8], text: &[u8]) -> Result<&[u8]> {
-        let raw_len = numbers.len() + text.len();
+    /// Compresses `lengths` followed by `data` into one frame, starting a new zstd block for `data`. This
+    /// keeps the high-entropy packed lengths out of the entropy tables for the text, and makes line pages
+    /// 1.5% smaller.
+    pub(crate) fn compress_parts(&mut self, lengths: &[u8], data: &[u8]) -> Result<&[u8]> {
+        let uncompressed_size = lengths.len() + data.len();
         // Each flush may add a block header.
-        self.reserve(raw_len + 64);
-        self.context.set_pledged_src_size(Some(raw_len as u64)).map_err(zstd_error)?;
+        self.reserve(uncompressed_size + 64);
+        self.context.set_pledged_src_size(Some(uncompressed_size as u64)).map_err(zstd_error)?;
         let mut out = OutBuffer::around(&mut self.buffer[..]);
-        for (part, end) in [(numbers, ZSTD_EndDirective::ZSTD_e_flush), (text, ZSTD_EndDirective::ZSTD_e_end)]
+        for (part, directive) in
+            [(lengths, ZSTD_EndDirective::ZSTD_e_flush), (data, ZSTD_EndDirective::ZSTD_e_end)]
         {
             let mut part = InBuffer::around(part);
-            while self.context.compress_stream2(&mut out, &mut part, end).map_err(zstd_error)? > 0 {}
+            while self.context.compress_stream2(&mut out, &mut part, directive).map_err(zstd_error)? > 0 {}
         }
         let n = out.pos();
         Ok(&self.buffer[..n])
     }
 
-    fn reserve(&mut self, raw_len: usize) {
-        let bound = zstd_safe::compress_bound(raw_len);
+    fn reserve(&mut self, uncompressed_size: usize) {
+        let bound = zstd_safe::compress_bound(uncompressed_size);
         if self.buffer.len() < bound {
             self.buffer.resize(bound, 0);
         }
     }
 }
 
-/// A zstd decompressor, used again for every page.
+/// A zstd decompression context, reused across pages.
 pub(crate) struct Decompressor {
     context: DCtx<'static>,
 }
@@ -168,38 +177,55 @@ impl Default for Decompressor {
 }
 
 impl Decompressor {
-    /// Decompresses `stored` into `out`, which then holds exactly `raw_len` bytes.
-    pub(crate) fn decompress(&mut self, stored: &[u8], raw_len: usize, out: &mut Vec<u8>) -> Result<()> {
-        if raw_len > PAGE_BYTES {
-            return Err(Error::TooLarge { what: "a page", value: raw_len as u64, limit: PAGE_BYTES as u64 });
+    /// Decompresses into `out`. Fails unless the result has exactly `uncompressed_size` bytes.
+    pub(crate) fn decompress(
+        &mut self,
+        compressed: &[u8],
+        uncompressed_size: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        if uncompressed_size > MAX_PAGE_BYTES {
+            return Err(Error::TooLarge {
+                what: "page size",
+                value: uncompressed_size as u64,
+                limit: MAX_PAGE_BYTES as u64,
+            });
         }
-        // A wrong length in the header must not make us ask for gigabytes.
-        let content = zstd_safe::get_frame_content_size(stored).ok().flatten();
-        if content.is_some_and(|n| n != raw_len as u64) {
-            return Err(corrupt("page", format!("{content:?} bytes compressed, {raw_len} expected")));
+        // Check the frame first, so that a corrupt page header cannot cause a huge allocation.
+        let frame_size = zstd_safe::get_frame_content_size(compressed).ok().flatten();
+        if frame_size.is_some_and(|n| n != uncompressed_size as u64) {
+            return Err(corrupt(
+                "page",
+                format!("expected {uncompressed_size} uncompressed bytes, frame has {frame_size:?}"),
+            ));
         }
-        // The buffer keeps its length, so that it is not filled with zeros for every page.
-        if out.len() < raw_len {
-            out.resize(raw_len, 0);
+        // Reuse the existing contents to avoid zeroing the buffer for every page.
+        if out.len() < uncompressed_size {
+            out.resize(uncompressed_size, 0);
         }
-        let n = self.context.decompress(&mut out[..raw_len], stored).map_err(zstd_error)?;
-        if n != raw_len {
-            return Err(corrupt("page", format!("{n} bytes after decompression, {raw_len} expected")));
+        let n = self.context.decompress(&mut out[..uncompressed_size], compressed).map_err(zstd_error)?;
+        if n != uncompressed_size {
+            return Err(corrupt("page", format!("expected {uncompressed_size} uncompressed bytes, got {n}")));
         }
-        out.truncate(raw_len);
+        out.truncate(uncompressed_size);
         Ok(())
     }
 
-    /// Decompresses the start of a frame into `out`, as far as the bytes of `stored` go: at most `most` bytes.
-    pub(crate) fn decompress_start(&mut self, stored: &[u8], most: usize, out: &mut Vec<u8>) -> Result<()> {
-        out.resize(most, 0);
+    /// Decompresses up to `max_len` bytes into `out` from a frame that may be truncated.
+    pub(crate) fn decompress_prefix(
+        &mut self,
+        compressed: &[u8],
+        max_len: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        out.resize(max_len, 0);
         self.context.reset(ResetDirective::SessionOnly).map_err(zstd_error)?;
-        let mut input = InBuffer::around(stored);
+        let mut input = InBuffer::around(compressed);
         let mut output = OutBuffer::around(&mut out[..]);
         loop {
             let before = (input.pos(), output.pos());
-            let left = self.context.decompress_stream(&mut output, &mut input).map_err(zstd_error)?;
-            if left == 0 || output.pos() == most || (input.pos(), output.pos()) == before {
+            let remaining = self.context.decompress_stream(&mut output, &mut input).map_err(zstd_error)?;
+            if remaining == 0 || output.pos() == max_len || (input.pos(), output.pos()) == before {
                 break;
             }
         }
@@ -209,32 +235,34 @@ impl Decompressor {
     }
 }
 
-/// Appends a compressed text with its lengths. Returns false, and appends nothing, if it has more than `most` bytes.
+/// Appends `raw` compressed, prefixed with its uncompressed and compressed sizes as `u32`. Appends nothing
+/// and returns `false` if the compressed size exceeds `max_len`.
 pub(crate) fn put_compressed(
     raw: &[u8],
-    most: usize,
+    max_len: usize,
     compressor: &mut Compressor,
     out: &mut Vec<u8>,
 ) -> Result<bool> {
-    let stored = compressor.compress(raw)?;
-    let is_small = stored.len() <= most;
-    if is_small {
+    let compressed = compressor.compress(raw)?;
+    let fits = compressed.len() <= max_len;
+    if fits {
         out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
-        out.extend_from_slice(&(stored.len() as u32).to_le_bytes());
-        out.extend_from_slice(stored);
+        out.extend_from_slice(&(compressed.len() as u32).to_le_bytes());
+        out.extend_from_slice(compressed);
     }
-    Ok(is_small)
+    Ok(fits)
 }
 
-/// A compressed text with its length before compression.
+/// The uncompressed size and the compressed bytes of a buffer.
 pub(crate) type Compressed<'a> = (usize, &'a [u8]);
 
-/// Takes a compressed text from the start of `bytes`. Returns the rest, too.
+/// Splits a buffer written by [`put_compressed`] from the start of `bytes`, and returns it with the
+/// remainder.
 pub(crate) fn take_compressed(bytes: &[u8]) -> Option<(Compressed<'_>, &[u8])> {
-    let (raw_len, rest) = bytes.split_first_chunk::<4>()?;
-    let (stored_len, rest) = rest.split_first_chunk::<4>()?;
-    let (stored, rest) = rest.split_at_checked(u32::from_le_bytes(*stored_len) as usize)?;
-    Some(((u32::from_le_bytes(*raw_len) as usize, stored), rest))
+    let (uncompressed_size, rest) = bytes.split_first_chunk::<4>()?;
+    let (compressed_size, rest) = rest.split_first_chunk::<4>()?;
+    let (compressed, rest) = rest.split_at_checked(u32::from_le_bytes(*compressed_size) as usize)?;
+    Some(((u32::from_le_bytes(*uncompressed_size) as usize, compressed), rest))
 }
 
 fn zstd_error(code: usize) -> Error {
@@ -247,34 +275,38 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn header_round_trips_and_the_checksum_is_verified() {
+    fn round_trips_header_and_verifies_checksum() {
         let mut out = vec![];
         let n = write(&mut out, false, Encoding::DeltaLengthByteArray, 7, 100, b"body");
         assert_eq!(n, out.len());
-        let (head, body) = read(&out).unwrap();
-        assert_eq!((head.values, head.encoding, head.raw_len, body), (7, 6, 100, &b"body"[..]));
+        let (header, body) = read(&out).unwrap();
+        assert_eq!(
+            (header.num_values, header.encoding, header.uncompressed_size, body),
+            (7, 6, 100, &b"body"[..])
+        );
         *out.last_mut().unwrap() ^= 1;
         assert!(matches!(read(&out), Err(Error::Corrupt { .. })));
     }
 
     #[test]
     fn compression_round_trips_with_reused_buffers() {
-        let (mut c, mut d, mut out) = (Compressor::new(1).unwrap(), Decompressor::default(), vec![]);
+        let (mut compressor, mut decompressor, mut out) =
+            (Compressor::new(1).unwrap(), Decompressor::default(), vec![]);
         for raw in [&b"aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"[..], b"", b"xyz"] {
-            let stored = c.compress(raw).unwrap().to_vec();
-            d.decompress(&stored, raw.len(), &mut out).unwrap();
+            let compressed = compressor.compress(raw).unwrap().to_vec();
+            decompressor.decompress(&compressed, raw.len(), &mut out).unwrap();
             assert_eq!(out, raw);
-            assert!(d.decompress(&stored, raw.len() + 1, &mut out).is_err());
-            let (numbers, text) = raw.split_at(raw.len() / 2);
-            let stored = c.compress_parts(numbers, text).unwrap().to_vec();
-            d.decompress(&stored, raw.len(), &mut out).unwrap();
+            assert!(decompressor.decompress(&compressed, raw.len() + 1, &mut out).is_err());
+            let (lengths, data) = raw.split_at(raw.len() / 2);
+            let compressed = compressor.compress_parts(lengths, data).unwrap().to_vec();
+            decompressor.decompress(&compressed, raw.len(), &mut out).unwrap();
             assert_eq!(out, raw);
         }
     }
 
     proptest! {
         #[test]
-        fn damaged_headers_never_panic(b in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn corrupt_header_never_panics(b in proptest::collection::vec(any::<u8>(), 0..80)) {
             let _ = read(&b);
         }
     }

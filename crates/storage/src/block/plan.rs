@@ -1,77 +1,76 @@
-//! Choosing the rows and pages of a block that a query needs, before any of them is read.
+//! Scan planning: prunes the pages and rows of a block using only its metadata and indexes.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::time::MINUTE;
-use skald_model::{FieldNeeds, LabelCondition, MetadataNeeds, TimeNeeds, TimeRange};
+use skald_model::{FieldProjection, LabelCondition, MetadataProjection, TimePrecision, TimeRange};
 
 use super::columns::LineLengths;
 use super::error::Result;
-use super::fetched::distinct;
+use super::fetched::sort_and_dedup;
 use super::line_index::{IdFilter, PageProbe};
-use super::meta::{BlockMeta, Pages};
+use super::meta::{BlockMeta, PageLocations};
 use super::metadata_sets::{ConditionSet, GroupSets, SetConditions};
-use super::minutes::{MinuteIndex, SUMMED_TIME};
+use super::minutes::{MinuteIndex, SUM_INTERVAL_NANOS};
 use super::page::Decompressor;
 use super::predicate::PreparedPredicate;
 
-/// A query's request to one block.
+/// The parameters for planning a scan of one block.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanRequest<'a> {
-    /// Numbers of the streams, ascending, as [`super::StreamIndex::select`] gives them.
+    /// Stream ordinals in ascending order, as returned by [`super::StreamIndex::select`].
     pub streams: &'a [u32],
-    /// The range of time of the rows.
+    /// The time range to scan.
     pub range: TimeRange,
-    /// The condition on the lines.
+    /// The line filter.
     pub predicate: &'a PreparedPredicate,
-    /// Conditions on the labels. Rows that do not fulfil them are left out where the block tells it without the map of
-    /// metadata; the caller must try the others.
+    /// Label filters. The pushdown is inexact: rows are pruned only where the indexes suffice, without the
+    /// `metadata` column, so the caller must apply the filters again.
     pub conditions: &'a [LabelCondition],
-    /// The structured metadata that rows are to come with. They may come with more.
-    pub metadata: &'a MetadataNeeds,
-    /// The id filter, with the slices for `predicate` and `conditions`, if it was read.
+    /// The structured metadata to return with each row. Rows may have additional names.
+    pub metadata: &'a MetadataProjection,
+    /// The ID filter with the slices for `predicate` and `conditions`, if it was fetched.
     pub ids: Option<&'a IdFilter>,
 }
 
-/// The parts of a block from which [`super::scan_columns`] tells times and lengths of lines.
+/// The sources from which [`super::scan_columns`] reads timestamps and line lengths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColumnSources {
     pub(crate) times: TimeSource,
     pub(crate) lengths: LengthSource,
 }
 
-/// The part of a block that tells the times of rows.
+/// The source of row timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeSource {
-    /// None: all rows get the same time.
-    Nowhere,
-    /// The minute index.
-    Minutes,
-    /// The pages of times.
+    /// Timestamps are not needed, so all rows get the same one.
+    Constant,
+    /// The minute index, at a resolution of one minute.
+    MinuteIndex,
+    /// The `timestamp` and `nanos` pages.
     Pages,
 }
 
-/// The part of a block that tells the lengths of lines.
+/// The source of line lengths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LengthSource {
-    /// None: nobody wants them.
-    Nowhere,
-    /// The sums in the minute index.
-    Sums,
-    /// The pages of lines.
+    NotNeeded,
+    /// The five-minute sums in the minute index.
+    MinuteIndex,
+    /// The length prefix of each line page.
     Pages,
 }
 
-/// The part of a block that has the wanted metadata of some rows.
+/// The source of the requested structured metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MetadataSource {
-    /// None: the rows have no metadata, or nobody wants it.
-    Nothing,
-    /// The sets of their row group.
+    /// The rows have no structured metadata, or none is requested.
+    Empty,
+    /// The row group's metadata sets.
     Sets,
-    /// The column `metadata`.
-    Map,
+    /// The `metadata` column.
+    MapColumn,
 }
 
 /// The rows of one stream in one line page.
@@ -79,9 +78,9 @@ pub(crate) enum MetadataSource {
 pub(crate) struct RowSpan {
     pub(crate) stream: u32,
     pub(crate) rows: Range<u32>,
-    /// True if some of the rows may lie outside of the time range.
-    pub(crate) timed: bool,
-    /// The conditions that the set of each row has to fulfil.
+    /// Some of the rows may be outside the time range.
+    pub(crate) needs_time_filter: bool,
+    /// The conditions that each row's metadata set must satisfy.
     pub(crate) conditions: ConditionSet,
 }
 
@@ -89,14 +88,14 @@ pub(crate) struct RowSpan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedPage {
     pub(crate) page: usize,
-    /// The numbers of its spans in the plan.
+    /// Indices into [`ScanPlan::spans`].
     pub(crate) spans: Range<usize>,
     pub(crate) metadata: MetadataSource,
-    /// True if the sets of the row group are needed, for the metadata or for conditions.
-    pub(crate) sets: bool,
+    /// The row group's metadata sets are needed, either to return metadata or to evaluate conditions.
+    pub(crate) needs_sets: bool,
 }
 
-/// The candidate rows of a block in stored order.
+/// The rows of a block that remain after pruning, in storage order.
 #[derive(Clone, Debug)]
 pub struct ScanPlan {
     pub(crate) spans: Vec<RowSpan>,
@@ -104,15 +103,20 @@ pub struct ScanPlan {
     pub(crate) range: TimeRange,
     pub(crate) predicate: PreparedPredicate,
     pub(crate) conditions: Arc<[LabelCondition]>,
-    /// The wanted metadata; nothing if no row has any.
-    metadata: MetadataNeeds,
-    /// The wanted fields of lines, if the plan has only rows whose fields are known.
-    pub(crate) fields: Option<FieldNeeds>,
-    pages_excluded: usize,
+    /// The requested structured metadata. Empty if the block has none.
+    metadata: MetadataProjection,
+    /// The requested fields, if field columns cover all rows of the plan.
+    pub(crate) fields: Option<FieldProjection>,
+    pages_pruned: usize,
 }
 
-/// Plans the reading of a block. The stream index tells the streams and their times, the bounds of timestamp pages tell
-/// the times inside long streams, the line index excludes line pages, and the sets of metadata exclude rows by conditions on labels.
+/// Plans a scan of a block.
+///
+/// Prunes streams by their time range, timestamp pages by their min/max statistics, line pages by the line
+/// index, and rows by evaluating label filters on the metadata sets.
+///
+/// # Errors
+/// Fails if an index is corrupt.
 pub fn plan_scan(meta: &BlockMeta, request: &ScanRequest<'_>) -> Result<ScanPlan> {
     let plan = ScanPlan {
         spans: vec![],
@@ -120,32 +124,34 @@ pub fn plan_scan(meta: &BlockMeta, request: &ScanRequest<'_>) -> Result<ScanPlan
         range: request.range,
         predicate: request.predicate.clone(),
         conditions: request.conditions.iter().take(ConditionSet::BITS as usize).cloned().collect(),
-        metadata: if meta.has_metadata() { request.metadata.clone() } else { MetadataNeeds::nothing() },
+        metadata: if meta.has_metadata() { request.metadata.clone() } else { MetadataProjection::empty() },
         fields: None,
-        pages_excluded: 0,
+        pages_pruned: 0,
     };
     let probe = meta.probe(request.predicate.keys(), request.ids);
-    let of_metadata = plan.conditions.iter().map(|c| meta.probe_metadata(c.value()?, request.ids));
-    let metadata_probes = if meta.has_metadata() { of_metadata.collect() } else { Vec::new() };
+    let probes = plan.conditions.iter().map(|c| meta.probe_metadata(c.value()?, request.ids));
+    let metadata_probes = if meta.has_metadata() { probes.collect() } else { Vec::new() };
     let buffers = SetBuffers::default();
-    let mut planner = Planner { meta, plan, probe, metadata_probes, excluded: None, source: None, buffers };
+    let mut planner =
+        Planner { meta, plan, probe, metadata_probes, last_pruned_page: None, cached_source: None, buffers };
     for stream in request.streams {
         let extent = meta.streams().extent(*stream)?;
         if !request.range.overlaps(extent.min_ts, extent.max_ts) {
             continue;
         }
-        let Some(conditions) = planner.conditions_for(*stream)? else { continue };
-        let timed = !request.range.covers(extent.min_ts, extent.max_ts);
-        let mut add = |rows| planner.add(&RowSpan { stream: *stream, rows, timed, conditions });
-        match timed {
-            true => timely_rows(meta, extent.rows, request.range).into_iter().try_for_each(add)?,
-            false => add(extent.rows)?,
+        let Some(conditions) = planner.residual_conditions(*stream)? else { continue };
+        let needs_time_filter = !request.range.covers(extent.min_ts, extent.max_ts);
+        let mut add = |rows| planner.add(&RowSpan { stream: *stream, rows, needs_time_filter, conditions });
+        if needs_time_filter {
+            prune_by_time(meta, extent.rows, request.range).into_iter().try_for_each(add)?;
+        } else {
+            add(extent.rows)?;
         }
     }
     Ok(planner.plan)
 }
 
-/// Plans the reading of all rows of a block.
+/// Plans a full scan of a block.
 pub(crate) fn plan_all(meta: &BlockMeta) -> Result<ScanPlan> {
     let streams: Vec<u32> = (0..meta.streams().len() as u32).collect();
     let request = ScanRequest {
@@ -153,13 +159,13 @@ pub(crate) fn plan_all(meta: &BlockMeta) -> Result<ScanPlan> {
         range: TimeRange::ALL,
         predicate: &PreparedPredicate::all(),
         conditions: &[],
-        metadata: &MetadataNeeds::All,
+        metadata: &MetadataProjection::All,
         ids: None,
     };
     plan_scan(meta, &request)
 }
 
-/// Buffers for the sets of the row group at hand.
+/// Buffers for the metadata sets of the current row group.
 #[derive(Default)]
 struct SetBuffers {
     sets: GroupSets,
@@ -167,65 +173,66 @@ struct SetBuffers {
     decompressor: Decompressor,
 }
 
-/// A plan in the making.
+/// Builds a [`ScanPlan`].
 struct Planner<'a> {
     meta: &'a BlockMeta,
     plan: ScanPlan,
     probe: PageProbe,
-    /// For each condition, the pages with metadata that may fulfil it, if the line index tells.
+    /// For each condition, the pages whose metadata may satisfy it, or `None` if the line index cannot prune
+    /// for it.
     metadata_probes: Vec<Option<PageProbe>>,
-    /// The last page that the line index has excluded.
-    excluded: Option<usize>,
-    /// The last row group, and the part of the block that has its metadata.
-    source: Option<(usize, MetadataSource)>,
+    /// Avoids probing and counting the same page again for the next stream.
+    last_pruned_page: Option<usize>,
+    /// The most recent row group and its metadata source.
+    cached_source: Option<(usize, MetadataSource)>,
     buffers: SetBuffers,
 }
 
-/// The parts of `rows` in timestamp pages that hold times in `range`.
-pub(crate) fn timely_rows(meta: &BlockMeta, rows: Range<u32>, range: TimeRange) -> Vec<Range<u32>> {
-    meta.pages.timestamp.parts(&rows, |page| {
-        let (min, max) = meta.pages.times(page);
+/// Returns the subranges of `rows` whose timestamp pages overlap `range`.
+pub(crate) fn prune_by_time(meta: &BlockMeta, rows: Range<u32>, range: TimeRange) -> Vec<Range<u32>> {
+    meta.pages.timestamp.filter_rows(&rows, |page| {
+        let (min, max) = meta.pages.time_bounds(page);
         range.overlaps(min, max)
     })
 }
 
 impl Planner<'_> {
-    /// Returns the conditions that the rows of a stream have to fulfil, besides those that its labels decide. `None` if no row can
-    /// fulfil all.
-    fn conditions_for(&self, stream: u32) -> Result<Option<ConditionSet>> {
-        let mut left = 0;
+    /// Evaluates the conditions on the labels of `stream`. Returns those that must still be checked per row,
+    /// or `None` if the stream can be pruned.
+    fn residual_conditions(&self, stream: u32) -> Result<Option<ConditionSet>> {
+        let mut residual = 0;
         for (i, condition) in self.plan.conditions.iter().enumerate() {
-            let passes = match self.meta.streams().value(stream, condition.name())? {
-                Some(value) => condition.passes(value),
+            let passes = match self.meta.streams().label_value(stream, condition.name())? {
+                Some(value) => condition.matches(value),
                 None if self.meta.has_metadata() => {
-                    left |= 1 << i;
+                    residual |= 1 << i;
                     true
                 }
-                None => condition.passes(""),
+                None => condition.matches(""),
             };
             if !passes {
                 return Ok(None);
             }
         }
-        Ok(Some(left))
+        Ok(Some(residual))
     }
 
-    /// Adds rows, cut at the borders of line pages, without the pages that can't have a row that passes.
-    fn add(&mut self, all: &RowSpan) -> Result<()> {
+    /// Splits `input` at line page boundaries and adds the parts that may contain a match.
+    fn add(&mut self, input: &RowSpan) -> Result<()> {
         let lines = &self.meta.pages.line;
-        let mut row = all.rows.start;
-        if all.rows.is_empty() {
+        let mut row = input.rows.start;
+        if input.rows.is_empty() {
             return Ok(());
         }
-        // Streams follow each other, so the next one mostly begins in the page in which the last one ended.
+        // Streams are contiguous, so a stream usually starts in the page in which the previous one ended.
         let last = self.plan.pages.last().map(|p| p.page).filter(|p| lines.rows(*p).contains(&row));
-        let mut page = last.unwrap_or_else(|| lines.of_row(row));
-        while row < all.rows.end {
-            let end = lines.rows(page).end.min(all.rows.end);
-            let mut span = RowSpan { rows: row..end, ..all.clone() };
-            if self.has_metadata_for(page, span.conditions)
-                && self.is_wanted(page)
-                && self.fulfils(&mut span)?
+        let mut page = last.unwrap_or_else(|| lines.page_for_row(row));
+        while row < input.rows.end {
+            let end = lines.rows(page).end.min(input.rows.end);
+            let mut span = RowSpan { rows: row..end, ..input.clone() };
+            if self.metadata_may_match(page, span.conditions)
+                && self.lines_may_match(page)
+                && self.sets_may_match(&mut span)?
             {
                 let metadata = self.metadata_source(span.rows.start)?;
                 self.plan.push(page, span, metadata);
@@ -236,91 +243,94 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Returns false if the line index knows that no metadata in the page fulfils one of the conditions.
-    fn has_metadata_for(&self, page: usize, conditions: ConditionSet) -> bool {
+    /// Returns `false` if the line index proves that no structured metadata in `page` satisfies one of
+    /// `conditions`.
+    fn metadata_may_match(&self, page: usize, conditions: ConditionSet) -> bool {
         let probes = self.metadata_probes.iter().enumerate();
-        let mut asked =
+        let mut relevant =
             probes.filter(|(i, _)| conditions & (1 << i) != 0).filter_map(|(_, probe)| probe.as_ref());
-        asked.all(|probe| probe.may_hold(page))
+        relevant.all(|probe| probe.may_match(page))
     }
 
-    /// Returns true if the line index does not exclude the page.
-    fn is_wanted(&mut self, page: usize) -> bool {
+    /// Returns `false` if the line index prunes `page`.
+    fn lines_may_match(&mut self, page: usize) -> bool {
         if self.plan.pages.last().is_some_and(|p| p.page == page) {
             return true;
         }
-        if self.excluded == Some(page) {
+        if self.last_pruned_page == Some(page) {
             return false;
         }
-        let wanted = self.probe.may_hold(page);
-        if !wanted {
-            self.excluded = Some(page);
-            self.plan.pages_excluded += 1;
+        let may_match = self.probe.may_match(page);
+        if !may_match {
+            self.last_pruned_page = Some(page);
+            self.plan.pages_pruned += 1;
         }
-        wanted
+        may_match
     }
 
-    /// Returns the part of the block that has the wanted metadata of a row.
+    /// Returns the source of the requested structured metadata for `row`.
     fn metadata_source(&mut self, row: u32) -> Result<MetadataSource> {
-        if self.plan.metadata.is_nothing() {
-            return Ok(MetadataSource::Nothing);
+        if self.plan.metadata.is_empty() {
+            return Ok(MetadataSource::Empty);
         }
-        let group = self.meta.number_of_group(row);
-        if let Some((known, source)) = self.source
-            && known == group
+        let group = self.meta.row_group_index(row);
+        if let Some((cached_group, source)) = self.cached_source
+            && cached_group == group
         {
             return Ok(source);
         }
-        let needs = &self.plan.metadata;
-        let source = match self.meta.sets().filter(|sets| sets.tell_all(group, needs)) {
-            None => MetadataSource::Map,
-            Some(sets) if sets.have_any(group, needs, &mut self.buffers.decompressor)? => {
+        let projection = &self.plan.metadata;
+        let source = match self.meta.metadata_sets().filter(|sets| sets.covers(group, projection)) {
+            None => MetadataSource::MapColumn,
+            Some(sets) if sets.contains_any(group, projection, &mut self.buffers.decompressor)? => {
                 MetadataSource::Sets
             }
-            Some(_) => MetadataSource::Nothing,
+            Some(_) => MetadataSource::Empty,
         };
-        self.source = Some((group, source));
+        self.cached_source = Some((group, source));
         Ok(source)
     }
 
-    /// Returns true if any row may fulfil its conditions. Clears these if the block does not tell.
-    fn fulfils(&mut self, span: &mut RowSpan) -> Result<bool> {
+    /// Returns `false` if the metadata sets prove that no row of `span` satisfies its conditions. Clears the
+    /// conditions if the row group has no sets.
+    fn sets_may_match(&mut self, span: &mut RowSpan) -> Result<bool> {
         if span.conditions == 0 {
             return Ok(true);
         }
         let SetBuffers { sets, conditions, decompressor } = &mut self.buffers;
-        let group = self.meta.number_of_group(span.rows.start);
-        let Some(all) = self.meta.sets().filter(|all| all.has_group(group)) else {
+        let group = self.meta.row_group_index(span.rows.start);
+        let Some(all_sets) = self.meta.metadata_sets().filter(|all_sets| all_sets.has_group(group)) else {
             span.conditions = 0;
             return Ok(true);
         };
-        sets.turn_to(all, group, self.meta.rows_of_group(group), decompressor)?;
-        let fulfilling = conditions.of((Some(all), sets), &self.plan.conditions, span.conditions);
-        Ok(fulfilling.is_none_or(|fulfilling| sets.any(&span.rows, fulfilling)))
+        sets.load_group(all_sets, group, self.meta.row_group_rows(group), decompressor)?;
+        let matching_sets =
+            conditions.matching_sets(Some(all_sets), sets, &self.plan.conditions, span.conditions);
+        Ok(matching_sets.is_none_or(|matching_sets| sets.any_row_matches(&span.rows, matching_sets)))
     }
 }
 
 impl ScanPlan {
-    /// Adds rows that lie in one line page.
+    /// Appends a span in line page `page`.
     pub(crate) fn push(&mut self, page: usize, span: RowSpan, metadata: MetadataSource) {
-        let (at, conditions) = (self.spans.len(), span.conditions);
+        let (span_index, conditions) = (self.spans.len(), span.conditions);
         self.spans.push(span);
         if let Some(last) = self.pages.last_mut().filter(|p| p.page == page) {
-            last.spans.end = at + 1;
-            last.sets |= conditions != 0;
+            last.spans.end = span_index + 1;
+            last.needs_sets |= conditions != 0;
             return;
         }
-        let sets = conditions != 0 || metadata == MetadataSource::Sets;
-        self.pages.push(PlannedPage { page, spans: at..at + 1, metadata, sets });
+        let needs_sets = conditions != 0 || metadata == MetadataSource::Sets;
+        self.pages.push(PlannedPage { page, spans: span_index..span_index + 1, metadata, needs_sets });
     }
 
-    /// Takes all rows out of the plan, and returns them as another one.
+    /// Moves all rows into a new plan, leaving this one empty.
     pub fn take(&mut self) -> Self {
-        let nothing = self.without_rows();
-        std::mem::replace(self, nothing)
+        let empty = self.without_rows();
+        std::mem::replace(self, empty)
     }
 
-    /// Returns the plan without its rows.
+    /// Returns an empty plan with the same parameters.
     pub(crate) fn without_rows(&self) -> Self {
         Self {
             spans: Vec::new(),
@@ -330,140 +340,147 @@ impl ScanPlan {
             conditions: self.conditions.clone(),
             metadata: self.metadata.clone(),
             fields: self.fields.clone(),
-            pages_excluded: self.pages_excluded,
+            pages_pruned: self.pages_pruned,
         }
     }
 
-    /// Returns true if [`super::scan_columns`] can tell the wanted metadata of all rows.
-    pub fn has_columns(&self) -> bool {
-        self.pages.iter().all(|p| p.metadata != MetadataSource::Map)
+    /// Returns `true` if [`super::scan_columns`] can provide the requested structured metadata for all rows.
+    pub fn can_scan_columns(&self) -> bool {
+        self.pages.iter().all(|p| p.metadata != MetadataSource::MapColumn)
     }
 
-    /// Returns true if no row can match.
+    /// Returns `true` if no row can match.
     pub fn is_empty(&self) -> bool {
         self.pages.is_empty()
     }
 
-    /// Number of line pages to read.
+    /// Returns the number of line pages to read.
     pub fn pages(&self) -> usize {
         self.pages.len()
     }
 
-    /// Number of line pages with wanted streams that the line index has excluded.
-    pub fn pages_excluded(&self) -> usize {
-        self.pages_excluded
+    /// Returns the number of line pages of the selected streams that the line index pruned.
+    pub fn pages_pruned(&self) -> usize {
+        self.pages_pruned
     }
 
-    /// Bytes of memory that the plan takes, about.
+    /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.spans.capacity() * size_of::<RowSpan>() + self.pages.capacity() * size_of::<PlannedPage>()
     }
 
-    /// Number of candidate rows.
+    /// Returns the number of candidate rows.
     pub fn rows(&self) -> u64 {
-        self.spans.iter().map(|s| u64::from(s.rows.end - s.rows.start)).sum()
+        self.spans.iter().map(|span| u64::from(span.rows.end - span.rows.start)).sum()
     }
 
-    /// The numbers of the streams that have candidate rows, ascending; a stream may come more than once.
+    /// Returns the ordinals of the streams with candidate rows in ascending order, possibly with duplicates.
     pub fn streams(&self) -> impl Iterator<Item = u32> + '_ {
-        self.spans.iter().map(|s| s.stream)
+        self.spans.iter().map(|span| span.stream)
     }
 
-    /// Chooses the parts of the block from which [`super::scan_columns`] tells the times of rows, and the lengths of lines if they
-    /// are wanted. The minute index saves reading pages, if it is exact enough.
-    pub fn columns(&self, meta: &BlockMeta, times: TimeNeeds, lengths: bool) -> ColumnSources {
-        let is_cut = self.spans.iter().any(|span| span.timed);
-        let fits = |unit: i64| {
-            let is_border = |time: i64| time.saturating_sub(1) % unit == 0;
+    /// Selects the sources from which [`super::scan_columns`] reads timestamps and, if `lengths` is set, line
+    /// lengths. Prefers the minute index when its resolution suffices, because it needs no page reads.
+    pub fn column_sources(&self, meta: &BlockMeta, times: TimePrecision, lengths: bool) -> ColumnSources {
+        let needs_time_filter = self.spans.iter().any(|span| span.needs_time_filter);
+        let is_aligned = |unit: i64| {
+            let is_boundary = |time: i64| time.saturating_sub(1) % unit == 0;
             match times {
-                TimeNeeds::Nothing => !is_cut,
-                TimeNeeds::Multiples(of) => {
-                    of % unit == 0 && (!is_cut || (is_border(self.range.start) && is_border(self.range.end)))
+                TimePrecision::Any => !needs_time_filter,
+                TimePrecision::Multiples(step) => {
+                    step % unit == 0
+                        && (!needs_time_filter
+                            || (is_boundary(self.range.start) && is_boundary(self.range.end)))
                 }
             }
         };
-        let index = meta.minutes();
-        let all_groups = |has: fn(&MinuteIndex, usize) -> bool| {
-            let group = |page: &PlannedPage| meta.number_of_group(meta.pages.line.rows(page.page).start);
-            index.is_some_and(|index| self.pages.iter().all(|page| has(index, group(page))))
+        let index = meta.minute_index();
+        let all_groups = |is_indexed: fn(&MinuteIndex, usize) -> bool| {
+            let group = |page: &PlannedPage| meta.row_group_index(meta.pages.line.rows(page.page).start);
+            index.is_some_and(|index| self.pages.iter().all(|page| is_indexed(index, group(page))))
         };
-        // Sums are about all rows, whatever metadata they have.
-        let all_count = || {
-            let any_metadata = self.fields.is_some()
-                || self.pages.iter().any(|page| page.metadata != MetadataSource::Nothing);
+        // The sums cover all rows, so they cannot be filtered or grouped by metadata or fields.
+        let counts_all_rows = || {
+            let any_metadata =
+                self.fields.is_some() || self.pages.iter().any(|page| page.metadata != MetadataSource::Empty);
             self.conditions.is_empty() && self.predicate.is_trivial() && !any_metadata
         };
-        let lengths = match lengths {
-            false => LengthSource::Nowhere,
-            true if fits(SUMMED_TIME) && all_count() && all_groups(MinuteIndex::has_sums) => {
-                LengthSource::Sums
-            }
-            true => LengthSource::Pages,
+        let lengths = if !lengths {
+            LengthSource::NotNeeded
+        } else if is_aligned(SUM_INTERVAL_NANOS) && counts_all_rows() && all_groups(MinuteIndex::has_sums) {
+            LengthSource::MinuteIndex
+        } else {
+            LengthSource::Pages
         };
         let times = match times {
-            TimeNeeds::Nothing if !is_cut => TimeSource::Nowhere,
-            _ if fits(MINUTE) && all_groups(MinuteIndex::has_minutes) => TimeSource::Minutes,
+            TimePrecision::Any if !needs_time_filter => TimeSource::Constant,
+            _ if is_aligned(MINUTE) && all_groups(MinuteIndex::has_minutes) => TimeSource::MinuteIndex,
             _ => TimeSource::Pages,
         };
         ColumnSources { times, lengths }
     }
 
-    /// The places of the pages to fetch for [`super::scan_columns`].
+    /// Returns the byte ranges to fetch for [`super::scan_columns`].
     pub fn column_ranges(&self, meta: &BlockMeta, columns: ColumnSources) -> Vec<Range<u64>> {
         let mut out = vec![];
-        out.extend(self.fields.iter().flat_map(|needs| self.field_ranges(meta, needs)));
+        out.extend(self.fields.iter().flat_map(|projection| self.field_ranges(meta, projection)));
         if columns.times == TimeSource::Pages {
-            self.push_times(meta, 0..self.spans.len(), &mut out);
+            self.push_timestamp_ranges(meta, 0..self.spans.len(), &mut out);
         }
         if columns.lengths == LengthSource::Pages {
-            out.extend(self.pages.iter().map(|p| LineLengths::bytes(meta, p.page)));
+            out.extend(self.pages.iter().map(|p| LineLengths::byte_range(meta, p.page)));
         }
-        distinct(out)
+        sort_and_dedup(out)
     }
 
-    /// The places of the pages to fetch for the times of all rows.
-    pub(crate) fn time_ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
-        self.column_ranges(meta, ColumnSources { times: TimeSource::Pages, lengths: LengthSource::Nowhere })
+    /// Returns the byte ranges to fetch for the timestamps of all planned rows.
+    pub(crate) fn timestamp_ranges(&self, meta: &BlockMeta) -> Vec<Range<u64>> {
+        self.column_ranges(meta, ColumnSources { times: TimeSource::Pages, lengths: LengthSource::NotNeeded })
     }
 
-    /// Adds the byte ranges of the timestamps of some spans to `out`.
-    pub(crate) fn push_times(&self, meta: &BlockMeta, spans: Range<usize>, out: &mut Vec<Range<u64>>) {
-        let (mut last, mut rows_of_last) = (None, 0..0);
-        for s in &self.spans[spans] {
-            if rows_of_last.contains(&s.rows.start) && s.rows.end <= rows_of_last.end {
+    /// Appends the byte ranges of the timestamp pages for `spans` to `out`.
+    pub(crate) fn push_timestamp_ranges(
+        &self,
+        meta: &BlockMeta,
+        spans: Range<usize>,
+        out: &mut Vec<Range<u64>>,
+    ) {
+        let (mut last_page, mut last_page_rows) = (None, 0..0);
+        for span in &self.spans[spans] {
+            if last_page_rows.contains(&span.rows.start) && span.rows.end <= last_page_rows.end {
                 continue;
             }
-            for_pages(&meta.pages.timestamp, &s.rows, |page| {
-                if last.replace(page) == Some(page) {
+            for_each_page(&meta.pages.timestamp, &span.rows, |page| {
+                if last_page.replace(page) == Some(page) {
                     return;
                 }
-                rows_of_last = meta.pages.timestamp.rows(page);
-                out.push(meta.pages.timestamp.bytes(page));
-                out.push(meta.pages.nanos.bytes(page));
-                let dictionary = &meta.group_of_row(s.rows.start).nanos_dictionary;
+                last_page_rows = meta.pages.timestamp.rows(page);
+                out.push(meta.pages.timestamp.byte_range(page));
+                out.push(meta.pages.nanos.byte_range(page));
+                let dictionary = &meta.row_group_for_row(span.rows.start).nanos_dictionary;
                 out.push(dictionary.clone());
-                out.push(meta.group_of_row(s.rows.end - 1).nanos_dictionary.clone());
+                out.push(meta.row_group_for_row(span.rows.end - 1).nanos_dictionary.clone());
             });
         }
     }
 
-    /// Adds the byte ranges of the lines of a planned page to `out`, and of the metadata if the query wants it.
-    pub(crate) fn push_lines(&self, meta: &BlockMeta, page: &PlannedPage, out: &mut Vec<Range<u64>>) {
-        out.push(meta.pages.line.bytes(page.page));
-        if page.metadata == MetadataSource::Map {
-            for s in &self.spans[page.spans.clone()] {
-                for_pages(&meta.pages.metadata_key, &s.rows, |p| {
-                    out.push(meta.pages.metadata_key.bytes(p));
-                    out.push(meta.pages.metadata_value.bytes(p));
+    /// Appends the byte range of a line page to `out`, and those of its `metadata` pages if they are needed.
+    pub(crate) fn push_line_ranges(&self, meta: &BlockMeta, page: &PlannedPage, out: &mut Vec<Range<u64>>) {
+        out.push(meta.pages.line.byte_range(page.page));
+        if page.metadata == MetadataSource::MapColumn {
+            for span in &self.spans[page.spans.clone()] {
+                for_each_page(&meta.pages.metadata_key, &span.rows, |p| {
+                    out.push(meta.pages.metadata_key.byte_range(p));
+                    out.push(meta.pages.metadata_value.byte_range(p));
                 });
             }
         }
     }
 }
 
-/// Calls `each` with the pages that hold `rows`.
-fn for_pages(pages: &Pages, rows: &Range<u32>, mut each: impl FnMut(usize)) {
+/// Calls `visit` with the index of each page that overlaps `rows`.
+fn for_each_page(pages: &PageLocations, rows: &Range<u32>, mut visit: impl FnMut(usize)) {
     if !rows.is_empty() {
-        (pages.of_row(rows.start)..=pages.of_row(rows.end - 1)).for_each(&mut each);
+        (pages.page_for_row(rows.start)..=pages.page_for_row(rows.end - 1)).for_each(&mut visit);
     }
 }

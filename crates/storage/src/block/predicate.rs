@@ -1,4 +1,4 @@
-//! Prepares a line predicate for searching whole pages.
+//! Line predicates prepared for page-level literal search.
 
 use memchr::memmem::Finder;
 use skald_model::LinePredicate;
@@ -6,56 +6,57 @@ use skald_model::line_filter::LineFilter;
 
 use super::line_index::LineIndexKeys;
 
-/// Number of alternatives of a clause for which a page is searched at most. With more, lines are tested one by one.
-const LITERALS: usize = 8;
+/// Maximum number of alternatives in a clause that is used as a prefilter. Without such a clause, every line
+/// is tested.
+const MAX_LITERALS: usize = 8;
 
-/// A predicate, with the texts and keys by which pages are searched. Prepared once per query.
+/// A line predicate with its prefilter literals and line index keys. Built once per query.
 #[derive(Clone, Debug)]
 pub struct PreparedPredicate {
     predicate: LinePredicate,
-    /// At least one of these occurs in every line that passes; empty if none is known.
+    /// Every matching line contains at least one of these. Empty if there is no prefilter.
     literals: Vec<Finder<'static>>,
-    /// True if every line in which a literal occurs passes.
-    exact: bool,
-    trivial: bool,
+    /// Every line that contains a literal matches.
+    is_exact: bool,
+    is_trivial: bool,
     keys: LineIndexKeys,
 }
 
 impl PreparedPredicate {
-    /// Prepares `predicate`.
+    /// Extracts the prefilter literals and line index keys from `predicate`.
     pub fn new(predicate: &LinePredicate) -> Self {
-        let clauses = predicate.required();
-        // Clauses come strongest first.
-        let searched =
-            clauses.iter().find(|c| c.len() <= LITERALS && c.iter().all(|n| !n.bytes().is_empty()));
+        let clauses = predicate.required_needles();
+        // Clauses are ordered by selectivity, highest first.
+        let clause =
+            clauses.iter().find(|c| c.len() <= MAX_LITERALS && c.iter().all(|n| !n.bytes().is_empty()));
         let literals: Vec<_> =
-            searched.map(|c| c.iter().map(|n| n.finder().clone()).collect()).unwrap_or_default();
-        let exact = matches!(&predicate.all[..], [LineFilter::Contains(_)]) && !literals.is_empty();
+            clause.map(|c| c.iter().map(|n| n.finder().clone()).collect()).unwrap_or_default();
+        let is_exact = matches!(&predicate.all[..], [LineFilter::Contains(_)]) && !literals.is_empty();
         Self {
             literals,
-            exact,
-            trivial: predicate.is_trivial(),
+            is_exact,
+            is_trivial: predicate.is_trivial(),
             keys: LineIndexKeys::new(predicate),
             predicate: predicate.clone(),
         }
     }
 
-    /// The predicate that every line passes.
+    /// Returns a predicate that matches every line.
     pub fn all() -> Self {
         Self::new(&LinePredicate::default())
     }
 
-    /// The predicate itself.
+    /// Returns the underlying predicate.
     pub fn predicate(&self) -> &LinePredicate {
         &self.predicate
     }
 
-    /// Returns true if every line passes.
+    /// Returns `true` if every line matches.
     pub fn is_trivial(&self) -> bool {
-        self.trivial
+        self.is_trivial
     }
 
-    /// The keys that the line index is asked for.
+    /// Returns the keys for probing the line index.
     pub fn keys(&self) -> &LineIndexKeys {
         &self.keys
     }
@@ -64,15 +65,14 @@ impl PreparedPredicate {
         &self.literals
     }
 
-    /// Returns true if the line passes.
     #[inline]
     pub(crate) fn matches(&self, line: &[u8]) -> bool {
-        self.trivial || self.predicate.matches(line)
+        self.is_trivial || self.predicate.matches(line)
     }
 
-    /// Returns true if the line, in which a literal occurs, passes.
+    /// Like [`Self::matches`], for a line that is known to contain one of the literals.
     #[inline]
     pub(crate) fn matches_hit(&self, line: &[u8]) -> bool {
-        self.exact || self.predicate.matches(line)
+        self.is_exact || self.predicate.matches(line)
     }
 }

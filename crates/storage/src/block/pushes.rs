@@ -1,14 +1,17 @@
-//! The list of pushes of a block: for each stream, the pushes that its rows came with.
+//! Push list: records, per stream, the pushes whose entries a block contains.
 //!
-//! An ingester that keeps copies of streams which others write must find out that the table has its copies, without
-//! reading them. So a block that was written by one of several replicas lists, for each of its streams, the pushes
-//! whose entries of that stream are all in the block. The list lies between the rows and the sections that queries
-//! read. The table log tells its place ([`PushesPlace`]). It takes about a byte for each stream of each push.
+//! With replication, one ingester flushes a stream, and the other replicas must learn that their entries are
+//! committed without reading the rows. The writer therefore lists, for each stream, the pushes whose entries
+//! for that stream are all in the block.
+//!
+//! The list is stored between the row groups and the indexes, and the Delta log records its location
+//! ([`PushListLocation`]). It takes about one byte per stream and push.
 //!
 //! ```text
-//! u32 raw length · zstd( varints: origins, each u64 ·
-//!                        pushes, each: number of its origin, sequence − the one before of the same origin ·
-//!                        streams, each: u64 id, its pushes, each: number − the one before )
+//! u32 uncompressed length · zstd(
+//!     varint origin count · each: u64
+//!     varint push count   · each: varint origin index, varint sequence delta within the origin
+//!     varint stream count · each: u64 ID, varint push count, varint deltas of the push indices )
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,33 +23,33 @@ use skald_model::{PushId, StreamId};
 use super::error::{Result, corrupt};
 use super::page::Compressor;
 
-/// The compression level. A higher level than that of lines costs nothing that could be measured.
-const LEVEL: i32 = 3;
-/// Size of the largest list that is read, in raw bytes.
-const RAW_MAX: usize = 256 << 20;
+/// Higher than the level for lines, at no measurable cost.
+const ZSTD_LEVEL: i32 = 3;
+/// Larger lists are rejected as corrupt.
+const MAX_UNCOMPRESSED_BYTES: usize = 256 << 20;
 
-/// The place of the list in a block.
+/// Location and checksum of a block's push list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PushesPlace {
-    /// First byte in the file.
+pub struct PushListLocation {
+    /// File offset.
     pub offset: u64,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u64,
-    /// CRC-32 of the bytes.
+    /// CRC-32 of the encoded list.
     pub crc: u32,
 }
 
-/// The streams of a block with their pushes.
+/// The pushes that a block contains, by stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PushList {
     /// Sorted.
     pushes: Vec<PushId>,
-    /// Positions in `pushes`, sorted.
+    /// For each stream, sorted indices into `pushes`.
     streams: Vec<(StreamId, Vec<u32>)>,
 }
 
 impl PushList {
-    /// A list of streams, each with the pushes whose entries of it are all in the block.
+    /// Creates a list from streams and the pushes whose entries for that stream are all in the block.
     pub fn new(streams: impl IntoIterator<Item = (StreamId, Vec<PushId>)>) -> Self {
         let mut merged: BTreeMap<StreamId, BTreeSet<PushId>> = BTreeMap::new();
         for (stream, pushes) in streams {
@@ -56,135 +59,143 @@ impl PushList {
         let pushes: Vec<PushId> = all.into_iter().collect();
         let position = |p: &PushId| pushes.partition_point(|q| q < p) as u32;
         let streams =
-            merged.into_iter().map(|(stream, of)| (stream, of.iter().map(position).collect())).collect();
+            merged.into_iter().map(|(stream, ids)| (stream, ids.iter().map(position).collect())).collect();
         Self { pushes, streams }
     }
 
-    /// Returns true if the list has no push.
+    /// Returns `true` if the list has no pushes.
     pub fn is_empty(&self) -> bool {
         self.pushes.is_empty()
     }
 
-    /// The streams with their pushes.
+    /// Iterates over the streams and their pushes.
     pub fn streams(&self) -> impl Iterator<Item = (StreamId, impl Iterator<Item = PushId> + '_)> + '_ {
-        self.streams.iter().map(|(stream, of)| (*stream, of.iter().map(|p| self.pushes[*p as usize])))
+        self.streams
+            .iter()
+            .map(|(stream, positions)| (*stream, positions.iter().map(|p| self.pushes[*p as usize])))
     }
 
-    /// Bytes of memory, about, that the list takes.
+    /// Returns the approximate memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.pushes.len() * size_of::<PushId>()
-            + self.streams.iter().map(|(_, of)| 40 + of.len() * 4).sum::<usize>()
+            + self.streams.iter().map(|(_, positions)| 40 + positions.len() * 4).sum::<usize>()
     }
 
-    /// The bytes of the list in a block.
+    /// Encodes the list as a block section.
     pub fn encode(&self) -> Result<Vec<u8>> {
         let mut raw = Vec::new();
         let origins: BTreeSet<u64> = self.pushes.iter().map(|p| p.origin).collect();
         put_varint(&mut raw, origins.len() as u64);
         origins.iter().for_each(|o| raw.extend_from_slice(&o.to_le_bytes()));
         put_varint(&mut raw, self.pushes.len() as u64);
-        let (mut number, mut last) = (0u64, None);
+        let (mut origin_index, mut last) = (0u64, None);
         for push in &self.pushes {
-            let before = match last {
+            let previous = match last {
                 Some(PushId { origin, sequence }) if origin == push.origin => sequence,
                 Some(_) => {
-                    number += 1;
+                    origin_index += 1;
                     0
                 }
                 None => 0,
             };
-            put_varint(&mut raw, number);
-            put_varint(&mut raw, push.sequence - before);
+            put_varint(&mut raw, origin_index);
+            put_varint(&mut raw, push.sequence - previous);
             last = Some(*push);
         }
         put_varint(&mut raw, self.streams.len() as u64);
-        for (stream, of) in &self.streams {
+        for (stream, positions) in &self.streams {
             raw.extend_from_slice(&stream.0.to_le_bytes());
-            put_varint(&mut raw, of.len() as u64);
-            let mut before = 0;
-            for position in of {
-                put_varint(&mut raw, u64::from(position - before));
-                before = *position;
+            put_varint(&mut raw, positions.len() as u64);
+            let mut previous = 0;
+            for position in positions {
+                put_varint(&mut raw, u64::from(position - previous));
+                previous = *position;
             }
         }
-        let mut compressor = Compressor::new(LEVEL)?;
+        let mut compressor = Compressor::new(ZSTD_LEVEL)?;
         let mut out = (raw.len() as u32).to_le_bytes().to_vec();
         out.extend_from_slice(compressor.compress(&raw)?);
         Ok(out)
     }
 
-    /// Reads a list.
+    /// Decodes the output of [`PushList::encode`].
+    ///
+    /// # Errors
+    /// Fails if `bytes` is malformed or decompresses to more than 256 MiB.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let (len, stored) = bytes.split_first_chunk::<4>().ok_or_else(|| damaged("it is cut short"))?;
+        let (len, compressed) = bytes.split_first_chunk::<4>().ok_or_else(|| corrupt_list("truncated"))?;
         let len = u32::from_le_bytes(*len) as usize;
-        if len > RAW_MAX {
-            return Err(damaged("it is too large"));
+        if len > MAX_UNCOMPRESSED_BYTES {
+            return Err(corrupt_list("uncompressed size exceeds the limit"));
         }
-        let raw = zstd::bulk::decompress(stored, len).map_err(|e| damaged(&e.to_string()))?;
+        let raw = zstd::bulk::decompress(compressed, len).map_err(|e| corrupt_list(&e.to_string()))?;
         let mut raw = Reader(&raw);
         let mut origins = Vec::new();
         for _ in 0..raw.varint()? {
-            origins.push(raw.number()?);
+            origins.push(raw.fixed_u64()?);
         }
         let count = raw.varint()?;
         let mut pushes: Vec<PushId> = Vec::new();
         for _ in 0..count {
-            let (number, delta) = (raw.varint()?, raw.varint()?);
-            let origin = usize::try_from(number).ok().and_then(|n| origins.get(n));
-            let origin = *origin.ok_or_else(|| damaged("a push has no origin"))?;
-            let before = pushes.last().filter(|p| p.origin == origin).map_or(0, |p| p.sequence);
-            pushes.push(PushId { origin, sequence: before.wrapping_add(delta) });
+            let (origin_index, delta) = (raw.varint()?, raw.varint()?);
+            let origin = usize::try_from(origin_index).ok().and_then(|n| origins.get(n));
+            let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
+            let previous = pushes.last().filter(|p| p.origin == origin).map_or(0, |p| p.sequence);
+            pushes.push(PushId { origin, sequence: previous.wrapping_add(delta) });
         }
         let mut streams = Vec::new();
         for _ in 0..raw.varint()? {
-            let stream = StreamId(raw.number()?);
-            let (mut of, mut position) = (Vec::new(), 0u64);
+            let stream = StreamId(raw.fixed_u64()?);
+            let (mut positions, mut position) = (Vec::new(), 0u64);
             for _ in 0..raw.varint()? {
                 position = position.saturating_add(raw.varint()?);
                 if position >= count {
-                    return Err(damaged("a stream names a push that is not there"));
+                    return Err(corrupt_list("push index out of range"));
                 }
-                of.push(position as u32);
+                positions.push(position as u32);
             }
-            streams.push((stream, of));
+            streams.push((stream, positions));
         }
         Ok(Self { pushes, streams })
     }
 
-    /// Reads a list from the bytes at `place`.
-    pub fn read(bytes: &[u8], place: &PushesPlace) -> Result<Self> {
-        if bytes.len() as u64 != place.length || crc32fast::hash(bytes) != place.crc {
-            return Err(damaged("the checksum does not match"));
+    /// Verifies `bytes` against the length and checksum in `location`, and decodes them.
+    ///
+    /// # Errors
+    /// Fails on a mismatch, or if decoding fails.
+    pub fn read(bytes: &[u8], location: &PushListLocation) -> Result<Self> {
+        if bytes.len() as u64 != location.length || crc32fast::hash(bytes) != location.crc {
+            return Err(corrupt_list("checksum mismatch"));
         }
         Self::decode(bytes)
     }
 }
 
-fn damaged(reason: &str) -> super::Error {
-    corrupt("list of pushes", reason)
+fn corrupt_list(reason: &str) -> super::Error {
+    corrupt("push list", reason)
 }
 
-/// The rest of the bytes. No memory is reserved by numbers that are read, as they may be wrong.
+/// A cursor over the decompressed list. Decoded counts are untrusted and must not be used to preallocate.
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
-    fn number(&mut self) -> Result<u64> {
-        let (number, rest) = self.0.split_first_chunk::<8>().ok_or_else(|| damaged("it is cut short"))?;
+    fn fixed_u64(&mut self) -> Result<u64> {
+        let (bytes, rest) = self.0.split_first_chunk::<8>().ok_or_else(|| corrupt_list("truncated"))?;
         self.0 = rest;
-        Ok(u64::from_le_bytes(*number))
+        Ok(u64::from_le_bytes(*bytes))
     }
 
     fn varint(&mut self) -> Result<u64> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
-            let (byte, rest) = self.0.split_first().ok_or_else(|| damaged("it is cut short"))?;
+            let (byte, rest) = self.0.split_first().ok_or_else(|| corrupt_list("truncated"))?;
             self.0 = rest;
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
-        Err(damaged("a number is too long"))
+        Err(corrupt_list("varint is too long"))
     }
 }
 
@@ -193,26 +204,26 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn any_streams() -> impl Strategy<Value = Vec<(StreamId, Vec<PushId>)>> {
+    fn arb_streams() -> impl Strategy<Value = Vec<(StreamId, Vec<PushId>)>> {
         let push = (0u64..3, prop_oneof![0u64..50, any::<u64>()])
             .prop_map(|(origin, sequence)| PushId { origin: origin << 60 | 1, sequence });
         let stream = (0u64..9, proptest::collection::vec(push, 0..20));
-        proptest::collection::vec(stream.prop_map(|(id, of)| (StreamId(id), of)), 0..9)
+        proptest::collection::vec(stream.prop_map(|(id, pushes)| (StreamId(id), pushes)), 0..9)
     }
 
     proptest! {
         #[test]
-        fn lists_round_trip(streams in any_streams()) {
+        fn lists_round_trip(streams in arb_streams()) {
             let list = PushList::new(streams.clone());
-            let back = PushList::decode(&list.encode().unwrap()).unwrap();
-            prop_assert_eq!(&back, &list);
-            let told: BTreeSet<_> = back.streams().flat_map(|(s, of)| of.map(move |p| (s, p)).collect::<Vec<_>>()).collect();
-            let given: BTreeSet<_> = streams.into_iter().flat_map(|(s, of)| of.into_iter().map(move |p| (s, p))).collect();
-            prop_assert_eq!(told, given);
+            let decoded = PushList::decode(&list.encode().unwrap()).unwrap();
+            prop_assert_eq!(&decoded, &list);
+            let actual: BTreeSet<_> = decoded.streams().flat_map(|(s, pushes)| pushes.map(move |p| (s, p)).collect::<Vec<_>>()).collect();
+            let expected: BTreeSet<_> = streams.into_iter().flat_map(|(s, pushes)| pushes.into_iter().map(move |p| (s, p))).collect();
+            prop_assert_eq!(actual, expected);
         }
 
         #[test]
-        fn any_bytes_are_read_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60), raw in any::<bool>()) {
+        fn corrupt_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60), raw in any::<bool>()) {
             let bytes = if raw {
                 bytes
             } else {
@@ -225,11 +236,11 @@ mod tests {
     }
 
     #[test]
-    fn pushes_of_one_agent_cost_a_byte_for_each_stream_or_less() {
-        let of = |s: u64| {
+    fn takes_under_one_byte_per_stream_and_push() {
+        let pushes = |s: u64| {
             (0..500).map(move |n| PushId { origin: 7, sequence: 1000 + 2 * n + (s == 3) as u64 }).collect()
         };
-        let list = PushList::new((0..20).map(|s| (StreamId(s), of(s))));
+        let list = PushList::new((0..20).map(|s| (StreamId(s), pushes(s))));
         assert!(list.encode().unwrap().len() < 20 * 500);
     }
 }

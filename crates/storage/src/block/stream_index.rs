@@ -1,20 +1,20 @@
-//! The stream index: the streams of a block with the places of their rows, found by label.
+//! Stream index: an inverted index from label pairs to the streams of a block and their row ranges.
 //!
-//! Streams are numbered in the order of the block. The index is cut into pages of [`PAGE_STREAMS`] streams. Each page
-//! is decoded when it is first needed, so a query that needs ten streams does not load a million. The directory tells
-//! the time range of each page and, by a small Bloom filter, which label pairs are *not* in it.
+//! A stream's *ordinal* is its position in the block's sort order. The index is split into pages of
+//! [`STREAMS_PER_PAGE`] streams, which are decoded lazily, so a query for ten streams does not load a
+//! million. Pages are pruned by their time range and by a small bloom filter of their label pairs.
 //!
 //! ```text
-//! header     u32 streams · u32 pages · u64 rows, line bytes, metadata bytes · i64 first, last time · digest
-//! directory  per page: u32 first row · u32 length · u32 filter length · i64 first, last time
-//! filters    per page: Bloom filter of its label pairs
-//! pages      u32 pairs · u32 raw length · u32 stored length · zstd(pairs, sorted; per stream the numbers of its pairs)
-//!            · per stream: varints rows, time − page's first, last − first, bytes, digest count − rows
-//!            · u64 ids · u128 digest sums
+//! header     u32 streams · u32 pages · u64 rows, line bytes, metadata bytes · i64 min, max timestamp · digest
+//! directory  per page: u32 first row · u32 length · u32 filter length · i64 min, max timestamp
+//! filters    per page: bloom filter of its label pairs
+//! pages      u32 pairs · u32 raw length · u32 stored length · zstd(sorted pairs; pair IDs of each stream)
+//!            · per stream, varints: rows, min timestamp − page's min, max − min, bytes, digest count − rows
+//!            · u64 stream IDs · u128 digest sums
 //! ```
 //!
-//! A separate section has the bytes of metadata of each stream as u32. The largest number stands for that much or more.
-//! The section is left out if no row has metadata.
+//! A separate section stores each stream's structured metadata bytes as a saturating `u32`. It is omitted if
+//! no row has metadata.
 
 mod build;
 mod decode;
@@ -30,58 +30,58 @@ use skald_model::{Digest, Labels, MatchOp, Selector, StreamId, TimeRange, Timest
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use build::{BuiltStream, MetadataSizes, StreamIndexBuilder};
-use decode::Directory;
+use decode::DirectoryEntry;
 use page::StreamPage;
 
 use super::error::{Result, corrupt};
 
-/// Number of streams in a page of the index.
-pub(crate) const PAGE_STREAMS: usize = 1024;
+/// Maximum number of streams per index page. Only the last page may have fewer.
+pub(crate) const STREAMS_PER_PAGE: usize = 1024;
 
-/// Totals over the whole block.
+/// Totals for an entire block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlockTotals {
-    /// Streams in the block.
+    /// Number of streams.
     pub streams: u32,
-    /// Rows in the block.
+    /// Number of rows.
     pub rows: u64,
-    /// Bytes of all lines.
+    /// Uncompressed size of all lines, in bytes.
     pub raw_bytes: u64,
-    /// Bytes of all structured metadata, packed.
+    /// Packed size of all structured metadata, in bytes.
     pub metadata_bytes: u64,
-    /// Earliest time.
+    /// Earliest timestamp, in nanoseconds.
     pub min_ts: Timestamp,
-    /// Latest time.
+    /// Latest timestamp, in nanoseconds.
     pub max_ts: Timestamp,
     /// Digest of all rows.
     pub digest: Digest,
 }
 
-/// One stream of a block.
+/// The stream index entry for one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamInfo {
-    /// Its number in the block.
+    /// The stream's position in the block's sort order.
     pub ordinal: u32,
-    /// Its id.
+    /// The stream ID.
     pub id: StreamId,
-    /// Its labels.
+    /// The stream's labels.
     pub labels: Labels,
-    /// Its rows in the block.
+    /// The stream's row range in the block.
     pub rows: Range<u32>,
-    /// Earliest time.
+    /// Earliest timestamp, in nanoseconds.
     pub min_ts: Timestamp,
-    /// Latest time.
+    /// Latest timestamp, in nanoseconds.
     pub max_ts: Timestamp,
-    /// Bytes of its lines.
+    /// Uncompressed size of the lines, in bytes.
     pub bytes: u64,
-    /// Bytes of its structured metadata, names and values. If the block does not tell them, this is an estimate: the
-    /// stream's share of the block's metadata, by its number of rows.
+    /// Size of the structured metadata names and values, in bytes. If the block has no metadata sizes
+    /// section, this is the block's total prorated by row count.
     pub metadata_bytes: u64,
-    /// Digest of its rows.
+    /// Digest of the stream's rows.
     pub digest: Digest,
 }
 
-/// The rows and times of a stream: the part of [`StreamInfo`] that planning needs.
+/// A stream's row range and time bounds: the subset of [`StreamInfo`] that planning needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StreamExtent {
     pub(crate) rows: Range<u32>,
@@ -94,30 +94,33 @@ pub(crate) struct StreamExtent {
 pub struct StreamIndex {
     section: Bytes,
     totals: BlockTotals,
-    directory: Vec<Directory>,
+    directory: Vec<DirectoryEntry>,
     pages: Vec<OnceLock<Arc<StreamPage>>>,
-    /// Four bytes for each stream, if the block has the section with the sizes of metadata.
+    /// The metadata sizes section, if the block has one: a `u32` per stream.
     metadata_sizes: Option<Bytes>,
 }
 
 impl StreamIndex {
-    /// Totals over the whole block.
+    /// Returns the totals for the entire block.
     pub fn totals(&self) -> &BlockTotals {
         &self.totals
     }
 
-    /// Number of streams.
+    /// Returns the number of streams.
     pub fn len(&self) -> usize {
         self.totals.streams as usize
     }
 
-    /// Returns true if there are no streams.
+    /// Returns `true` if the block has no streams.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The streams that `selector` matches and that may have rows in `range`, by their first and their last time; in
-    /// order.
+    /// Returns the sorted ordinals of the streams that match `selector` and whose time bounds overlap
+    /// `range`.
+    ///
+    /// # Errors
+    /// Fails if an index page is corrupt.
     pub fn select(&self, selector: &Selector, range: TimeRange) -> Result<Vec<u32>> {
         let required: Vec<u64> = selector
             .matchers
@@ -126,17 +129,20 @@ impl StreamIndex {
             .map(|m| pair_hash(&m.name, &m.value))
             .collect();
         let mut out = Vec::new();
-        for (i, d) in self.directory.iter().enumerate() {
-            let possible = range.overlaps(d.min_ts, d.max_ts)
-                && required.iter().all(|h| filter_has(&self.section[d.filter.clone()], *h));
-            if possible {
-                self.page(i)?.select(selector, range, (i * PAGE_STREAMS) as u32, &mut out);
+        for (i, entry) in self.directory.iter().enumerate() {
+            let may_match = range.overlaps(entry.min_ts, entry.max_ts)
+                && required.iter().all(|h| bloom_may_contain(&self.section[entry.filter.clone()], *h));
+            if may_match {
+                self.page(i)?.select(selector, range, (i * STREAMS_PER_PAGE) as u32, &mut out);
             }
         }
         Ok(out)
     }
 
-    /// The same for streams that one of the selectors matches; without selectors, for all.
+    /// Like [`Self::select`], for the union of `selectors`. An empty slice matches all streams.
+    ///
+    /// # Errors
+    /// Fails if an index page is corrupt.
     pub fn select_any(&self, selectors: &[Selector], range: TimeRange) -> Result<Vec<u32>> {
         if selectors.is_empty() {
             return self.select(&Selector::default(), range);
@@ -150,16 +156,23 @@ impl StreamIndex {
         Ok(out)
     }
 
-    /// The stream with number `ordinal`.
+    /// Returns the stream at `ordinal`.
+    ///
+    /// # Errors
+    /// Fails if `ordinal` is out of range or its index page is corrupt.
     pub fn get(&self, ordinal: u32) -> Result<StreamInfo> {
         let (page, i) = self.locate(ordinal)?;
         Ok(self.with_metadata_bytes(page.info(i, ordinal)))
     }
 
-    /// The stream with number `ordinal`, if `labels` are its labels. Then they are shared, and none are made.
-    pub fn get_known(&self, ordinal: u32, labels: &Labels) -> Result<Option<StreamInfo>> {
+    /// Returns the stream at `ordinal` if its labels equal `labels`. The result shares `labels`, which avoids
+    /// an allocation.
+    ///
+    /// # Errors
+    /// Same as [`Self::get`].
+    pub fn get_with_labels(&self, ordinal: u32, labels: &Labels) -> Result<Option<StreamInfo>> {
         let (page, i) = self.locate(ordinal)?;
-        Ok(page.info_of(i, ordinal, labels).map(|info| self.with_metadata_bytes(info)))
+        Ok(page.info_if_labels_match(i, ordinal, labels).map(|info| self.with_metadata_bytes(info)))
     }
 
     fn with_metadata_bytes(&self, mut info: StreamInfo) -> StreamInfo {
@@ -167,50 +180,58 @@ impl StreamIndex {
         info
     }
 
-    /// Sets the section with the bytes of metadata of each stream.
+    /// Attaches the metadata sizes section.
     pub(crate) fn set_metadata_sizes(&mut self, section: Bytes) -> Result<()> {
         if section.len() != self.len() * 4 {
-            let told = section.len();
-            return Err(corrupt("metadata sizes", format!("{told} bytes for {} streams", self.len())));
+            let (expected, actual) = (self.len() * 4, section.len());
+            let detail = format!("expected {expected} bytes for {} streams, got {actual}", self.len());
+            return Err(corrupt("metadata sizes", detail));
         }
         self.metadata_sizes = Some(section);
         Ok(())
     }
 
     fn metadata_bytes(&self, ordinal: u32, rows: u64) -> u64 {
-        let t = &self.totals;
-        let told = self.metadata_sizes.as_ref().and_then(|sizes| {
-            let at = ordinal as usize * 4;
-            sizes.get(at..at + 4)?.first_chunk().map(|b| u64::from(u32::from_le_bytes(*b)))
+        let totals = &self.totals;
+        let recorded = self.metadata_sizes.as_ref().and_then(|sizes| {
+            let offset = ordinal as usize * 4;
+            sizes.get(offset..offset + 4)?.first_chunk().map(|b| u64::from(u32::from_le_bytes(*b)))
         });
-        told.unwrap_or_else(|| {
-            (u128::from(t.metadata_bytes) * u128::from(rows) / u128::from(t.rows.max(1))) as u64
+        recorded.unwrap_or_else(|| {
+            (u128::from(totals.metadata_bytes) * u128::from(rows) / u128::from(totals.rows.max(1))) as u64
         })
     }
 
-    /// Calls `each` with the label pairs of the block's streams; a pair may come more than once.
-    pub fn for_each_pair(&self, mut each: impl FnMut(&str, &str)) -> Result<()> {
+    /// Calls `visit` with the name and value of every label pair in the block, once per index page that
+    /// contains it.
+    ///
+    /// # Errors
+    /// Fails if an index page is corrupt.
+    pub fn for_each_pair(&self, mut visit: impl FnMut(&str, &str)) -> Result<()> {
         for i in 0..self.directory.len() {
-            self.page(i)?.for_each_pair(&mut each);
+            self.page(i)?.for_each_pair(&mut visit);
         }
         Ok(())
     }
 
-    /// Bytes of memory that the index takes when all its pages have been used.
+    /// Returns the estimated memory usage with all pages decoded, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        // Measured: a decoded stream with six labels takes 110 to 130 bytes, its part of the section included.
+        // Measured: a decoded stream with six labels takes 110 to 130 bytes, including its encoded form.
         self.section.len()
             + self.metadata_sizes.as_ref().map_or(0, Bytes::len)
             + self.len() * 96
-            + self.directory.len() * size_of::<Directory>()
+            + self.directory.len() * size_of::<DirectoryEntry>()
     }
 
     pub(crate) fn section_len(&self) -> usize {
         self.section.len() + self.metadata_sizes.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Earliest and latest time of the stream with number `ordinal`, nanoseconds.
-    pub fn times(&self, ordinal: u32) -> Result<(Timestamp, Timestamp)> {
+    /// Returns the earliest and latest timestamp of the stream at `ordinal`, in nanoseconds.
+    ///
+    /// # Errors
+    /// Same as [`Self::get`].
+    pub fn time_bounds(&self, ordinal: u32) -> Result<(Timestamp, Timestamp)> {
         self.extent(ordinal).map(|e| (e.min_ts, e.max_ts))
     }
 
@@ -219,13 +240,16 @@ impl StreamIndex {
         Ok(page.extent(i))
     }
 
-    /// The value that the stream with number `ordinal` has of the label `name`.
-    pub(crate) fn value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
+    /// Returns the value of label `name` of the stream at `ordinal`.
+    pub(crate) fn label_value(&self, ordinal: u32, name: &str) -> Result<Option<&str>> {
         let (page, i) = self.locate(ordinal)?;
-        Ok(page.value(i, name))
+        Ok(page.label_value(i, name))
     }
 
-    /// The id of the stream with number `ordinal`.
+    /// Returns the ID of the stream at `ordinal`.
+    ///
+    /// # Errors
+    /// Same as [`Self::get`].
     pub fn id(&self, ordinal: u32) -> Result<StreamId> {
         let (page, i) = self.locate(ordinal)?;
         Ok(page.id(i))
@@ -233,10 +257,10 @@ impl StreamIndex {
 
     fn locate(&self, ordinal: u32) -> Result<(&StreamPage, usize)> {
         if ordinal >= self.totals.streams {
-            return Err(corrupt("stream index", format!("no stream has number {ordinal}")));
+            return Err(corrupt("stream index", format!("stream ordinal {ordinal} is out of range")));
         }
-        let page = self.page(ordinal as usize / PAGE_STREAMS)?;
-        Ok((page, ordinal as usize % PAGE_STREAMS))
+        let page = self.page(ordinal as usize / STREAMS_PER_PAGE)?;
+        Ok((page, ordinal as usize % STREAMS_PER_PAGE))
     }
 
     fn page(&self, i: usize) -> Result<&StreamPage> {
@@ -248,62 +272,63 @@ impl StreamIndex {
     }
 
     fn decode_page(&self, i: usize) -> Result<StreamPage> {
-        let d = &self.directory[i];
-        let streams = (self.len() - i * PAGE_STREAMS).min(PAGE_STREAMS);
-        StreamPage::decode(&self.section[d.page.clone()], streams, d.first_row, d.min_ts)
+        let entry = &self.directory[i];
+        let streams = (self.len() - i * STREAMS_PER_PAGE).min(STREAMS_PER_PAGE);
+        StreamPage::decode(&self.section[entry.page.clone()], streams, entry.first_row, entry.min_ts)
     }
 }
 
-/// Reads the streams of an index in order, and keeps only one decoded page, where the index itself would keep all.
+/// Sequential reader of a stream index. It caches only one decoded page, whereas [`StreamIndex`] caches all
+/// of them.
 #[derive(Default)]
 pub(crate) struct StreamReader {
     page: Option<(usize, StreamPage)>,
 }
 
 impl StreamReader {
-    /// The rows and times of the stream with number `ordinal`.
+    /// Returns the row range and time bounds of the stream at `ordinal`.
     pub(crate) fn extent(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamExtent> {
-        Ok(self.page(index, ordinal)?.extent(ordinal as usize % PAGE_STREAMS))
+        Ok(self.page(index, ordinal)?.extent(ordinal as usize % STREAMS_PER_PAGE))
     }
 
-    /// The stream with number `ordinal`.
+    /// Returns the stream at `ordinal`.
     pub(crate) fn info(&mut self, index: &StreamIndex, ordinal: u32) -> Result<StreamInfo> {
-        let info = self.page(index, ordinal)?.info(ordinal as usize % PAGE_STREAMS, ordinal);
+        let info = self.page(index, ordinal)?.info(ordinal as usize % STREAMS_PER_PAGE, ordinal);
         Ok(index.with_metadata_bytes(info))
     }
 
     fn page(&mut self, index: &StreamIndex, ordinal: u32) -> Result<&StreamPage> {
         if ordinal >= index.totals.streams {
-            return Err(corrupt("stream index", format!("no stream has number {ordinal}")));
+            return Err(corrupt("stream index", format!("stream ordinal {ordinal} is out of range")));
         }
-        let number = ordinal as usize / PAGE_STREAMS;
+        let page_index = ordinal as usize / STREAMS_PER_PAGE;
         let page = match self.page.take() {
-            Some((at, page)) if at == number => page,
-            _ => index.decode_page(number)?,
+            Some((cached, page)) if cached == page_index => page,
+            _ => index.decode_page(page_index)?,
         };
-        Ok(&self.page.insert((number, page)).1)
+        Ok(&self.page.insert((page_index, page)).1)
     }
 }
 
-/// The hash under which a label pair is found in the directory.
+/// Hashes a label pair for the bloom filters.
 fn pair_hash(name: &str, value: &str) -> u64 {
     let mut packed = Vec::with_capacity(name.len() + value.len() + 4);
     skald_model::labels::pack_pair(&mut packed, name, value);
     xxh3_64(&packed)
 }
 
-/// Number of bits that a pair sets. With ten bits of filter per pair, one of a hundred absent pairs is taken for
-/// present.
-const FILTER_PROBES: u64 = 4;
+/// Number of bloom filter bits that each pair sets. At 10 bits per pair, the false positive rate is about 1%.
+const BLOOM_HASH_COUNT: u64 = 4;
 
-fn filter_bits(hash: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
+/// Returns the byte offset and mask of each bit for `hash` in a filter of `len` bytes, by double hashing.
+fn bloom_bits(hash: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
     let step = (hash >> 32) | 1;
-    (0..FILTER_PROBES).map(move |i| {
+    (0..BLOOM_HASH_COUNT).map(move |i| {
         let bit = hash.wrapping_add(step.wrapping_mul(i)) as u32 as usize % (len * 8);
         (bit / 8, 1 << (bit % 8))
     })
 }
 
-fn filter_has(filter: &[u8], hash: u64) -> bool {
-    !filter.is_empty() && filter_bits(hash, filter.len()).all(|(byte, bit)| filter[byte] & bit != 0)
+fn bloom_may_contain(filter: &[u8], hash: u64) -> bool {
+    !filter.is_empty() && bloom_bits(hash, filter.len()).all(|(byte, bit)| filter[byte] & bit != 0)
 }

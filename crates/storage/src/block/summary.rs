@@ -1,4 +1,4 @@
-//! Summaries of blocks, by which queries leave blocks out unopened.
+//! Block summaries: per-block statistics for pruning blocks without opening them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,52 +7,53 @@ use skald_model::{Digest, LabelsRef, MatchOp, Selector, TimeRange, Timestamp};
 
 use super::{BlockMeta, Result};
 
-/// A summary has all values of a label name that has no more than so many.
-pub const LABEL_VALUES: usize = 64;
-/// It also has those of names with more values, up to this number, as long as they are short together: the names with the shortest
-/// lists first. Names of pods are the usual case.
-const LONG_LIST_VALUES: usize = 1024;
-/// Bytes of the values in all such lists. Every process that reads the table keeps them in memory.
-const LONG_LISTS_BYTES: usize = 16 << 10;
+/// A summary always lists the values of a label with at most this many distinct values.
+pub const MAX_LOW_CARDINALITY_VALUES: usize = 64;
+/// Labels with more values, up to this limit, are listed while they fit [`HIGH_CARDINALITY_BUDGET_BYTES`],
+/// smallest list first. Pod names are the typical case.
+const MAX_HIGH_CARDINALITY_VALUES: usize = 1024;
+/// Size budget for all high-cardinality value lists of a block. Every process that reads the table holds them
+/// in memory.
+const HIGH_CARDINALITY_BUDGET_BYTES: usize = 16 << 10;
 
-/// The description of a block in the table log.
+/// The statistics of a block, as stored in the Delta log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockSummary {
     /// Number of rows.
     pub rows: u64,
-    /// Bytes of all lines.
+    /// Uncompressed size of all lines in bytes.
     pub raw_bytes: u64,
-    /// Bytes of all structured metadata, packed.
+    /// Size in bytes of all structured metadata in the packed label encoding.
     pub metadata_bytes: u64,
     /// Number of streams.
     pub streams: u32,
-    /// Earliest time, nanoseconds.
+    /// Minimum timestamp, in nanoseconds since the Unix epoch.
     pub min_ts: Timestamp,
-    /// Latest time, nanoseconds.
+    /// Maximum timestamp, in nanoseconds since the Unix epoch.
     pub max_ts: Timestamp,
-    /// Length of the file.
+    /// File size in bytes.
     pub file_size: u64,
-    /// The position of the end of the block: reading from here on gives all that opening it takes. The count index and the id filter lie
-    /// before it.
+    /// File offset of the tail (indexes and Parquet footer), which suffices to open the block. The ID filter
+    /// and the count index precede it.
     pub tail_offset: u64,
-    /// Length of the count index, which ends where the tail begins; 0 if there is none.
+    /// Size of the count index, which ends at `tail_offset`, or 0 if there is none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub counts_bytes: u64,
-    /// Length of the head of the id filter, which ends where the count index begins; 0 if there is none.
+    /// Size of the ID filter header, which directly precedes the count index, or 0 if there is none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub id_head_bytes: u64,
-    /// Length of the slices of the id filter, which end where its head begins.
+    /// Size of the ID filter slices, which directly precede the header.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub id_slices_bytes: u64,
-    /// For each label name its values in the block, or `None` if there are very many. The empty value stands for streams
-    /// without the label. A name that is missing here is a label that no stream has.
+    /// The distinct values of each label, or `None` if there are too many. The empty string represents
+    /// streams without the label. If a name is absent, no stream has that label.
     pub label_values: BTreeMap<String, Option<BTreeSet<String>>>,
     /// Digest of all rows.
     pub digest: Digest,
-    /// The fields of lines that are columns for other engines.
+    /// The fields that have a column in the Parquet schema.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
-    /// CRC-32 of the whole file; `None` if the writer's checksum is not known.
+    /// CRC-32 of the whole file, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crc32: Option<u32>,
     /// True if column chunks are stored in schema order. Spark skips row groups of other blocks, so compaction rewrites them.
@@ -60,7 +61,7 @@ pub struct BlockSummary {
     pub schema_order: bool,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 pub(crate) fn is_zero(n: &u64) -> bool {
     *n == 0
 }
@@ -83,18 +84,18 @@ impl BlockSummary {
             file_size: meta.file_size(),
             tail_offset: meta.tail_offset(),
             counts_bytes: meta.counts_bytes(),
-            id_head_bytes: meta.id_bytes().0,
-            id_slices_bytes: meta.id_bytes().1,
+            id_head_bytes: meta.id_filter_sizes().0,
+            id_slices_bytes: meta.id_filter_sizes().1,
             label_values: values.finish(),
             digest: totals.digest,
-            fields: meta.shown_fields()?,
+            fields: meta.exposed_fields()?,
             crc32: None,
             schema_order: meta.has_schema_order(),
         })
     }
 
-    /// Returns true if the block may have rows in `range` of streams that `selector` matches.
-    pub fn may_hold(&self, selector: &Selector, range: TimeRange) -> bool {
+    /// Returns `true` if the block may contain rows in `range` from streams that match `selector`.
+    pub fn may_contain(&self, selector: &Selector, range: TimeRange) -> bool {
         self.rows > 0
             && range.overlaps(self.min_ts, self.max_ts)
             && selector.matchers.iter().all(|m| match self.label_values.get(&*m.name) {
@@ -105,7 +106,7 @@ impl BlockSummary {
             })
     }
 
-    /// Returns true if `selector` is known to match all streams of the block.
+    /// Returns `true` if `selector` is guaranteed to match every stream of the block.
     pub fn matches_all(&self, selector: &Selector) -> bool {
         selector.matchers.iter().all(|m| match self.label_values.get(&*m.name) {
             Some(Some(values)) => values.iter().all(|v| m.matches(v)),
@@ -115,7 +116,7 @@ impl BlockSummary {
     }
 }
 
-/// Collects the values of labels over the streams of a block.
+/// Collects the distinct label values of a block's streams.
 #[derive(Debug, Default)]
 pub(crate) struct LabelValues {
     values: BTreeMap<String, Option<BTreeSet<String>>>,
@@ -140,14 +141,15 @@ impl LabelValues {
             let Some(set) = slot else { continue };
             if !set.contains(value) {
                 set.insert(value.to_owned());
-                if set.len() > LONG_LIST_VALUES {
+                if set.len() > MAX_HIGH_CARDINALITY_VALUES {
                     *slot = None;
                 }
             }
         }
     }
 
-    /// The sets, with the empty value where streams lack the name.
+    /// Returns the value sets. Adds the empty string for labels that some streams do not have, and drops the
+    /// sets that exceed the budget.
     pub(crate) fn finish(mut self) -> BTreeMap<String, Option<BTreeSet<String>>> {
         for (name, slot) in &mut self.values {
             if let Some(set) = slot
@@ -157,15 +159,15 @@ impl LabelValues {
             }
         }
         let bytes = |values: &BTreeSet<String>| values.iter().map(String::len).sum::<usize>();
-        let long = |values: &&mut Option<BTreeSet<String>>| {
-            values.as_ref().is_some_and(|values| values.len() > LABEL_VALUES)
+        let is_high_cardinality = |values: &&mut Option<BTreeSet<String>>| {
+            values.as_ref().is_some_and(|values| values.len() > MAX_LOW_CARDINALITY_VALUES)
         };
-        let mut long: Vec<_> = self.values.values_mut().filter(long).collect();
-        long.sort_by_cached_key(|values| values.as_ref().map(bytes));
+        let mut lists: Vec<_> = self.values.values_mut().filter(is_high_cardinality).collect();
+        lists.sort_by_cached_key(|values| values.as_ref().map(bytes));
         let mut sum = 0;
-        for values in long {
+        for values in lists {
             sum += values.as_ref().map_or(0, bytes);
-            if sum > LONG_LISTS_BYTES {
+            if sum > HIGH_CARDINALITY_BUDGET_BYTES {
                 *values = None;
             }
         }
@@ -179,7 +181,7 @@ mod tests {
     use proptest::prelude::*;
     use skald_model::{Labels, Matcher};
 
-    fn selector() -> impl Strategy<Value = Selector> {
+    fn arb_selector() -> impl Strategy<Value = Selector> {
         let op = [MatchOp::Equal, MatchOp::NotEqual, MatchOp::Match, MatchOp::NotMatch];
         let value = ["", "1", "7", "1|2", ".*", ".+", "[0-7].*"];
         let names = prop::sample::select(vec!["pod", "app", "zone"]);
@@ -189,10 +191,10 @@ mod tests {
     }
 
     proptest! {
-        /// This also holds if a block has more values than its summary.
+        /// Also holds if the summary omits the values of a label.
         #[test]
-        fn a_block_that_is_left_out_has_no_stream_that_matches(
-            streams in prop::collection::vec((0..200u8, 0..3u8), 1..100), selector in selector(),
+        fn never_prunes_matching_block(
+            streams in prop::collection::vec((0..200u8, 0..3u8), 1..100), selector in arb_selector(),
         ) {
             let labels = |(pod, app): &(u8, u8)| {
                 let app = if *app == 0 { String::new() } else { app.to_string() };
@@ -203,40 +205,41 @@ mod tests {
             streams.iter().for_each(|s| values.add(s.as_ref()));
             let summary = BlockSummary { rows: 1, label_values: values.finish(), ..Default::default() };
             let matches = streams.iter().any(|s| selector.matches(s.as_ref()));
-            prop_assert!(!matches || summary.may_hold(&selector, TimeRange::ALL));
+            prop_assert!(!matches || summary.may_contain(&selector, TimeRange::ALL));
             let all_match = streams.iter().all(|s| selector.matches(s.as_ref()));
             prop_assert!(all_match || !summary.matches_all(&selector));
         }
     }
 
     #[test]
-    fn small_sets_prune_and_large_ones_do_not() {
-        let mut v = LabelValues::default();
+    fn prunes_only_by_listed_values() {
+        let mut values = LabelValues::default();
         for i in 0..1000 {
             let (pod, path) = (format!("p{i}"), format!("/var/log/{i}.log"));
             let app = if i == 0 { "" } else { "web" };
-            v.add(Labels::from_pairs([("pod", pod.as_str()), ("app", app), ("file", &path)]).as_ref());
+            values.add(Labels::from_pairs([("pod", pod.as_str()), ("app", app), ("file", &path)]).as_ref());
         }
-        let summary = BlockSummary { rows: 1, max_ts: 10, label_values: v.finish(), ..Default::default() };
-        let holds = |name: &str, op, value: &str| {
+        let summary =
+            BlockSummary { rows: 1, max_ts: 10, label_values: values.finish(), ..Default::default() };
+        let may_contain = |name: &str, op, value: &str| {
             let matchers = vec![Matcher::new(name, op, value).unwrap()];
-            summary.may_hold(&Selector { matchers }, TimeRange::ALL)
+            summary.may_contain(&Selector { matchers }, TimeRange::ALL)
         };
-        assert!(holds("app", MatchOp::Equal, "web"));
-        assert!(!holds("app", MatchOp::Equal, "db"));
-        assert!(holds("app", MatchOp::NotEqual, "web"), "one stream has no app");
-        assert!(holds("pod", MatchOp::Equal, "p7"));
-        assert!(!holds("pod", MatchOp::Equal, "unknown"), "a thousand short names are listed");
-        assert!(holds("file", MatchOp::Equal, "unknown"), "there is no room for the longer ones");
-        assert!(!holds("zone", MatchOp::Equal, "a"));
-        assert!(holds("zone", MatchOp::Equal, ""));
-        assert!(!summary.may_hold(&Selector::default(), TimeRange::new(11, 20)));
+        assert!(may_contain("app", MatchOp::Equal, "web"));
+        assert!(!may_contain("app", MatchOp::Equal, "db"));
+        assert!(may_contain("app", MatchOp::NotEqual, "web"), "one stream has no app");
+        assert!(may_contain("pod", MatchOp::Equal, "p7"));
+        assert!(!may_contain("pod", MatchOp::Equal, "unknown"), "1,000 short values fit the budget");
+        assert!(may_contain("file", MatchOp::Equal, "unknown"), "the longer values exceed the budget");
+        assert!(!may_contain("zone", MatchOp::Equal, "a"));
+        assert!(may_contain("zone", MatchOp::Equal, ""));
+        assert!(!summary.may_contain(&Selector::default(), TimeRange::new(11, 20)));
     }
 
     #[test]
-    fn goes_through_json() {
+    fn round_trips_through_json() {
         let s = BlockSummary { digest: Digest { count: 1, sum: u128::MAX }, ..Default::default() };
-        let text = serde_json::to_string(&s).unwrap();
-        assert_eq!(serde_json::from_str::<BlockSummary>(&text).unwrap(), s);
+        let json = serde_json::to_string(&s).unwrap();
+        assert_eq!(serde_json::from_str::<BlockSummary>(&json).unwrap(), s);
     }
 }

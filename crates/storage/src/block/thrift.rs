@@ -1,44 +1,49 @@
-//! Writes and reads Thrift's compact protocol, as far as Parquet's page headers, page index and footer need it.
+//! The subset of the Thrift compact protocol that Parquet's page headers, page index and footer need.
 
 use skald_model::labels::put_varint;
 
 use super::error::{Result, corrupt};
 
+// Type IDs of the compact protocol.
 const TRUE: u8 = 1;
 const FALSE: u8 = 2;
+const I8: u8 = 3;
+const I16: u8 = 4;
 const I32: u8 = 5;
 const I64: u8 = 6;
+const DOUBLE: u8 = 7;
 const BINARY: u8 = 8;
 const LIST: u8 = 9;
+const SET: u8 = 10;
 const STRUCT: u8 = 12;
 
-/// The types of list elements that are written.
+/// The list element types that the writer supports.
 #[derive(Clone, Copy)]
-pub(crate) enum Element {
+pub(crate) enum ElementType {
     Bool,
     I32,
     Binary,
     Struct,
 }
 
-/// Writes one struct. Closures write nested structs.
+/// Writes the fields of one struct. Nested structs are written by closures.
 pub(crate) struct Writer<'a> {
     out: &'a mut Vec<u8>,
-    last: i16,
+    last_id: i16,
 }
 
 impl<'a> Writer<'a> {
     /// Writes a struct to `out`.
     pub(crate) fn write(out: &'a mut Vec<u8>, fields: impl FnOnce(&mut Writer<'_>)) {
-        let mut w = Writer { out, last: 0 };
+        let mut w = Writer { out, last_id: 0 };
         fields(&mut w);
         w.out.push(0);
     }
 
     fn header(&mut self, id: i16, kind: u8) {
-        // Ids rise by less than 16 in all structs of Parquet.
-        self.out.push(((id - self.last) as u8) << 4 | kind);
-        self.last = id;
+        // Field ID deltas are below 16 in all Parquet structs, so the short form suffices.
+        self.out.push(((id - self.last_id) as u8) << 4 | kind);
+        self.last_id = id;
     }
 
     pub(crate) fn bool(&mut self, id: i16, v: bool) {
@@ -46,7 +51,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn i16(&mut self, id: i16, v: i16) {
-        self.header(id, 4);
+        self.header(id, I16);
         put_varint(self.out, zigzag(i64::from(v)));
     }
 
@@ -71,20 +76,20 @@ impl<'a> Writer<'a> {
         Writer::write(self.out, fields);
     }
 
-    /// A list of `items`; `each` writes one element with the functions of [`Items`].
+    /// Writes a list field, calling `write_item` for each element.
     pub(crate) fn list<T>(
         &mut self,
         id: i16,
-        kind: Element,
+        kind: ElementType,
         items: impl ExactSizeIterator<Item = T>,
-        mut each: impl FnMut(&mut Items<'_>, T),
+        mut write_item: impl FnMut(&mut ListWriter<'_>, T),
     ) {
         self.header(id, LIST);
         let kind = match kind {
-            Element::Bool => TRUE,
-            Element::I32 => I32,
-            Element::Binary => BINARY,
-            Element::Struct => STRUCT,
+            ElementType::Bool => TRUE,
+            ElementType::I32 => I32,
+            ElementType::Binary => BINARY,
+            ElementType::Struct => STRUCT,
         };
         let n = items.len();
         if n < 15 {
@@ -93,17 +98,17 @@ impl<'a> Writer<'a> {
             self.out.push(0xf0 | kind);
             put_varint(self.out, n as u64);
         }
-        let mut target = Items { out: self.out };
-        items.for_each(|item| each(&mut target, item));
+        let mut writer = ListWriter { out: self.out };
+        items.for_each(|item| write_item(&mut writer, item));
     }
 }
 
 /// Writes the elements of a list.
-pub(crate) struct Items<'a> {
+pub(crate) struct ListWriter<'a> {
     out: &'a mut Vec<u8>,
 }
 
-impl Items<'_> {
+impl ListWriter<'_> {
     pub(crate) fn bool(&mut self, v: bool) {
         self.out.push(if v { TRUE } else { FALSE });
     }
@@ -122,32 +127,32 @@ impl Items<'_> {
 /// Reads structs field by field.
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
-/// A field's header.
+/// A decoded field header.
 #[derive(Clone, Copy)]
 pub(crate) struct Field {
     pub(crate) id: i16,
     kind: u8,
 }
 
-/// Depth of nesting that [`Reader::skip`] follows at most. Parquet's headers need three.
-const DEPTH: u32 = 16;
+/// Maximum nesting depth for [`Reader::skip`]. Parquet's page headers need three levels.
+const MAX_SKIP_DEPTH: u32 = 16;
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, offset: 0 }
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes consumed.
     pub(crate) fn position(&self) -> usize {
-        self.at
+        self.offset
     }
 
     fn byte(&mut self) -> Result<u8> {
-        let b = *self.bytes.get(self.at).ok_or_else(|| corrupt("page header", "cut short"))?;
-        self.at += 1;
+        let b = *self.bytes.get(self.offset).ok_or_else(|| corrupt("page header", "truncated"))?;
+        self.offset += 1;
         Ok(b)
     }
 
@@ -160,60 +165,60 @@ impl<'a> Reader<'a> {
                 return Ok(v);
             }
         }
-        Err(corrupt("page header", "a number is too long"))
+        Err(corrupt("page header", "varint is too long"))
     }
 
-    /// The next field of a struct whose previous field was `last`; `None` at its end.
-    pub(crate) fn field(&mut self, last: i16) -> Result<Option<Field>> {
+    /// Reads the header of the field after `last_id`. Returns `None` at the end of the struct.
+    pub(crate) fn field(&mut self, last_id: i16) -> Result<Option<Field>> {
         let b = self.byte()?;
         if b == 0 {
             return Ok(None);
         }
         let id = match b >> 4 {
             0 => unzigzag(self.varint()?) as i16,
-            delta => last.wrapping_add(i16::from(delta)),
+            delta => last_id.wrapping_add(i16::from(delta)),
         };
         Ok(Some(Field { id, kind: b & 0x0f }))
     }
 
-    /// The value of an integer field that must not be negative.
-    pub(crate) fn size(&mut self, f: Field) -> Result<usize> {
-        if f.kind != I32 {
-            return Err(corrupt("page header", format!("field {} is not a 32-bit number", f.id)));
+    /// Reads an `i32` field that must be non-negative.
+    pub(crate) fn size(&mut self, field: Field) -> Result<usize> {
+        if field.kind != I32 {
+            return Err(corrupt("page header", format!("field {} is not an i32", field.id)));
         }
         let v = unzigzag(self.varint()?);
-        u32::try_from(v).map(|v| v as usize).map_err(|_| corrupt("page header", format!("a size of {v}")))
+        u32::try_from(v).map(|v| v as usize).map_err(|_| corrupt("page header", format!("invalid size {v}")))
     }
 
-    /// The value of any 32-bit field.
-    pub(crate) fn i32(&mut self, f: Field) -> Result<i32> {
-        if f.kind != I32 {
-            return Err(corrupt("page header", format!("field {} is not a 32-bit number", f.id)));
+    /// Reads an `i32` field.
+    pub(crate) fn i32(&mut self, field: Field) -> Result<i32> {
+        if field.kind != I32 {
+            return Err(corrupt("page header", format!("field {} is not an i32", field.id)));
         }
         Ok(unzigzag(self.varint()?) as i32)
     }
 
-    /// Passes over a field's value.
-    pub(crate) fn skip(&mut self, f: Field) -> Result<()> {
-        self.skip_kind(f.kind, DEPTH)
+    /// Skips a field's value.
+    pub(crate) fn skip(&mut self, field: Field) -> Result<()> {
+        self.skip_kind(field.kind, MAX_SKIP_DEPTH)
     }
 
     fn skip_kind(&mut self, kind: u8, depth: u32) -> Result<()> {
-        let depth = depth.checked_sub(1).ok_or_else(|| corrupt("page header", "nested too deep"))?;
+        let depth = depth.checked_sub(1).ok_or_else(|| corrupt("page header", "nested too deeply"))?;
         match kind {
             TRUE | FALSE => Ok(()),
-            3 => self.byte().map(|_| ()),
-            4 | I32 | I64 => self.varint().map(|_| ()),
-            7 => self.advance(8),
+            I8 => self.byte().map(|_| ()),
+            I16 | I32 | I64 => self.varint().map(|_| ()),
+            DOUBLE => self.advance(8),
             BINARY => {
                 let n = self.varint()?;
                 self.advance(n)
             }
-            LIST | 10 => {
-                let head = self.byte()?;
-                let n = if head >> 4 == 15 { self.varint()? } else { u64::from(head >> 4) };
+            LIST | SET => {
+                let header = self.byte()?;
+                let n = if header >> 4 == 15 { self.varint()? } else { u64::from(header >> 4) };
                 for _ in 0..n {
-                    match head & 0x0f {
+                    match header & 0x0f {
                         TRUE | FALSE => self.advance(1)?,
                         kind => self.skip_kind(kind, depth)?,
                     }
@@ -221,28 +226,28 @@ impl<'a> Reader<'a> {
                 Ok(())
             }
             STRUCT => {
-                let mut last = 0;
-                while let Some(f) = self.field(last)? {
-                    last = f.id;
-                    self.skip_kind(f.kind, depth)?;
+                let mut last_id = 0;
+                while let Some(field) = self.field(last_id)? {
+                    last_id = field.id;
+                    self.skip_kind(field.kind, depth)?;
                 }
                 Ok(())
             }
-            other => Err(corrupt("page header", format!("a field of unknown type {other}"))),
+            other => Err(corrupt("page header", format!("unknown field type {other}"))),
         }
     }
 
     fn advance(&mut self, n: u64) -> Result<()> {
-        let left = (self.bytes.len() - self.at) as u64;
-        if n > left {
-            return Err(corrupt("page header", "cut short"));
+        let remaining = (self.bytes.len() - self.offset) as u64;
+        if n > remaining {
+            return Err(corrupt("page header", "truncated"));
         }
-        self.at += n as usize;
+        self.offset += n as usize;
         Ok(())
     }
 }
 
-/// Maps small negative numbers to small positive ones.
+/// ZigZag-encodes `v`, so that small magnitudes give short varints.
 pub(crate) fn zigzag(v: i64) -> u64 {
     ((v << 1) ^ (v >> 63)) as u64
 }

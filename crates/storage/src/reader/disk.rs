@@ -1,94 +1,97 @@
-//! Pages of blocks on the local disk, so that neither a restart nor a full memory makes a process fetch them again.
+//! Disk page cache, which avoids refetching pages after a restart or an eviction from memory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
-use skald_runtime::Repeats;
+use skald_runtime::LogThrottle;
 use skald_runtime::memory::MemoryBudget;
 
 use super::files::{CacheFiles, FoundPage};
 use super::{FileId, PageKey};
 use crate::cache::{CacheInstruments, CacheMetrics};
 
-/// Most bytes that wait to be written. What comes while a slow disk has that many is not kept.
-const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
+/// Limit on queued writes. If a slow disk reaches it, further pages are not cached.
+const MAX_PENDING_WRITE_BYTES: usize = 64 << 20;
 
-/// A cache of pages on the local disk. It reads and writes on threads that may block. Nobody waits for what it writes.
+/// Async front end of [`CacheFiles`]. I/O runs on blocking threads, and writes happen in the background.
 #[derive(Debug)]
 pub(super) struct DiskCache {
     files: CacheFiles,
-    unwritten: MemoryBudget,
+    pending_writes: MemoryBudget,
     instruments: CacheInstruments,
-    failures: Repeats,
+    failures: LogThrottle,
 }
 
 impl DiskCache {
-    /// Opens the cache in `directory`. Returns `None` if the directory can't be used: that costs only speed.
-    pub(super) async fn open(directory: PathBuf, bytes_max: u64, metrics: &CacheMetrics) -> Option<Self> {
-        let shown = directory.display().to_string();
-        let opened = skald_runtime::blocking(move || CacheFiles::open(&directory, bytes_max)).await.ok()?;
+    /// Opens the cache in `directory`. Returns `None` if the directory is unusable, which affects only
+    /// performance.
+    pub(super) async fn open(directory: PathBuf, max_bytes: u64, metrics: &CacheMetrics) -> Option<Self> {
+        let display_path = directory.display().to_string();
+        let opened = skald_runtime::blocking(move || CacheFiles::open(&directory, max_bytes)).await.ok()?;
         let files = opened.inspect_err(|error| {
-            tracing::warn!(directory = shown, %error, "no cache on the disk; what memory can't keep is fetched again");
+tracing::warn!(directory = display_path, %error, "failed to open disk cache, continuing without it");
         });
         let (files, instruments) = (files.ok()?, metrics.instruments("disk"));
         instruments.bytes.set(files.bytes() as i64);
-        let unwritten = MemoryBudget::new(UNWRITTEN_BYTES_MAX);
-        Some(Self { files, unwritten, instruments, failures: Repeats::default() })
+        let pending_writes = MemoryBudget::new(MAX_PENDING_WRITE_BYTES);
+        Some(Self { files, pending_writes, instruments, failures: LogThrottle::default() })
     }
 
-    /// Returns the pages that begin at the given places and have the given lengths, as far as they are there.
-    pub(super) async fn read(self: &Arc<Self>, wanted: &[(PageKey, u64)]) -> Vec<Option<Bytes>> {
-        self.instruments.fetched.inc_by(wanted.len() as u64);
-        let found: Vec<_> = wanted.iter().map(|(key, length)| self.files.find(key, *length)).collect();
+    /// Reads pages by key and length. Returns one element per lookup, `None` for a miss.
+    pub(super) async fn read(self: &Arc<Self>, lookups: &[(PageKey, u64)]) -> Vec<Option<Bytes>> {
+        self.instruments.fetched.inc_by(lookups.len() as u64);
+        let found: Vec<_> = lookups.iter().map(|(key, length)| self.files.find(key, *length)).collect();
         if found.iter().all(Option::is_none) {
-            return vec![None; wanted.len()];
+            return vec![None; lookups.len()];
         }
         let cache = self.clone();
         let read = move || {
             let read = |page: Option<FoundPage>| {
                 let page = page?;
                 let bytes = cache.files.read(&page)?;
-                Some((page.is_old.then(|| (page.key, bytes.clone())), bytes))
+                Some((page.is_near_eviction.then(|| (page.key, bytes.clone())), bytes))
             };
             found.into_iter().map(read).collect::<Vec<_>>()
         };
-        let Ok(read) = skald_runtime::blocking(read).await else { return vec![None; wanted.len()] };
+        let Ok(read) = skald_runtime::blocking(read).await else { return vec![None; lookups.len()] };
         self.instruments.hits.inc_by(read.iter().flatten().count() as u64);
-        // Pages that are still read get a place in a newer file.
-        self.write(read.iter().flatten().filter_map(|(old, _)| old.clone()).collect());
+        // Promote pages that are close to eviction by appending them to the newest file.
+        self.write(read.iter().flatten().filter_map(|(promoted, _)| promoted.clone()).collect());
         read.into_iter().map(|page| page.map(|(_, bytes)| bytes)).collect()
     }
 
-    /// Writes pages later, unless too much waits already.
+    /// Writes pages in the background, or drops them if too many bytes are queued.
     pub(super) fn write(self: &Arc<Self>, pages: Vec<(PageKey, Bytes)>) {
         if !pages.is_empty() {
-            self.write_later(pages.iter().map(|(_, page)| page.len()).sum(), move || pages);
+            self.spawn_write(pages.iter().map(|(_, page)| page.len()).sum(), move || pages);
         }
     }
 
-    /// Writes later what `pages` returns, which has about so many bytes.
-    pub(super) fn write_later(
+    /// Like [`Self::write`], but calls `pages` on the blocking thread. `bytes` is the estimated size of its
+    /// result.
+    pub(super) fn spawn_write(
         self: &Arc<Self>,
         bytes: usize,
         pages: impl FnOnce() -> Vec<(PageKey, Bytes)> + Send + 'static,
     ) {
-        let Some(reservation) = self.unwritten.try_reserve(bytes) else { return };
+        let Some(reservation) = self.pending_writes.try_reserve(bytes) else { return };
         let cache = self.clone();
         let write = move || {
-            let written = cache.files.write(&pages());
-            if let Err(error) = written
-                && let Some(failures) = cache.failures.count()
+            let result = cache.files.write(&pages());
+            if let Err(error) = result
+                && let Some(failures) = cache.failures.record()
             {
-                tracing::warn!(%error, failures, "failed to write to the cache on the disk");
+                tracing::warn!(%error, failures, "failed to write to disk cache");
             }
             cache.instruments.bytes.set(cache.files.bytes() as i64);
-            // The lock on the directory must be free when the reservation ends, because others may wait for that.
+            // Drop the cache first: a caller that waits for the reservation expects the directory lock to be
+            // free.
             drop(cache);
             drop(reservation);
         };
-        // It goes on by itself.
+        // Dropping the handle detaches the write.
         drop(skald_runtime::blocking(write));
     }
 
@@ -104,9 +107,9 @@ impl DiskCache {
         }
     }
 
-    /// Waits until everything is written.
+    /// Waits for all pending writes.
     #[cfg(test)]
-    pub(super) async fn settle(&self) {
-        self.unwritten.reserve_at_most_all(usize::MAX).await;
+    pub(super) async fn flush(&self) {
+        self.pending_writes.reserve_clamped(usize::MAX).await;
     }
 }

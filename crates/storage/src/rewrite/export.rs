@@ -1,4 +1,4 @@
-//! Copying a part of a table into a table of its own.
+//! Export: copies a time range of a table into another table.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use skald_model::{TenantId, TimeRange, Verdict};
 
 use super::{Removal, RewriteOptions, rewrite_into};
 use crate::block::FieldOptions;
-use crate::table::{BlockEntry, Catalog, CopiesCommit, Error, NewBlock, Result};
+use crate::table::{AppendCommit, BlockEntry, Catalog, Error, NewBlock, Result};
 
-/// Bytes that are copied at a time.
+/// Size of each range read and upload part.
 const PART_BYTES: usize = 8 << 20;
 
 /// Options of an export.
@@ -23,23 +23,24 @@ pub struct ExportOptions {
     pub memory_bytes: u64,
 }
 
-/// The totals of a copy.
+/// The totals of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExportTotals {
-    /// Number of blocks in the new table.
+    /// Number of exported blocks.
     pub blocks: usize,
-    /// Number of their rows.
+    /// Number of exported rows.
     pub rows: u64,
-    /// Bytes of their files.
+    /// Total file size in bytes.
     pub bytes: u64,
 }
 
 impl Catalog {
-    /// Copies `inputs` to the tenant's table of `target` in one commit, and creates that table if necessary. Each block comes
-    /// with the verdict of the removal rules on it. Blocks that lose no rows are copied byte for byte.
+    /// Copies `inputs` to the tenant's table in `target` in one commit, creating the table if necessary. Each
+    /// input is paired with its delete and retention verdict. Blocks that lose no rows are copied byte for
+    /// byte.
     ///
     /// # Errors
-    /// If a store fails or a block can't be read; then the target's table is as it was.
+    /// Fails if a store fails or a block is unreadable. The target table is then unchanged.
     pub async fn export(
         &self,
         tenant: &TenantId,
@@ -61,24 +62,25 @@ impl Catalog {
                 blocks.push(self.copy_block(tenant, &block, target, &block.path).await?);
                 continue;
             }
-            let alone = RewriteOptions::alone(&block, fields.clone(), *memory_bytes, "export".into());
-            let options = RewriteOptions { range: *range, ..alone };
+            let single_block =
+                RewriteOptions::for_single_block(&block, fields.clone(), *memory_bytes, "export".into());
+            let options = RewriteOptions { range: *range, ..single_block };
             blocks
                 .extend(rewrite_into(self, target, tenant, &[vec![block]], removal, &options).await?.blocks);
         }
-        let exported = ExportTotals {
+        let totals = ExportTotals {
             blocks: blocks.len(),
             rows: blocks.iter().map(|b| b.summary.rows).sum(),
             bytes: blocks.iter().map(|b| b.summary.file_size).sum(),
         };
         if !blocks.is_empty() {
-            let commit = CopiesCommit { blocks, app_id: "skald-export".into(), covered: None };
-            target.commit_copies(tenant, &commit).await?;
+            let commit = AppendCommit { blocks, app_id: "skald-export".into(), app_version: None };
+            target.commit_append(tenant, &commit).await?;
         }
-        Ok(exported)
+        Ok(totals)
     }
 
-    /// Copies the file of a block as it is to `path` in the tenant's table of `target`. No commit names it there yet.
+    /// Copies a block's file verbatim to `path` in the tenant's table in `target`, without committing it.
     ///
     /// # Errors
     /// Fails if a store fails, or if the file is missing or does not match its checksum.
@@ -90,21 +92,21 @@ impl Catalog {
         path: &str,
     ) -> Result<NewBlock> {
         let mut crc = crc32fast::Hasher::new();
-        let mut upload = target.begin_block(tenant, path, PART_BYTES);
-        let mut at = 0;
-        while at < block.size() {
-            let end = block.size().min(at + PART_BYTES as u64);
-            let part = self.read_range(tenant, &block.path, at..end).await?;
+        let mut upload = target.start_block_upload(tenant, path, PART_BYTES);
+        let mut offset = 0;
+        while offset < block.size() {
+            let end = block.size().min(offset + PART_BYTES as u64);
+            let part = self.read_range(tenant, &block.path, offset..end).await?;
             crc.update(&part);
             upload.write(part.into()).await?;
-            at = end;
+            offset = end;
         }
         if block.summary.crc32.is_some_and(|expected| expected != crc.finalize()) {
             upload.abort().await;
             return Err(Error::unreadable(tenant, &block.path, "checksum mismatch"));
         }
         upload.finish().await?;
-        let origin = block.origin.in_another_table();
+        let origin = block.origin.for_other_table();
         Ok(NewBlock { path: path.to_owned(), origin, ..NewBlock::from(block) })
     }
 }

@@ -1,35 +1,35 @@
-//! Decides which rows of a block stay when it is rewritten.
+//! Row filter that applies delete requests and retention during a rewrite.
 
 use skald_model::{LabelsRef, Timestamp, Verdict};
 
-pub use crate::block::merge::RowTest;
+pub use crate::block::merge::RowFilter;
 use crate::table::BlockOrigin;
 
-/// Decides which rows a rewrite leaves out.
+/// Decides which rows a rewrite drops.
 pub trait Removal: Send + Sync {
-    /// Returns the verdict on one stream of one input, between the times of its first and its last row. `origin` is the
-    /// input's: it tells when its entries were received.
+    /// Returns the verdict for one stream of an input block, whose rows span `min_ts..=max_ts`. `origin`
+    /// records when the block's entries were received.
     fn verdict(
         &self,
         origin: &BlockOrigin,
         labels: LabelsRef<'_>,
         min_ts: Timestamp,
         max_ts: Timestamp,
-    ) -> Verdict<RowTest>;
+    ) -> Verdict<RowFilter>;
 
-    /// The generation up to which all delete requests are carried out on every row that stays. Written blocks carry it.
+    /// Returns the generation up to which this filter applies all delete requests. Output blocks record it.
     fn generation(&self) -> u64;
 }
 
-/// Removes nothing. Whatever was carried out on the inputs, nothing more is.
+/// A [`Removal`] that retains every row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeepAll {
-    /// The generation up to which all delete requests are known to be carried out on all inputs.
+    /// The generation up to which all delete requests are already applied to all inputs.
     pub generation: u64,
 }
 
 impl Removal for KeepAll {
-    fn verdict(&self, _: &BlockOrigin, _: LabelsRef<'_>, _: Timestamp, _: Timestamp) -> Verdict<RowTest> {
+    fn verdict(&self, _: &BlockOrigin, _: LabelsRef<'_>, _: Timestamp, _: Timestamp) -> Verdict<RowFilter> {
         Verdict::Keep
     }
 

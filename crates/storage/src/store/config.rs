@@ -1,4 +1,4 @@
-//! Settings of the store, with Loki's names where Loki has the same setting.
+//! Object store configuration. Settings that Loki also has use Loki's names.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,14 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::fault::FaultConfig;
 use super::hedge::HedgingConfig;
 
-/// The store of the tables: the one section that is filled in. Without any, the local directory `./data/chunks`.
+/// Object store configuration. At most one backend may be set; the default is the local directory
+/// `./data/chunks`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoreConfig {
-    /// A local directory. One process at a time; as durable as its disk.
+    /// A local directory. Supports one process at a time and is as durable as its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filesystem: Option<FilesystemConfig>,
-    /// Amazon S3 or anything that speaks its protocol with conditional put.
+    /// Amazon S3, or an S3-compatible store that supports conditional put.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Config>,
     /// Google Cloud Storage.
@@ -24,15 +25,15 @@ pub struct StoreConfig {
     /// Azure Blob Storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub azure: Option<AzureConfig>,
-    /// The beginning of all names in the store, for a bucket that others use, too.
+    /// Prefix of all object paths, for a shared bucket.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub prefix: String,
-    /// Further requests for bytes of a bucket that are late.
+    /// Hedging of slow reads from a bucket.
     pub hedging: HedgingConfig,
-    /// Skips the write probe when opening, for commands that only read. A directory must exist then.
+    /// Skips the write probe when opening, for read-only commands. A local directory must already exist.
     #[serde(skip)]
     pub read_only: bool,
-    /// Faults to inject, for tests of the real process only. Not documented on purpose.
+    /// Fault injection for system tests. Intentionally omitted from the user documentation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub faults: Option<FaultConfig>,
 }
@@ -44,11 +45,11 @@ impl StoreConfig {
     }
 }
 
-/// A local directory.
+/// Settings of the local filesystem backend.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FilesystemConfig {
-    /// The directory; it is made if it is not there.
+    /// The root directory, created if missing.
     #[serde(alias = "chunks_directory")]
     pub directory: PathBuf,
 }
@@ -59,50 +60,52 @@ impl Default for FilesystemConfig {
     }
 }
 
-/// S3 and its likes. Credentials that are not set come from the environment (`AWS_…`) or the instance's role.
+/// Settings of S3 and S3-compatible stores. Unset credentials come from the environment (`AWS_*`) or the
+/// instance role.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct S3Config {
-    /// Host, `host:port` or URL of the service; empty means Amazon's of the region.
+    /// Host, `host:port` or URL of the service. Defaults to the region's AWS endpoint.
     pub endpoint: String,
-    /// The bucket. Loki's key; Skald takes exactly one.
+    /// The bucket name. The key is plural as in Loki, but exactly one bucket is supported.
     pub bucketnames: String,
-    /// The region; empty means `AWS_REGION` or else `us-east-1`, which most S3-likes ignore.
+    /// The region. Defaults to `AWS_REGION`, then to `us-east-1`. Most S3-compatible stores ignore it.
     pub region: String,
-    /// Access key.
+    /// Access key ID.
     pub access_key_id: String,
-    /// Its secret.
+    /// Secret access key.
     pub secret_access_key: Secret,
-    /// The token of temporary credentials.
+    /// Session token for temporary credentials.
     pub session_token: Secret,
-    /// Address buckets as `endpoint/bucket`, as most S3-likes want, instead of `bucket.endpoint`.
+    /// Uses path-style addressing (`endpoint/bucket`) instead of `bucket.endpoint`. Most S3-compatible stores
+    /// require it.
     pub s3forcepathstyle: bool,
-    /// Plain HTTP instead of HTTPS when `endpoint` names no scheme.
+    /// Uses HTTP instead of HTTPS if `endpoint` has no scheme.
     pub insecure: bool,
-    /// Encryption that every request asks for, besides that of the bucket.
+    /// Server-side encryption to request, overriding the bucket's default.
     pub sse: EncryptionConfig,
-    /// Whom to trust with HTTPS.
+    /// TLS certificate verification.
     pub http_config: S3TlsConfig,
 }
 
-/// Encryption by the server.
+/// S3 server-side encryption settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EncryptionConfig {
-    /// `SSE-S3` or `SSE-KMS`; empty leaves it to the bucket.
+    /// `SSE-S3` or `SSE-KMS`. If empty, the bucket's default applies.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The key of `SSE-KMS`.
+    /// KMS key ID for `SSE-KMS`.
     pub kms_key_id: String,
 }
 
-/// The trust in the certificate of a store.
+/// TLS verification settings for S3.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct S3TlsConfig {
-    /// A file with certificates of authorities, besides those of the system.
+    /// PEM file with CA certificates to trust in addition to the system roots.
     pub ca_file: PathBuf,
-    /// Accepts any certificate, so somebody in between can read and change everything.
+    /// Disables certificate verification, which allows man-in-the-middle attacks.
     pub insecure_skip_verify: bool,
 }
 
@@ -110,9 +113,9 @@ pub struct S3TlsConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GcsConfig {
-    /// The bucket.
+    /// The bucket name.
     pub bucket_name: String,
-    /// The service account's key as JSON; empty means the environment's default credentials.
+    /// Service account key as JSON. Defaults to Application Default Credentials.
     pub service_account: Secret,
 }
 
@@ -120,23 +123,23 @@ pub struct GcsConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AzureConfig {
-    /// The storage account.
+    /// The storage account name.
     pub account_name: String,
-    /// Its key; empty means a managed identity or the environment.
+    /// The account key. If empty, a service principal, a managed identity or the environment is used.
     pub account_key: Secret,
-    /// The container.
+    /// The container name.
     pub container_name: String,
-    /// The host after the account's name; empty means `blob.core.windows.net`.
+    /// The host name after the account name. Defaults to `blob.core.windows.net`.
     pub endpoint_suffix: String,
-    /// A service principal, instead of the account's key: its id,
+    /// Client ID of a service principal or managed identity, used if `account_key` is empty.
     pub client_id: String,
-    /// its secret,
+    /// Client secret of the service principal.
     pub client_secret: Secret,
-    /// and its directory.
+    /// Microsoft Entra tenant ID of the service principal.
     pub tenant_id: String,
 }
 
-/// Text that is never shown: neither in logs nor by `config show`.
+/// A string that is redacted in logs and in `config show`.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
@@ -147,7 +150,7 @@ impl Secret {
         Self(value.into())
     }
 
-    /// The secret itself, for the one place that has to hand it on.
+    /// Returns the unredacted value.
     pub fn reveal(&self) -> &str {
         &self.0
     }

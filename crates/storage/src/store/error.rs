@@ -1,18 +1,18 @@
-//! Errors of opening a store.
+//! Errors from opening a store, and classification of request errors.
 
 use skald_model::Kind;
 
-/// A result of this module.
+/// The result of opening a store.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A store that can't be opened. All of them want a change of the configuration or of the place it names.
+/// An error from opening a store. The configuration, or the directory or bucket that it names, must be fixed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The settings contradict each other or lack something.
+    /// Settings conflict or a required setting is missing.
     #[error("storage configuration: {0}")]
     Config(String),
 
-    /// The local directory can't be used.
+    /// The local directory is unusable.
     #[error(
         "data directory {path} is not usable: {source}; set common.storage.filesystem.chunks_directory (or --data) to a directory that this user can write"
     )]
@@ -23,37 +23,37 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 
-    /// A bucket refused the probe.
+    /// The probe request to a bucket failed.
     #[error(
-        "{place} is not usable: {source}; check the name, the credentials and the endpoint under {setting}"
+        "{bucket} is not usable: {source}; check the name, the credentials and the endpoint under {setting}"
     )]
     Unusable {
         /// The bucket or container.
-        place: String,
-        /// The section of the configuration that names it.
+        bucket: String,
+        /// The configuration section that names the bucket.
         setting: &'static str,
         /// The store's error.
         source: object_store::Error,
     },
 
-    /// The bucket overwrites objects that it was told to create only.
+    /// The bucket does not enforce create-only puts.
     #[error(
-        "{place} does not honour conditional put (If-None-Match): a second create of the same object {outcome}; Skald commits by conditional put and would lose data here"
+        "{bucket} does not support conditional put (If-None-Match): a second create of the same object {outcome}; commits rely on conditional put, so data would be lost"
     )]
     NoConditionalPut {
         /// The bucket or container.
-        place: String,
-        /// The outcome in place of a refusal.
+        bucket: String,
+        /// What happened instead of the expected rejection.
         outcome: String,
     },
 }
 
-/// The source of an error of a store that has no room left.
+/// Error source that marks a full disk or an exceeded quota.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct StorageFull(pub(crate) String);
 
-/// Returns true if a request failed because the store has no room left. Trying again at once does not help then.
+/// Returns `true` if a request failed because the store is out of space. An immediate retry would fail too.
 pub(crate) fn is_full(error: &object_store::Error) -> bool {
     matches!(error, object_store::Error::Generic { source, .. } if source.is::<StorageFull>())
 }
@@ -67,12 +67,12 @@ pub(crate) fn is_out_of_range(error: &object_store::Error) -> bool {
         "Out of range of file",
         "failed to fill whole buffer",
     ];
-    let text = error.to_string();
-    MESSAGES.iter().any(|message| text.contains(message))
+    let description = error.to_string();
+    MESSAGES.iter().any(|message| description.contains(message))
 }
 
 impl Error {
-    /// The kind of error, by what the caller should do next.
+    /// Classifies the error for callers.
     pub fn kind(&self) -> Kind {
         match self {
             Error::Config(_) => Kind::InvalidArgument,

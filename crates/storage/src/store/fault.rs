@@ -1,16 +1,15 @@
-//! A store that misbehaves on purpose, for tests and for crash tests of the real process.
+//! Fault injection for unit tests and for crash tests of the real binary.
 //!
-//! The fault model, per request and drawn from a seed:
-//! * **error**: the request never reaches the store; the caller sees an error.
-//! * **lost**: the request is carried out; the caller sees an error all the same. The hard one: a commit that
-//!   "failed" has happened.
-//! * **torn**: an upload stops half way and the caller sees an error. Data files are left cut short under their
-//!   name, as a careless store might; objects of a table's log never are, because every store that can do
-//!   conditional put shows an object whole or not at all.
-//! * **slow**: the request takes up to `slow_max` longer.
+//! Each request may get one of these faults, chosen by a seeded RNG:
+//! * **error**: the request never reaches the store, and the caller gets an error.
+//! * **lost**: the request succeeds, but its response is lost. This is the hard case: a commit that reported
+//!   failure has been applied.
+//! * **torn**: an upload stops halfway, and the caller gets an error. Data files are left truncated. Delta
+//!   log files never are, because every store with conditional put writes objects atomically.
+//! * **slow**: the request is delayed by up to `max_delay`.
 //!
-//! Answers are never wrong, only missing or late. [`FaultHandle`] switches the faults on and off, counts them,
-//! and can arm single faults at chosen places.
+//! Responses may be missing or late, but never incorrect. [`FaultHandle`] toggles and counts the faults, and
+//! can arm a one-shot fault for a given path.
 
 use std::fmt;
 use std::ops::Range;
@@ -33,40 +32,43 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The environment variable that [`FaultConfig::from_env`] reads.
-pub const FAULTS_VARIABLE: &str = "SKALD_FAULTS";
+pub const FAULTS_ENV_VAR: &str = "SKALD_FAULTS";
 
-/// The probability of each kind of fault, from 0 to 1. As text:
+/// The probability of each kind of fault, from 0 to 1. String form:
 /// `seed:42,error:0.05,lost:0.05,slow:0.05,torn:0.02`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct FaultConfig {
-    /// The begin of the sequence of draws. One sequence of requests with one seed gives one sequence of faults.
+    /// RNG seed. The same seed and request sequence produce the same faults.
     pub seed: u64,
-    /// Requests that fail before they happen.
+    /// Probability that a request fails without being executed.
     pub error: f64,
-    /// Requests that happen and report an error.
+    /// Probability that a request is executed but reports an error.
     pub lost: f64,
-    /// Requests that take up to `slow_max` longer.
+    /// Probability that a request is delayed.
     pub slow: f64,
-    /// Uploads that stop half way.
+    /// Probability that an upload stops halfway.
     pub torn: f64,
-    /// The longest delay of a slow request.
-    pub slow_max: Duration,
+    /// Maximum delay of a slow request.
+    pub max_delay: Duration,
 }
 
 impl Default for FaultConfig {
     fn default() -> Self {
-        Self { seed: 0, error: 0.0, lost: 0.0, slow: 0.0, torn: 0.0, slow_max: Duration::from_millis(200) }
+        Self { seed: 0, error: 0.0, lost: 0.0, slow: 0.0, torn: 0.0, max_delay: Duration::from_millis(200) }
     }
 }
 
 impl FaultConfig {
-    /// Reads [`FAULTS_VARIABLE`]; `None` if it is not set, an error if it is not understood.
+    /// Parses [`FAULTS_ENV_VAR`]. Returns `None` if it is unset or empty.
+    ///
+    /// # Errors
+    /// Fails if the value is malformed.
     #[expect(clippy::disallowed_methods, reason = "crash tests set it for a real process")]
     pub fn from_env() -> std::result::Result<Option<Self>, String> {
-        match std::env::var(FAULTS_VARIABLE) {
-            Ok(text) if !text.is_empty() => {
-                text.parse().map(Some).map_err(|e| format!("{FAULTS_VARIABLE}: {e}"))
+        match std::env::var(FAULTS_ENV_VAR) {
+            Ok(spec) if !spec.is_empty() => {
+                spec.parse().map(Some).map_err(|e| format!("{FAULTS_ENV_VAR}: {e}"))
             }
             _ => Ok(None),
         }
@@ -76,22 +78,24 @@ impl FaultConfig {
 impl FromStr for FaultConfig {
     type Err = String;
 
-    fn from_str(text: &str) -> std::result::Result<Self, String> {
+    fn from_str(spec: &str) -> std::result::Result<Self, String> {
         let mut config = Self::default();
-        for part in text.split(',').filter(|p| !p.trim().is_empty()) {
+        for part in spec.split(',').filter(|p| !p.trim().is_empty()) {
             let (key, value) =
                 part.split_once(':').ok_or_else(|| format!("expected name:value, got {part:?}"))?;
             let (key, value) = (key.trim(), value.trim());
-            let bad = || format!("bad value {value:?} for {key}");
+            let invalid = || format!("invalid value {value:?} for {key}");
             let probability =
-                || value.parse::<f64>().ok().filter(|p| (0.0..=1.0).contains(p)).ok_or_else(bad);
+                || value.parse::<f64>().ok().filter(|p| (0.0..=1.0).contains(p)).ok_or_else(invalid);
             match key {
-                "seed" => config.seed = value.parse().map_err(|_| bad())?,
+                "seed" => config.seed = value.parse().map_err(|_| invalid())?,
                 "error" => config.error = probability()?,
                 "lost" => config.lost = probability()?,
                 "slow" => config.slow = probability()?,
                 "torn" => config.torn = probability()?,
-                "slow_ms_max" => config.slow_max = Duration::from_millis(value.parse().map_err(|_| bad())?),
+                "slow_ms_max" => {
+                    config.max_delay = Duration::from_millis(value.parse().map_err(|_| invalid())?)
+                }
                 _ => return Err(format!("unknown fault {key:?}")),
             }
         }
@@ -101,8 +105,8 @@ impl FromStr for FaultConfig {
 
 impl TryFrom<String> for FaultConfig {
     type Error = String;
-    fn try_from(text: String) -> std::result::Result<Self, String> {
-        text.parse()
+    fn try_from(spec: String) -> std::result::Result<Self, String> {
+        spec.parse()
     }
 }
 
@@ -115,28 +119,28 @@ impl From<FaultConfig> for String {
             c.lost,
             c.slow,
             c.torn,
-            c.slow_max.as_millis()
+            c.max_delay.as_millis()
         )
     }
 }
 
-/// A fault of one request.
+/// A fault injected into one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It does not happen and reports an error.
+    /// The request is not executed and reports an error.
     Error,
-    /// It happens and reports an error.
+    /// The request is executed but reports an error.
     Lost,
-    /// It happens half and reports an error; for anything but an upload the same as `Error`.
+    /// An upload is partially executed and reports an error. Other requests behave as with `Error`.
     Torn,
 }
 
-/// The requests a single armed fault can wait for.
+/// The kind of request that triggers an armed fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Reading an object, a range of it or its attributes.
     Get,
-    /// Writing an object, whole or in parts.
+    /// Writing an object, including multipart uploads.
     Put,
     /// Listing.
     List,
@@ -144,20 +148,20 @@ pub enum Request {
     Delete,
 }
 
-/// Numbers of faults of each kind.
+/// The number of injected faults of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Requests that did not happen.
+    /// Requests that failed without being executed.
     pub error: u64,
-    /// Requests that happened and reported an error.
+    /// Requests that were executed but reported an error.
     pub lost: u64,
-    /// Uploads cut short.
+    /// Torn uploads.
     pub torn: u64,
-    /// Requests delayed.
+    /// Delayed requests.
     pub slow: u64,
 }
 
-/// Steers and counts the faults of a [`FaultStore`]. Clones steer the same store.
+/// Controls and counts the faults of a [`FaultStore`]. Clones control the same store.
 #[derive(Clone, Debug)]
 pub struct FaultHandle(Arc<State>);
 
@@ -171,17 +175,17 @@ struct State {
 }
 
 impl FaultHandle {
-    /// Switches the drawn faults on or off. Armed ones stay.
+    /// Enables or disables random faults. Armed faults are unaffected.
     pub fn set_enabled(&self, enabled: bool) {
         self.0.enabled.store(enabled, Ordering::SeqCst);
     }
 
-    /// Lets the next `request` whose path contains `path` fail with `fault`, once.
+    /// Arms a one-shot `fault` for the next `request` whose path contains `path`.
     pub fn arm(&self, request: Request, path: &str, fault: Fault) {
         self.0.armed.lock().push((request, path.to_owned(), fault));
     }
 
-    /// The faults so far.
+    /// Returns the number of faults injected so far.
     pub fn counts(&self) -> FaultCounts {
         let [error, lost, torn, slow] = self.0.counts.each_ref().map(|c| c.load(Ordering::Relaxed));
         FaultCounts { error, lost, torn, slow }
@@ -189,40 +193,40 @@ impl FaultHandle {
 }
 
 impl State {
-    /// Uniform in `0..1`: the next number of the seed's sequence.
-    fn draw(&self) -> f64 {
+    /// Returns a uniform random number in `0..1`.
+    fn sample(&self) -> f64 {
         self.rng.lock().f64()
     }
 
     fn count(&self, fault: Fault) {
-        let slot = match fault {
+        let index = match fault {
             Fault::Error => 0,
             Fault::Lost => 1,
             Fault::Torn => 2,
         };
-        self.counts[slot].fetch_add(1, Ordering::Relaxed);
+        self.counts[index].fetch_add(1, Ordering::Relaxed);
     }
 
-    fn armed(&self, request: Request, path: &str) -> Option<Fault> {
+    fn take_armed(&self, request: Request, path: &str) -> Option<Fault> {
         let mut armed = self.armed.lock();
-        let at = armed.iter().position(|(r, p, _)| *r == request && path.contains(p.as_str()))?;
-        Some(armed.remove(at).2)
+        let index = armed.iter().position(|(r, p, _)| *r == request && path.contains(p.as_str()))?;
+        Some(armed.remove(index).2)
     }
 
-    /// Decides about one request: waits if it is to be slow, and returns what is to go wrong.
-    async fn meet(&self, request: Request, path: &str) -> Option<Fault> {
+    /// Applies any injected delay, then returns the fault for this request, if any.
+    async fn next_fault(&self, request: Request, path: &str) -> Option<Fault> {
         let config = &self.config;
-        let mut fault = self.armed(request, path);
+        let mut fault = self.take_armed(request, path);
         if fault.is_none() && self.enabled.load(Ordering::SeqCst) {
-            if self.draw() < config.slow {
+            if self.sample() < config.slow {
                 self.counts[3].fetch_add(1, Ordering::Relaxed);
-                tokio::time::sleep(config.slow_max.mul_f64(self.draw())).await;
+                tokio::time::sleep(config.max_delay.mul_f64(self.sample())).await;
             }
-            let p = self.draw();
+            let p = self.sample();
             fault = [(config.error, Fault::Error), (config.lost, Fault::Lost), (config.torn, Fault::Torn)]
                 .into_iter()
-                .scan(0.0, |sum, (share, fault)| {
-                    *sum += share;
+                .scan(0.0, |sum, (probability, fault)| {
+                    *sum += probability;
                     Some((*sum, fault))
                 })
                 .find(|(sum, _)| p < *sum)
@@ -235,11 +239,11 @@ impl State {
     }
 }
 
-fn injected(fault: Fault, path: &str) -> Error {
+fn injected_error(fault: Fault, path: &str) -> Error {
     Error::Generic { store: "FaultStore", source: format!("injected fault ({fault:?}) at {path}").into() }
 }
 
-/// See the module's page.
+/// An `ObjectStore` wrapper that injects faults. See the [module documentation](self).
 #[derive(Debug)]
 pub struct FaultStore<S> {
     inner: S,
@@ -247,7 +251,7 @@ pub struct FaultStore<S> {
 }
 
 impl<S: ObjectStore> FaultStore<S> {
-    /// Wraps `inner`; faults are on from the start.
+    /// Wraps `inner`, with faults enabled.
     pub fn new(inner: S, config: FaultConfig) -> Self {
         let state = State {
             rng: Mutex::new(Rng::with_seed(config.seed)),
@@ -259,29 +263,29 @@ impl<S: ObjectStore> FaultStore<S> {
         Self { inner, handle: FaultHandle(Arc::new(state)) }
     }
 
-    /// The handle that steers it.
+    /// Returns a handle that controls this store's faults.
     pub fn handle(&self) -> FaultHandle {
         self.handle.clone()
     }
 
-    /// Runs one request under the faults. `torn` is what a torn one leaves behind.
+    /// Runs one request with fault injection. `torn` performs the partial write of a torn upload.
     async fn run<T>(
         &self,
         request: Request,
         path: &str,
-        work: impl Future<Output = Result<T>>,
+        operation: impl Future<Output = Result<T>>,
         torn: impl Future<Output = ()>,
     ) -> Result<T> {
-        match self.handle.0.meet(request, path).await {
-            None => work.await,
-            Some(fault @ Fault::Error) => Err(injected(fault, path)),
+        match self.handle.0.next_fault(request, path).await {
+            None => operation.await,
+            Some(fault @ Fault::Error) => Err(injected_error(fault, path)),
             Some(fault @ Fault::Lost) => {
-                work.await?;
-                Err(injected(fault, path))
+                operation.await?;
+                Err(injected_error(fault, path))
             }
             Some(fault @ Fault::Torn) => {
                 torn.await;
-                Err(injected(fault, path))
+                Err(injected_error(fault, path))
             }
         }
     }
@@ -293,26 +297,26 @@ impl<S: fmt::Display> fmt::Display for FaultStore<S> {
     }
 }
 
-/// Returns true if a torn upload to `location` leaves something behind.
-fn leaves_torn(location: &Path, mode: &PutMode) -> bool {
+/// Returns `true` if a torn upload to `location` leaves a truncated object.
+fn can_tear(location: &Path, mode: &PutMode) -> bool {
     matches!(mode, PutMode::Overwrite) && !location.as_ref().contains("_delta_log/")
 }
 
 #[async_trait]
 impl<S: ObjectStore> ObjectStore for FaultStore<S> {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
-        let half = leaves_torn(location, &opts.mode).then(|| {
+        let half = can_tear(location, &opts.mode).then(|| {
             let bytes = Bytes::from(payload.clone());
             bytes.slice(..bytes.len() / 2)
         });
         let torn = async {
             if let Some(half) = half {
-                // Whether the rest of the fault works out is of no interest to the one who sees an error anyway.
+                // The caller gets the injected error whether or not this write succeeds.
                 let _ = self.inner.put_opts(location, half.into(), PutOptions::default()).await;
             }
         };
-        let work = self.inner.put_opts(location, payload, opts);
-        self.run(Request::Put, location.as_ref(), work, torn).await
+        let operation = self.inner.put_opts(location, payload, opts);
+        self.run(Request::Put, location.as_ref(), operation, torn).await
     }
 
     async fn put_multipart_opts(
@@ -320,19 +324,19 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
         location: &Path,
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let work = self.inner.put_multipart_opts(location, opts);
-        let inner = self.run(Request::Put, location.as_ref(), work, async {}).await?;
+        let operation = self.inner.put_multipart_opts(location, opts);
+        let inner = self.run(Request::Put, location.as_ref(), operation, async {}).await?;
         Ok(Box::new(FaultUpload { inner, handle: self.handle(), path: location.to_string() }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let work = self.inner.get_opts(location, options);
-        self.run(Request::Get, location.as_ref(), work, async {}).await
+        let operation = self.inner.get_opts(location, options);
+        self.run(Request::Get, location.as_ref(), operation, async {}).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let work = self.inner.get_ranges(location, ranges);
-        self.run(Request::Get, location.as_ref(), work, async {}).await
+        let operation = self.inner.get_ranges(location, ranges);
+        self.run(Request::Get, location.as_ref(), operation, async {}).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -343,10 +347,10 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
                 let handle = handle.clone();
                 async move {
                     let path = deleted?;
-                    // Deleted already, so every fault is a lost answer here.
-                    match handle.0.meet(Request::Delete, path.as_ref()).await {
+                    // The object is already deleted, so every fault acts as a lost response.
+                    match handle.0.next_fault(Request::Delete, path.as_ref()).await {
                         None => Ok(path),
-                        Some(fault) => Err(injected(fault, path.as_ref())),
+                        Some(fault) => Err(injected_error(fault, path.as_ref())),
                     }
                 }
             })
@@ -354,7 +358,7 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        guarded(self.handle(), prefix, self.inner.list(prefix))
+        inject_list_fault(self.handle(), prefix, self.inner.list(prefix))
     }
 
     fn list_with_offset(
@@ -362,7 +366,7 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        guarded(self.handle(), prefix, self.inner.list_with_offset(prefix, offset))
+        inject_list_fault(self.handle(), prefix, self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
@@ -379,23 +383,23 @@ impl<S: ObjectStore> ObjectStore for FaultStore<S> {
     }
 }
 
-/// A listing that may fail before its first item.
-fn guarded(
+/// Wraps a listing so that it may fail before its first item.
+fn inject_list_fault(
     handle: FaultHandle,
     prefix: Option<&Path>,
     listing: BoxStream<'static, Result<ObjectMeta>>,
 ) -> BoxStream<'static, Result<ObjectMeta>> {
     let path = prefix.map_or(String::new(), ToString::to_string);
     let decision = async move {
-        match handle.0.meet(Request::List, &path).await {
-            Some(fault) => futures::stream::iter([Err(injected(fault, &path))]).boxed(),
+        match handle.0.next_fault(Request::List, &path).await {
+            Some(fault) => futures::stream::iter([Err(injected_error(fault, &path))]).boxed(),
             None => listing,
         }
     };
     decision.flatten_stream().boxed()
 }
 
-/// An upload in parts whose parts and whose end may fail.
+/// A multipart upload whose parts and completion may fail.
 #[derive(Debug)]
 struct FaultUpload {
     inner: Box<dyn MultipartUpload>,
@@ -408,26 +412,26 @@ impl MultipartUpload for FaultUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         let (part, handle, path) = (self.inner.put_part(data), self.handle.clone(), self.path.clone());
         async move {
-            match handle.0.meet(Request::Put, &path).await {
+            match handle.0.next_fault(Request::Put, &path).await {
                 None => part.await,
                 Some(Fault::Lost) => {
                     part.await?;
-                    Err(injected(Fault::Lost, &path))
+                    Err(injected_error(Fault::Lost, &path))
                 }
-                Some(fault) => Err(injected(fault, &path)),
+                Some(fault) => Err(injected_error(fault, &path)),
             }
         }
         .boxed()
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        match self.handle.0.meet(Request::Put, &self.path).await {
+        match self.handle.0.next_fault(Request::Put, &self.path).await {
             None => self.inner.complete().await,
             Some(Fault::Lost) => {
                 self.inner.complete().await?;
-                Err(injected(Fault::Lost, &self.path))
+                Err(injected_error(Fault::Lost, &self.path))
             }
-            Some(fault) => Err(injected(fault, &self.path)),
+            Some(fault) => Err(injected_error(fault, &self.path)),
         }
     }
 

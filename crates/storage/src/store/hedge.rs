@@ -1,4 +1,4 @@
-//! Sends a request once more if its answer does not begin in time, and takes the answer that comes first.
+//! Request hedging: repeats a slow read concurrently and uses the first response.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-/// Settings of further requests for the same bytes, with Loki's names.
+/// Request hedging settings, named as in Loki.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HedgingConfig {
-    /// The time after which a request for the same bytes is sent again, if no answer has begun; 0: never.
+    /// Delay after which a hedged request is sent if no response has started. 0 disables hedging.
     #[serde(with = "skald_runtime::units::duration")]
     pub at: Duration,
-    /// Most requests for the same bytes, the first included.
+    /// Maximum number of requests per read, including the original.
     pub up_to: usize,
-    /// Most further requests in a second.
+    /// Rate limit for hedged requests.
     pub max_per_second: usize,
 }
 
@@ -29,58 +29,55 @@ impl Default for HedgingConfig {
 }
 
 impl HedgingConfig {
-    /// No further requests.
+    /// Disables hedging.
     pub const OFF: Self = Self { at: Duration::ZERO, up_to: 1, max_per_second: 0 };
 }
 
-/// Sends further requests, within the bounds of its settings.
+/// Sends hedged requests within the configured limits.
 #[derive(Debug)]
 pub(super) struct Hedging {
     config: HedgingConfig,
-    /// The begin of the current second, and the further requests in it.
-    sent: Mutex<Option<(Instant, usize)>>,
+    /// Start of the current one-second rate limit window, and the hedges attempted in it.
+    window: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Hedging {
     pub(super) fn new(config: HedgingConfig) -> Self {
-        Self { config, sent: Mutex::default() }
+        Self { config, window: Mutex::default() }
     }
 
-    /// Returns the first answer to `request`, or the last error.
-    pub(super) async fn first<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+    /// Runs `request` with hedging. Returns the first success, or the last error.
+    pub(super) async fn run<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
         let HedgingConfig { at, up_to, .. } = self.config;
         if at.is_zero() || up_to < 2 {
             return request().await;
         }
-        let mut under_way = FuturesUnordered::from_iter([request()]);
+        let mut in_flight = FuturesUnordered::from_iter([request()]);
         let mut sent = 1;
         loop {
-            let next = under_way.next();
-            let answer = match sent < up_to {
-                true => timeout(at, next).await,
-                false => Ok(next.await),
-            };
-            match answer {
-                Ok(Some(Err(_))) if !under_way.is_empty() => {}
-                Ok(answer) => return answer.expect("a request is under way"),
-                Err(_late) => {
+            let next = in_flight.next();
+            let response = if sent < up_to { timeout(at, next).await } else { Ok(next.await) };
+            match response {
+                Ok(Some(Err(_))) if !in_flight.is_empty() => {}
+                Ok(response) => return response.expect("at least one request is in flight"),
+                Err(_elapsed) => {
                     sent += 1;
-                    if self.may_send() {
-                        under_way.push(request());
+                    if self.try_acquire() {
+                        in_flight.push(request());
                     }
                 }
             }
         }
     }
 
-    fn may_send(&self) -> bool {
-        let mut sent = self.sent.lock();
-        let second = sent.get_or_insert_with(|| (Instant::now(), 0));
-        if second.0.elapsed() >= Duration::from_secs(1) {
-            *second = (Instant::now(), 0);
+    fn try_acquire(&self) -> bool {
+        let mut window = self.window.lock();
+        let current = window.get_or_insert_with(|| (Instant::now(), 0));
+        if current.0.elapsed() >= Duration::from_secs(1) {
+            *current = (Instant::now(), 0);
         }
-        second.1 += 1;
-        second.1 <= self.config.max_per_second
+        current.1 += 1;
+        current.1 <= self.config.max_per_second
     }
 }
 
@@ -90,45 +87,42 @@ mod tests {
 
     use super::*;
 
-    /// Asks once. The first request takes 10 s, each further one 100 ms. Returns the seconds until the answer, and the number of
-    /// requests.
-    async fn ask(hedging: &Hedging) -> (f64, u64) {
-        let (begin, requests) = (Instant::now(), AtomicU64::new(0));
+    /// Runs a read whose first request takes 10 s and whose hedges take 100 ms. Returns the latency in
+    /// seconds and the request count.
+    async fn timed_request(hedging: &Hedging) -> (f64, u64) {
+        let (start, requests) = (Instant::now(), AtomicU64::new(0));
         let request = || async {
             let millis = if requests.fetch_add(1, Ordering::Relaxed) == 0 { 10_000 } else { 100 };
             tokio::time::sleep(Duration::from_millis(millis)).await;
             Ok(())
         };
-        hedging.first(request).await.unwrap();
-        (begin.elapsed().as_secs_f64(), requests.load(Ordering::Relaxed))
+        hedging.run(request).await.unwrap();
+        (start.elapsed().as_secs_f64(), requests.load(Ordering::Relaxed))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_answer_to_a_late_request_comes_from_another_one() {
+    async fn hedges_slow_request_within_rate_limit() {
         let config = HedgingConfig { at: Duration::from_millis(500), up_to: 2, max_per_second: 1 };
         let hedging = Hedging::new(config);
-        let (seconds, requests) = ask(&hedging).await;
+        let (seconds, requests) = timed_request(&hedging).await;
         assert!(seconds < 1.0 && requests == 2, "{seconds} s, {requests} requests");
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let both = futures::join!(ask(&hedging), ask(&hedging));
-        assert_eq!(both.0.1 + both.1.1, 3, "one of them has used up the second");
-        assert_eq!(ask(&Hedging::new(HedgingConfig::OFF)).await.1, 1);
+        let both = futures::join!(timed_request(&hedging), timed_request(&hedging));
+        assert_eq!(both.0.1 + both.1.1, 3, "only one hedge is allowed per second");
+        assert_eq!(timed_request(&Hedging::new(HedgingConfig::OFF)).await.1, 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_error_counts_once_no_other_answer_can_come() {
+    async fn fails_only_if_all_requests_fail() {
         let hedging = Hedging::new(HedgingConfig::default());
         let requests = AtomicU64::new(0);
         let failure = || object_store::Error::Generic { store: "x", source: "no".into() };
         let request = || async {
-            let first = requests.fetch_add(1, Ordering::Relaxed) == 0;
+            let is_first = requests.fetch_add(1, Ordering::Relaxed) == 0;
             tokio::time::sleep(Duration::from_millis(700)).await;
-            match first {
-                true => Err(failure()),
-                false => Ok(7),
-            }
+            if is_first { Err(failure()) } else { Ok(7) }
         };
-        assert_eq!(hedging.first(request).await.unwrap(), 7);
-        assert!(hedging.first(|| async { Err::<(), _>(failure()) }).await.is_err());
+        assert_eq!(hedging.run(request).await.unwrap(), 7);
+        assert!(hedging.run(|| async { Err::<(), _>(failure()) }).await.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Measures every request that goes out to a store, under Loki's metric names.
+//! Object store request metrics, named as in Loki.
 
 use std::fmt;
 use std::ops::Range;
@@ -16,22 +16,22 @@ use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
 
-/// The operations that are told apart, by their label.
+/// The values of the `operation` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// A whole object.
+    /// A read of an entire object.
     Get,
-    /// A part of one.
+    /// A range read.
     GetRange,
-    /// Size and age of one.
+    /// A metadata (HEAD) request.
     Attributes,
-    /// A write, whole, or the beginning or the end of one in parts.
+    /// A put, copy or rename, or the start of a multipart upload.
     Upload,
     /// A deletion.
     Delete,
     /// A listing.
     Iter,
-    /// Never used by Skald; there because dashboards sum over it.
+    /// Never used by Skald, but exported because dashboards sum over it.
     Exists,
 }
 
@@ -45,7 +45,7 @@ const OPERATIONS: [(Operation, &str); 7] = [
     (Operation::Exists, "exists"),
 ];
 
-/// The instruments of the store. Cheap to clone.
+/// Request count, failure count and latency per operation. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
     instruments: std::sync::Arc<[(IntCounter, IntCounter, Histogram)]>,
@@ -64,7 +64,7 @@ impl StoreMetrics {
         let failures = IntCounterVec::new(
             Opts::new(
                 name("operation_failures_total"),
-                "Requests to the object store that failed; an object that is not there, or is there already, is no failure.",
+                "Failed object store requests, excluding not-found, already-exists and precondition errors.",
             ),
             label,
         )?;
@@ -73,7 +73,7 @@ impl StoreMetrics {
         let seconds = HistogramVec::new(
             HistogramOpts::new(
                 name("operation_duration_seconds"),
-                "Time to the answer of a request to the object store.",
+                "Latency of object store requests in seconds.",
             )
             .buckets(buckets),
             label,
@@ -94,30 +94,30 @@ impl StoreMetrics {
         Ok(Self { instruments })
     }
 
-    /// Instruments that nobody scrapes.
+    /// Creates metrics that are not exported.
     pub fn unregistered() -> Self {
-        Self::new(&Registry::new()).expect("constant names in a fresh registry")
+        Self::new(&Registry::new()).expect("metric names are valid and unique")
     }
 
-    /// Requests of `operation` so far.
+    /// Returns the number of `operation` requests so far.
     pub fn requests(&self, operation: Operation) -> u64 {
-        self.of(operation).0.get()
+        self.for_operation(operation).0.get()
     }
 
-    /// Requests of every kind so far.
+    /// Returns the number of requests so far, across all operations.
     pub fn requests_total(&self) -> u64 {
         self.instruments.iter().map(|(total, _, _)| total.get()).sum()
     }
 
-    fn of(&self, operation: Operation) -> &(IntCounter, IntCounter, Histogram) {
-        let at = OPERATIONS.iter().position(|(o, _)| *o == operation).unwrap_or(0);
-        &self.instruments[at]
+    fn for_operation(&self, operation: Operation) -> &(IntCounter, IntCounter, Histogram) {
+        let index = OPERATIONS.iter().position(|(o, _)| *o == operation).unwrap_or(0);
+        &self.instruments[index]
     }
 
-    fn record<T>(&self, operation: Operation, since: Instant, result: &Result<T>) {
-        let (total, failures, seconds) = self.of(operation);
+    fn record<T>(&self, operation: Operation, start: Instant, result: &Result<T>) {
+        let (total, failures, seconds) = self.for_operation(operation);
         total.inc();
-        seconds.observe(since.elapsed().as_secs_f64());
+        seconds.observe(start.elapsed().as_secs_f64());
         match result {
             Ok(_)
             | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {}
@@ -130,7 +130,7 @@ fn register<C: Collector + Clone + 'static>(registry: &Registry, collector: &C) 
     registry.register(Box::new(collector.clone()))
 }
 
-/// A store around another one that measures every request.
+/// An `ObjectStore` wrapper that records metrics for every request.
 #[derive(Debug)]
 pub struct InstrumentedStore<S> {
     inner: S,
@@ -143,10 +143,10 @@ impl<S: ObjectStore> InstrumentedStore<S> {
         Self { inner, metrics }
     }
 
-    async fn measure<T>(&self, operation: Operation, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let since = Instant::now();
-        let result = work.await;
-        self.metrics.record(operation, since, &result);
+    async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
+        let start = Instant::now();
+        let result = request.await;
+        self.metrics.record(operation, start, &result);
         result
     }
 }
@@ -185,11 +185,11 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.counted(Operation::Delete, self.inner.delete_stream(locations))
+        self.count_items(Operation::Delete, self.inner.delete_stream(locations))
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.measured_to_the_first(self.inner.list(prefix))
+        self.measure_listing(self.inner.list(prefix))
     }
 
     fn list_with_offset(
@@ -197,7 +197,7 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.measured_to_the_first(self.inner.list_with_offset(prefix, offset))
+        self.measure_listing(self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
@@ -214,8 +214,8 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
 }
 
 impl<S> InstrumentedStore<S> {
-    /// Counts every item of a stream as one request; how long one took can't be told.
-    fn counted<T: 'static>(
+    /// Counts each stream item as one request. Its latency is unknown and is recorded as zero.
+    fn count_items<T: 'static>(
         &self,
         operation: Operation,
         stream: BoxStream<'static, Result<T>>,
@@ -224,23 +224,23 @@ impl<S> InstrumentedStore<S> {
         stream.inspect(move |item| metrics.record(operation, Instant::now(), item)).boxed()
     }
 
-    /// Counts a listing as one request that ends with its first item.
-    fn measured_to_the_first(
+    /// Records a listing as one request, whose latency is the time to the first item.
+    fn measure_listing(
         &self,
         listing: BoxStream<'static, Result<ObjectMeta>>,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        // Fused, because an empty listing is asked once more below.
+        // Fused, because `chain` polls an empty listing again after its end.
         let mut listing = listing.fuse();
         let metrics = self.metrics.clone();
-        let begin = async move {
-            let since = Instant::now();
+        let measured = async move {
+            let start = Instant::now();
             let first = listing.next().await;
             match &first {
-                Some(item) => metrics.record(Operation::Iter, since, item),
-                None => metrics.record(Operation::Iter, since, &Ok(())),
+                Some(item) => metrics.record(Operation::Iter, start, item),
+                None => metrics.record(Operation::Iter, start, &Ok(())),
             }
             futures::stream::iter(first).chain(listing)
         };
-        futures::stream::once(begin).flatten().boxed()
+        futures::stream::once(measured).flatten().boxed()
     }
 }

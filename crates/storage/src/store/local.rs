@@ -1,10 +1,10 @@
-//! A local directory as an object store whose acknowledged writes survive a loss of power.
+//! Crash-safe object store backed by a local directory.
 //!
-//! Deleting is `LocalFileSystem`'s, and so are listing but for the order and reading but for ranges, whose buffers
-//! are used again. Writing is ours, because that store does not sync:
-//! the bytes go to a file under `.staging`, are synced, and only then get their name, by hard link (create:
-//! atomic, refuses an existing name) or by rename (overwrite: atomic); then the folder is synced, and only then
-//! is the write acknowledged. A reader never sees half a file, whenever the power goes.
+//! Wraps `LocalFileSystem`, adding sorted listings, pooled buffers for range reads, and durable writes,
+//! because `LocalFileSystem` does not fsync. A write goes to a file under `.staging`, which is fsynced and
+//! then published atomically: by hard link for a create, which fails if the path exists, or by rename for an
+//! overwrite. The parent directory is fsynced before the write is acknowledged. Readers never see a partial
+//! file, even after a power loss.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -28,24 +28,24 @@ use object_store::{
 };
 use parking_lot::Mutex;
 
-use super::buffers::ReadBuffers;
+use super::buffer_pool::BufferPool;
 use super::error::StorageFull;
 use super::space::{Reserve, UseReserve};
 
 const STORE: &str = "LocalStore";
 const STAGING: &str = ".staging";
 const WRITES_PER_HOUSEKEEPING: u64 = 16;
-/// Files that a killed process left in staging are removed once they are this old, so that a process
-/// that shares the directory and is still writing keeps its files.
-const STAGING_AGE_MAX: Duration = Duration::from_secs(3600);
+/// Staging files older than this were left by a killed process. Newer ones may belong to a running process
+/// that shares the directory.
+const MAX_STAGING_AGE: Duration = Duration::from_secs(3600);
 
-/// A directory as an object store. The description of the module says how it writes.
+/// An `ObjectStore` on a local directory, with atomic and durable writes.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalStore {
     inner: LocalFileSystem,
     root: Arc<PathBuf>,
     sequence: Arc<AtomicU64>,
-    buffers: Arc<ReadBuffers>,
+    buffers: Arc<BufferPool>,
     reserve: Arc<Reserve>,
 }
 
@@ -66,9 +66,9 @@ impl LocalStore {
         Ok(Self { inner, reserve, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() })
     }
 
-    /// Removes the staging folder if nothing is in it.
-    pub(crate) fn tidy(&self) {
-        // Not empty or not there: both are as they should be.
+    /// Removes the staging directory if it is empty.
+    pub(crate) fn remove_empty_staging(&self) {
+        // A non-empty or missing directory is not an error.
         let _ = fs::remove_dir(self.root.join(STAGING));
     }
 
@@ -79,7 +79,7 @@ impl LocalStore {
         for entry in entries.flatten() {
             let modified = entry.metadata().and_then(|m| m.modified());
             let age = modified.ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > STAGING_AGE_MAX)
+            if age.is_some_and(|age| age > MAX_STAGING_AGE)
                 && entry.file_name().to_str().is_some_and(is_staging_name)
             {
                 let _ = fs::remove_file(entry.path());
@@ -88,20 +88,20 @@ impl LocalStore {
     }
 
     fn stage(&self, extensions: &Extensions) -> Result<StagedFile> {
-        let folder = self.root.join(STAGING);
+        let dir = self.root.join(STAGING);
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         if (sequence + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
             self.housekeep();
         }
         let random = skald_runtime::random();
-        // `#` and digits at the end: a name that `LocalFileSystem` never lists.
-        let path = folder.join(format!("{}-{random}#{sequence}", std::process::id()));
+        // `LocalFileSystem` omits names that end in `#<digits>` from listings.
+        let path = dir.join(format!("{}-{random}#{sequence}", std::process::id()));
         let create = || OpenOptions::new().write(true).create_new(true).open(&path);
         let file = create().or_else(|e| match e.kind() {
-            ErrorKind::NotFound => fs::create_dir_all(&folder).and_then(|()| create()),
+            ErrorKind::NotFound => fs::create_dir_all(&dir).and_then(|()| create()),
             _ => Err(e),
         });
-        let file = file.map_err(|e| failed("create", &path, &e))?;
+        let file = file.map_err(|e| io_error("create", &path, &e))?;
         let reserve = extensions.get::<UseReserve>().map(|_| self.reserve.clone());
         Ok(StagedFile { file: Some(file), path, reserve })
     }
@@ -116,7 +116,7 @@ fn is_staging_name(name: &str) -> bool {
     name.replace(|c: char| c.is_ascii_digit(), "") == "-#"
 }
 
-/// A file that has no name in the store yet. Dropping it removes it.
+/// An unpublished file in the staging directory, deleted on drop.
 #[derive(Debug)]
 struct StagedFile {
     file: Option<File>,
@@ -128,7 +128,7 @@ struct StagedFile {
 impl StagedFile {
     fn write(&mut self, payload: &PutPayload) -> Result<()> {
         let Some(file) = self.file.as_mut() else {
-            return Err(failed("write", &self.path, &io::Error::other("upload already ended")));
+            return Err(io_error("write", &self.path, &io::Error::other("upload already ended")));
         };
         if let Some(reserve) = &self.reserve {
             reserve.lend(payload.content_length() as u64);
@@ -136,33 +136,33 @@ impl StagedFile {
         payload
             .iter()
             .try_for_each(|chunk| file.write_all(chunk))
-            .map_err(|e| failed("write", &self.path, &e))
+            .map_err(|e| io_error("write", &self.path, &e))
     }
 
-    /// Gives the synced bytes their name. The staging file is gone afterwards, whatever happened.
+    /// Fsyncs the file and atomically publishes it at `to`. The staging file is removed even on failure.
     fn publish(mut self, to: &FsPath, mode: &PutMode) -> Result<PutResult> {
         let Some(file) = self.file.take() else {
-            return Err(failed("publish", to, &io::Error::other("upload already ended")));
+            return Err(io_error("publish", to, &io::Error::other("upload already ended")));
         };
-        file.sync_all().map_err(|e| failed("sync", &self.path, &e))?;
+        file.sync_all().map_err(|e| io_error("sync", &self.path, &e))?;
         drop(file);
-        let name = || match mode {
+        let link = || match mode {
             PutMode::Create => fs::hard_link(&self.path, to),
             _ => fs::rename(&self.path, to),
         };
-        let folder = to.parent().unwrap_or(to);
-        let named = name().or_else(|e| match e.kind() {
-            ErrorKind::NotFound => create_dir_durably(folder).and_then(|()| name()),
+        let dir = to.parent().unwrap_or(to);
+        let result = link().or_else(|e| match e.kind() {
+            ErrorKind::NotFound => create_dir_durably(dir).and_then(|()| link()),
             _ => Err(e),
         });
-        match named {
+        match result {
             Ok(()) => {}
             Err(source) if source.kind() == ErrorKind::AlreadyExists => {
                 return Err(Error::AlreadyExists { path: to.display().to_string(), source: source.into() });
             }
-            Err(e) => return Err(failed("name", to, &e)),
+            Err(e) => return Err(io_error("publish", to, &e)),
         }
-        sync_dir(folder).map_err(|e| failed("sync", folder, &e))?;
+        sync_dir(dir).map_err(|e| io_error("sync", dir, &e))?;
         Ok(PutResult { e_tag: None, version: None, extensions: Extensions::default() })
     }
 }
@@ -170,14 +170,14 @@ impl StagedFile {
 impl Drop for StagedFile {
     fn drop(&mut self) {
         self.file = None;
-        // After a rename it is gone already.
+        // The file no longer exists after a rename.
         let _ = fs::remove_file(&self.path);
         let _ = self.reserve.as_ref().map(|reserve| reserve.reclaim());
     }
 }
 
-fn failed(what: &str, path: &FsPath, source: &io::Error) -> Error {
-    let message = format!("failed to {what} {}: {source}", path.display());
+fn io_error(action: &str, path: &FsPath, source: &io::Error) -> Error {
+    let message = format!("failed to {action} {}: {source}", path.display());
     match source.kind() {
         ErrorKind::PermissionDenied => {
             Error::PermissionDenied { path: path.display().to_string(), source: message.into() }
@@ -189,7 +189,7 @@ fn failed(what: &str, path: &FsPath, source: &io::Error) -> Error {
     }
 }
 
-/// Makes `dir` and its missing parents, each synced into the folder above it.
+/// Creates `dir` and any missing ancestors, and fsyncs the parent of each.
 fn create_dir_durably(dir: &FsPath) -> io::Result<()> {
     match fs::create_dir(dir) {
         Ok(()) => sync_dir(dir.parent().unwrap_or(dir)),
@@ -209,13 +209,13 @@ fn sync_dir(dir: &FsPath) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Other systems order directory updates by themselves and can't open a directory as a file.
+/// Other platforms cannot open a directory as a file, and order directory updates themselves.
 #[cfg(not(unix))]
 fn sync_dir(_: &FsPath) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs file work where it may block; in place when there is no runtime to hand it to.
+/// Runs file I/O on a blocking thread, or inline outside a Tokio runtime.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     match tokio::runtime::Handle::try_current() {
         Ok(_) => skald_runtime::blocking(work).await?,
@@ -256,9 +256,9 @@ impl ObjectStore for LocalStore {
         let (store, to) = (self.clone(), self.destination(location)?);
         let staged = blocking(move || store.stage(&opts.extensions)).await?;
         Ok(Box::new(LocalUpload {
-            parts: Arc::new(Mutex::new(UploadFile { staged: Some(staged), written: 0 })),
-            next: 0,
-            to,
+            file: Arc::new(Mutex::new(UploadFile { staged: Some(staged), written: 0 })),
+            next_offset: 0,
+            destination: to,
         }))
     }
 
@@ -271,15 +271,15 @@ impl ObjectStore for LocalStore {
         blocking(move || {
             let read = || {
                 let file = File::open(&path)?;
-                let one = |r: &Range<u64>| {
+                let read_range = |r: &Range<u64>| {
                     let length = usize::try_from(r.end.saturating_sub(r.start)).map_err(io::Error::other)?;
                     buffers.read(length, |buffer| file.read_exact_at(buffer, r.start))
                 };
-                ranges.iter().map(one).collect::<io::Result<Vec<_>>>()
+                ranges.iter().map(read_range).collect::<io::Result<Vec<_>>>()
             };
             read().map_err(|e| match e.kind() {
                 ErrorKind::NotFound => Error::NotFound { path: path.display().to_string(), source: e.into() },
-                _ => failed("read", &path, &e),
+                _ => io_error("read", &path, &e),
             })
         })
         .await
@@ -312,9 +312,9 @@ impl ObjectStore for LocalStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let mut found = self.inner.list_with_delimiter(prefix).await?;
-        found.common_prefixes.retain(|p| p.as_ref() != STAGING);
-        Ok(found)
+        let mut listing = self.inner.list_with_delimiter(prefix).await?;
+        listing.common_prefixes.retain(|p| p.as_ref() != STAGING);
+        Ok(listing)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -332,28 +332,28 @@ impl LocalStore {
     async fn sync_parent(&self, location: &Path) -> Result<()> {
         let to = self.destination(location)?;
         blocking(move || {
-            let folder = to.parent().unwrap_or(&to);
-            sync_dir(folder).map_err(|e| failed("sync", folder, &e))
+            let dir = to.parent().unwrap_or(&to);
+            sync_dir(dir).map_err(|e| io_error("sync", dir, &e))
         })
         .await
     }
 }
 
-/// Puts a listing in order of the paths, as object stores do. Readers of a table log rely on that order.
+/// Sorts a listing by path, as cloud stores do. Delta log readers rely on this order.
 fn sorted(listing: BoxStream<'static, Result<ObjectMeta>>) -> BoxStream<'static, Result<ObjectMeta>> {
-    let collected = listing.try_collect().map_ok(|mut found: Vec<ObjectMeta>| {
-        found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
-        futures::stream::iter(found.into_iter().map(Ok))
+    let collected = listing.try_collect().map_ok(|mut objects: Vec<ObjectMeta>| {
+        objects.sort_unstable_by(|a, b| a.location.cmp(&b.location));
+        futures::stream::iter(objects.into_iter().map(Ok))
     });
     collected.try_flatten_stream().boxed()
 }
 
-/// An upload in parts. Parts are appended in the order they were put, whatever the order they are polled in.
+/// A multipart upload. Parts are laid out in `put_part` call order, regardless of polling order.
 #[derive(Debug)]
 struct LocalUpload {
-    parts: Arc<Mutex<UploadFile>>,
-    next: u64,
-    to: PathBuf,
+    file: Arc<Mutex<UploadFile>>,
+    next_offset: u64,
+    destination: PathBuf,
 }
 
 #[derive(Debug)]
@@ -369,7 +369,7 @@ impl UploadFile {
             return Err(Error::Generic { store: STORE, source: "upload already ended".into() });
         };
         if let Some(file) = staged.file.as_mut() {
-            file.seek(SeekFrom::Start(offset)).map_err(|e| failed("seek", &staged.path, &e))?;
+            file.seek(SeekFrom::Start(offset)).map_err(|e| io_error("seek", &staged.path, &e))?;
         }
         staged.write(payload)?;
         self.written += payload.content_length() as u64;
@@ -380,22 +380,22 @@ impl UploadFile {
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let offset = self.next;
-        self.next += data.content_length() as u64;
-        let parts = Arc::clone(&self.parts);
-        blocking(move || parts.lock().write_at(offset, &data)).boxed()
+        let offset = self.next_offset;
+        self.next_offset += data.content_length() as u64;
+        let file = Arc::clone(&self.file);
+        blocking(move || file.lock().write_at(offset, &data)).boxed()
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let (parts, to, size) = (Arc::clone(&self.parts), self.to.clone(), self.next);
+        let (file, to, size) = (Arc::clone(&self.file), self.destination.clone(), self.next_offset);
         blocking(move || {
-            let mut parts = parts.lock();
-            // A part that failed or was never polled leaves a hole; such a file must not get a name.
-            if parts.written != size {
-                let message = format!("upload has {} of {size} bytes", parts.written);
+            let mut file = file.lock();
+            // A part that failed or was never polled leaves a hole, so the file must not be published.
+            if file.written != size {
+                let message = format!("upload has {} of {size} bytes", file.written);
                 return Err(Error::Generic { store: STORE, source: message.into() });
             }
-            let Some(staged) = parts.staged.take() else {
+            let Some(staged) = file.staged.take() else {
                 return Err(Error::Generic { store: STORE, source: "upload already ended".into() });
             };
             staged.publish(&to, &PutMode::Overwrite)
@@ -404,9 +404,9 @@ impl MultipartUpload for LocalUpload {
     }
 
     async fn abort(&mut self) -> Result<()> {
-        let parts = Arc::clone(&self.parts);
+        let file = Arc::clone(&self.file);
         blocking(move || {
-            drop(parts.lock().staged.take());
+            drop(file.lock().staged.take());
             Ok(())
         })
         .await

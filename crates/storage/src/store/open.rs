@@ -1,4 +1,4 @@
-//! Opening a store, and checking at once that it can be used.
+//! Builds the object store stack and probes the backend at startup.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -24,28 +24,32 @@ use super::local::LocalStore;
 use super::retry::{RetryPolicy, RetryStore};
 use super::{Error, FilesystemConfig, Result};
 
-/// The pause between two tries to open a store that can't be used.
-const WAIT: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(10) };
+/// Backoff between attempts to open an unavailable bucket.
+const OPEN_BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(10) };
 
-/// Opens the store that `config` names, in all its layers, with its metrics in `registry`.
+/// Opens the configured store with all its layers, and registers its metrics in `registry`.
 ///
-/// Before it returns it has written, refused to overwrite, and deleted a probe object, so that a directory that
-/// can't be written and a bucket without conditional put are found at start and not at the first flush.
-pub async fn open(config: &StoreConfig, registry: &Registry) -> Result<Arc<dyn ObjectStore>> {
-    let mut core = open_core(config).await?;
-    // Only a store that is open has metrics, so that a caller can try again.
-    let metrics = StoreMetrics::new(registry).map_err(|e| Error::Config(e.to_string()))?;
-    if !config.prefix.is_empty() {
-        core = Arc::new(PrefixStore::new(core, config.prefix.as_str()));
-    }
-    Ok(layered(core, config, metrics))
-}
-
-/// Opens a store like [`open`], and waits for a bucket that can't be used: it may be made, or come back, in a moment.
-/// `on_failure` is told of each try that failed.
+/// Unless `config.read_only` is set, a probe object is created twice and then deleted. This detects a
+/// read-only directory or a bucket without conditional put at startup instead of at the first flush.
 ///
 /// # Errors
-/// Fails if the settings are wrong, or if the store is there but not good enough.
+/// Fails if the configuration is invalid or the probe fails.
+pub async fn open(config: &StoreConfig, registry: &Registry) -> Result<Arc<dyn ObjectStore>> {
+    let mut backend = open_backend(config).await?;
+    // Register the metrics only after the backend is open, so that a failed call can be retried.
+    let metrics = StoreMetrics::new(registry).map_err(|e| Error::Config(e.to_string()))?;
+    if !config.prefix.is_empty() {
+        backend = Arc::new(PrefixStore::new(backend, config.prefix.as_str()));
+    }
+    Ok(add_layers(backend, config, metrics))
+}
+
+/// Like [`open()`], but retries indefinitely while the bucket is unavailable or does not exist yet. Calls
+/// `on_failure` after each failed attempt.
+///
+/// # Errors
+/// Fails if the configuration is invalid, a local directory is unusable, or the bucket does not support
+/// conditional put.
 pub async fn open_when_usable(
     config: &StoreConfig,
     registry: &Registry,
@@ -58,25 +62,29 @@ pub async fn open_when_usable(
             opened => return opened,
         }
         failures += 1;
-        tokio::time::sleep(WAIT.pause(failures)).await;
+        tokio::time::sleep(OPEN_BACKOFF.delay(failures)).await;
     }
 }
 
-/// Wraps a store in the layers of production: faults if configured, one measurement per request, retries.
-fn layered(core: Arc<dyn ObjectStore>, config: &StoreConfig, metrics: StoreMetrics) -> Arc<dyn ObjectStore> {
-    let core = match &config.faults {
+/// Wraps the backend in fault injection (if configured), metrics, and retries with hedging.
+fn add_layers(
+    backend: Arc<dyn ObjectStore>,
+    config: &StoreConfig,
+    metrics: StoreMetrics,
+) -> Arc<dyn ObjectStore> {
+    let backend = match &config.faults {
         Some(faults) => {
             tracing::warn!(faults = %String::from(faults.clone()), "injecting faults into the object store");
-            Arc::new(FaultStore::new(core, faults.clone()))
+            Arc::new(FaultStore::new(backend, faults.clone()))
         }
-        None => core,
+        None => backend,
     };
     let hedging = if config.is_directory() { HedgingConfig::OFF } else { config.hedging };
-    let measured = InstrumentedStore::new(core, metrics);
-    Arc::new(RetryStore::new(measured, RetryPolicy::default()).with_hedging(hedging))
+    let instrumented = InstrumentedStore::new(backend, metrics);
+    Arc::new(RetryStore::new(instrumented, RetryPolicy::default()).with_hedging(hedging))
 }
 
-async fn open_core(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
+async fn open_backend(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     match (&config.filesystem, &config.s3, &config.gcs, &config.azure) {
         (None, None, None, None) => open_directory(&FilesystemConfig::default(), config.read_only).await,
         (Some(filesystem), None, None, None) => open_directory(filesystem, config.read_only).await,
@@ -88,21 +96,23 @@ async fn open_core(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
 }
 
 async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Arc<dyn ObjectStore>> {
-    let shown = config.directory.display().to_string();
-    let unusable =
-        |source: Box<dyn std::error::Error + Send + Sync>| Error::Directory { path: shown.clone(), source };
+    let display_path = config.directory.display().to_string();
+    let unusable = |source: Box<dyn std::error::Error + Send + Sync>| Error::Directory {
+        path: display_path.clone(),
+        source,
+    };
     if read_only {
         return Ok(Arc::new(LocalStore::open_existing(&config.directory).map_err(|e| unusable(e.into()))?));
     }
     let directory = config.directory.clone();
     let opened = skald_runtime::blocking(move || LocalStore::open(&directory)).await;
     let store = opened.map_err(|e| unusable(e.into()))?.map_err(|e| unusable(e.into()))?;
-    let probed = probe(&store, "").await;
-    store.tidy();
-    match probed {
+    let probe_result = probe(&store, "").await;
+    store.remove_empty_staging();
+    match probe_result {
         Ok(()) => Ok(Arc::new(store)),
-        Err(Probe::Failed(e)) => Err(unusable(e.into())),
-        Err(Probe::Overwrote(outcome)) => {
+        Err(ProbeError::Failed(e)) => Err(unusable(e.into())),
+        Err(ProbeError::NoConditionalPut(outcome)) => {
             Err(unusable(format!("a second create of the same file {outcome}").into()))
         }
     }
@@ -119,14 +129,14 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
         .with_bucket_name(bucket)
         .with_conditional_put(S3ConditionalPut::ETagMatch)
         .with_client_options(s3_client_options(&config.http_config)?)
-        .with_retry(retries());
+        .with_retry(client_retry_config());
     if !config.region.is_empty() {
         builder = builder.with_region(&config.region);
     }
     if !config.endpoint.is_empty() {
         let endpoint = endpoint_url(&config.endpoint, config.insecure);
         builder = builder.with_allow_http(endpoint.starts_with("http://"));
-        builder = if config.s3forcepathstyle || is_address(&endpoint) {
+        builder = if config.s3forcepathstyle || has_ip_host(&endpoint) {
             builder.with_endpoint(endpoint).with_virtual_hosted_style_request(false)
         } else {
             let host = endpoint.replacen("://", &format!("://{bucket}."), 1);
@@ -141,30 +151,31 @@ async fn open_s3(config: &S3Config, store: &StoreConfig) -> Result<Arc<dyn Objec
     if !config.session_token.is_empty() {
         builder = builder.with_token(config.session_token.reveal());
     }
-    builder = encrypted(builder, &config.sse)?;
-    let place = format!("bucket {bucket:?}");
-    match finish(place.clone(), "common.storage.s3", builder.clone().build(), store).await {
+    builder = with_encryption(builder, &config.sse)?;
+    let description = format!("bucket {bucket:?}");
+    match verify_bucket(description.clone(), "common.storage.s3", builder.clone().build(), store).await {
         // Object Lock requires upload checksums, but some S3-compatible stores reject them.
         Err(Error::Unusable { source, .. }) if source.to_string().contains("400 Bad Request") => {
             let builder = builder.with_checksum_algorithm(Checksum::SHA256);
-            finish(place, "common.storage.s3", builder.build(), store).await
+            verify_bucket(description, "common.storage.s3", builder.build(), store).await
         }
         opened => opened,
     }
 }
 
-/// Lets every request ask for encryption.
-fn encrypted(builder: AmazonS3Builder, config: &EncryptionConfig) -> Result<AmazonS3Builder> {
-    let kind: AmazonS3ConfigKey =
-        "aws_server_side_encryption".parse().expect("it is a name that the builder knows");
+/// Configures server-side encryption for all uploads.
+fn with_encryption(builder: AmazonS3Builder, config: &EncryptionConfig) -> Result<AmazonS3Builder> {
+    let sse_key: AmazonS3ConfigKey = "aws_server_side_encryption".parse().expect("valid S3 config key");
     match config.kind.as_str() {
         "" => Ok(builder),
-        "SSE-S3" => Ok(builder.with_config(kind, "AES256")),
+        "SSE-S3" => Ok(builder.with_config(sse_key, "AES256")),
         "SSE-KMS" if config.kms_key_id.is_empty() => {
             Err(Error::Config("s3.sse.type is SSE-KMS, but s3.sse.kms_key_id is not set".into()))
         }
         "SSE-KMS" => Ok(builder.with_sse_kms_encryption(&config.kms_key_id)),
-        other => Err(Error::Config(format!("s3.sse.type is {other:?}; it is SSE-S3 or SSE-KMS"))),
+        other => {
+            Err(Error::Config(format!("invalid s3.sse.type: expected SSE-S3 or SSE-KMS, got {other:?}")))
+        }
     }
 }
 
@@ -173,16 +184,16 @@ fn s3_client_options(config: &S3TlsConfig) -> Result<ClientOptions> {
     if config.ca_file.as_os_str().is_empty() {
         return Ok(options);
     }
-    let wrong = |e: &dyn std::fmt::Display| {
+    let invalid = |e: &dyn std::fmt::Display| {
         Error::Config(format!("s3.http_config.ca_file {}: {e}", config.ca_file.display()))
     };
-    let pem = std::fs::read(&config.ca_file).map_err(|e| wrong(&e))?;
-    let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| wrong(&e))?;
+    let pem = std::fs::read(&config.ca_file).map_err(|e| invalid(&e))?;
+    let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| invalid(&e))?;
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
-/// Returns true if the host of a URL is an address: no name can stand before it.
-fn is_address(endpoint: &str) -> bool {
+/// Returns `true` if the URL's host is an IP address, which rules out virtual-hosted-style requests.
+fn has_ip_host(endpoint: &str) -> bool {
     let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let host = authority.split('/').next().unwrap_or_default();
     host.starts_with('[') || host.split(':').next().is_some_and(|h| h.parse::<Ipv4Addr>().is_ok())
@@ -193,11 +204,11 @@ async fn open_gcs(config: &GcsConfig, store: &StoreConfig) -> Result<Arc<dyn Obj
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
         .with_client_options(client_options())
-        .with_retry(retries());
+        .with_retry(client_retry_config());
     if !config.service_account.is_empty() {
         builder = builder.with_service_account_key(config.service_account.reveal());
     }
-    finish(format!("bucket {bucket:?}"), "common.storage.gcs", builder.build(), store).await
+    verify_bucket(format!("bucket {bucket:?}"), "common.storage.gcs", builder.build(), store).await
 }
 
 async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
@@ -207,7 +218,7 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
         .with_account(account)
         .with_container_name(container)
         .with_client_options(client_options())
-        .with_retry(retries());
+        .with_retry(client_retry_config());
     if !config.account_key.is_empty() {
         builder = builder.with_access_key(config.account_key.reveal());
     } else if !config.client_secret.is_empty() {
@@ -219,11 +230,11 @@ async fn open_azure(config: &AzureConfig, store: &StoreConfig) -> Result<Arc<dyn
     if !config.endpoint_suffix.is_empty() {
         builder = builder.with_endpoint(format!("https://{account}.{}", config.endpoint_suffix));
     }
-    finish(format!("container {container:?}"), "common.storage.azure", builder.build(), store).await
+    verify_bucket(format!("container {container:?}"), "common.storage.azure", builder.build(), store).await
 }
 
-async fn finish<S: ObjectStore>(
-    place: String,
+async fn verify_bucket<S: ObjectStore>(
+    description: String,
     setting: &'static str,
     built: object_store::Result<S>,
     config: &StoreConfig,
@@ -234,8 +245,10 @@ async fn finish<S: ObjectStore>(
     }
     match probe(&store, &config.prefix).await {
         Ok(()) => Ok(Arc::new(store)),
-        Err(Probe::Failed(source)) => Err(Error::Unusable { place, setting, source }),
-        Err(Probe::Overwrote(outcome)) => Err(Error::NoConditionalPut { place, outcome }),
+        Err(ProbeError::Failed(source)) => Err(Error::Unusable { bucket: description, setting, source }),
+        Err(ProbeError::NoConditionalPut(outcome)) => {
+            Err(Error::NoConditionalPut { bucket: description, outcome })
+        }
     }
 }
 
@@ -262,9 +275,9 @@ fn client_options() -> ClientOptions {
         .with_pool_idle_timeout(Duration::from_secs(90))
 }
 
-/// The clients' own retries, much shorter than their default of three minutes: a caller that waits on a
-/// commit has to be told in time.
-fn retries() -> RetryConfig {
+/// Retry settings of the HTTP clients. The timeout is far below the default of three minutes, so that a
+/// failing commit is reported promptly.
+fn client_retry_config() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             init_backoff: Duration::from_millis(50),
@@ -276,41 +289,42 @@ fn retries() -> RetryConfig {
     }
 }
 
-/// The reason for which a probe did not pass.
-enum Probe {
+/// Why a probe failed.
+enum ProbeError {
     Failed(object_store::Error),
-    Overwrote(String),
+    NoConditionalPut(String),
 }
 
-/// Writes an object below `prefix`, tries to create it a second time, and deletes it.
-async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), Probe> {
-    let unique = skald_runtime::random();
-    let path = Path::from(format!("{prefix}/.skald-probe-{}-{unique:016x}", std::process::id()));
-    let create = |text: &'static str| {
+/// Checks conditional put: creates an object under `prefix`, expects a second create to fail, and deletes the
+/// object.
+async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), ProbeError> {
+    let nonce = skald_runtime::random();
+    let path = Path::from(format!("{prefix}/.skald-probe-{}-{nonce:016x}", std::process::id()));
+    let create = |content: &'static str| {
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
-        store.put_opts(&path, PutPayload::from_static(text.as_bytes()), options)
+        store.put_opts(&path, PutPayload::from_static(content.as_bytes()), options)
     };
-    create("first").await.map_err(Probe::Failed)?;
+    create("first").await.map_err(ProbeError::Failed)?;
     let second = create("second").await;
     if let Err(error) = store.delete(&path).await {
-        tracing::warn!(%error, "the store refuses deletes; vacuum cannot reclaim space");
+        tracing::warn!(%error, "failed to delete probe object, vacuum may be unable to reclaim space");
     }
     match second {
         Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
         Err(object_store::Error::NotImplemented { .. }) => {
-            Err(Probe::Overwrote("is not implemented by this store".into()))
+            Err(ProbeError::NoConditionalPut("is not implemented by this store".into()))
         }
-        Err(e) => Err(Probe::Failed(e)),
-        Ok(_) => Err(Probe::Overwrote("overwrote it".into())),
+        Err(e) => Err(ProbeError::Failed(e)),
+        Ok(_) => Err(ProbeError::NoConditionalPut("overwrote it".into())),
     }
 }
 
 #[cfg(test)]
 pub(super) mod testing {
-    //! The probe's verdict on a store of a test's choice.
+    //! Runs the startup probe against an arbitrary store.
     use super::*;
 
-    pub(crate) async fn verdict<S: ObjectStore>(store: S) -> Result<Arc<dyn ObjectStore>> {
-        finish("bucket \"test\"".into(), "common.storage.s3", Ok(store), &StoreConfig::default()).await
+    pub(crate) async fn verify<S: ObjectStore>(store: S) -> Result<Arc<dyn ObjectStore>> {
+        verify_bucket("bucket \"test\"".into(), "common.storage.s3", Ok(store), &StoreConfig::default()).await
     }
 }

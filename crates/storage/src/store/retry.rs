@@ -1,10 +1,11 @@
-//! Repeats requests that may be repeated, for a bounded time.
+//! Time-bounded retries of idempotent requests, with exponential backoff.
 //!
-//! The clients of object_store repeat what fails inside one HTTP exchange. This layer repeats what they do not:
-//! bodies that break off, local and injected errors. It never repeats a conditional put: after an error it is
-//! not known whether the first try happened, and only the caller can tell its own object from another's. It
-//! does not repeat deletions (their callers come round again) nor the parts of an upload (the caller begins the
-//! upload anew).
+//! The `object_store` clients already retry failed HTTP requests. This layer covers the rest: interrupted
+//! response bodies, local I/O errors and injected faults. It does not retry:
+//! - conditional puts, because the first attempt may have succeeded and only the caller can recognize its own
+//!   object;
+//! - deletes, because their callers run periodically;
+//! - parts of a multipart upload, because the caller restarts the upload.
 
 use std::fmt;
 use std::ops::Range;
@@ -25,58 +26,59 @@ use tokio::time::Instant;
 use super::error::{is_full, is_out_of_range};
 use super::hedge::{Hedging, HedgingConfig};
 
-/// Bodies up to this size are read here, so that one that breaks off is asked for again; larger ones stream.
-const BODY_BYTES_MAX: u64 = 16 << 20;
+/// Bodies up to this size are buffered, so that an interrupted transfer can be retried. Larger ones are
+/// streamed.
+const MAX_BUFFERED_BODY_BYTES: u64 = 16 << 20;
 
-/// Limits of repeating a request.
+/// Deadline and backoff for retries.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RetryPolicy {
-    /// No new try begins after this long. More rides out longer outages; less tells the caller sooner.
-    pub elapsed_max: Duration,
-    /// The first pause; each further one is twice as long, with jitter.
-    pub pause_min: Duration,
-    /// The longest pause.
-    pub pause_max: Duration,
+    /// No attempt starts after this long. A higher value tolerates longer outages but reports failures later.
+    pub max_elapsed: Duration,
+    /// The initial delay. It doubles after each failure, with jitter.
+    pub min_backoff: Duration,
+    /// The maximum delay.
+    pub max_backoff: Duration,
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
-            elapsed_max: Duration::from_secs(15),
-            pause_min: Duration::from_millis(20),
-            pause_max: Duration::from_secs(1),
+            max_elapsed: Duration::from_secs(15),
+            min_backoff: Duration::from_millis(20),
+            max_backoff: Duration::from_secs(1),
         }
     }
 }
 
-/// The tries of one operation.
+/// Tracks the failed attempts of one operation.
 #[derive(Debug)]
-pub(crate) struct Retries {
+pub(crate) struct RetryState {
     policy: RetryPolicy,
     started: Instant,
     failures: u32,
 }
 
-impl Retries {
-    /// Starts the clock.
+impl RetryState {
+    /// Starts the deadline.
     pub(crate) fn new(policy: RetryPolicy) -> Self {
         Self { policy, started: Instant::now(), failures: 0 }
     }
 
-    /// Pauses before the next try; `false` at once if the time is up.
-    pub(crate) async fn pause(&mut self) -> bool {
+    /// Sleeps before the next attempt. Returns `false` immediately if the delay would exceed the deadline.
+    pub(crate) async fn backoff(&mut self) -> bool {
         self.failures += 1;
-        let RetryPolicy { pause_min: min, pause_max: max, .. } = self.policy;
-        let pause = Backoff { min, max }.pause(self.failures);
-        if self.started.elapsed() + pause > self.policy.elapsed_max {
+        let RetryPolicy { min_backoff: min, max_backoff: max, .. } = self.policy;
+        let delay = Backoff { min, max }.delay(self.failures);
+        if self.started.elapsed() + delay > self.policy.max_elapsed {
             return false;
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         true
     }
 }
 
-/// A store around another one that repeats requests.
+/// An `ObjectStore` wrapper that retries transient errors.
 #[derive(Debug)]
 pub struct RetryStore<S> {
     inner: S,
@@ -90,18 +92,18 @@ impl<S: ObjectStore> RetryStore<S> {
         Self { inner, policy, hedging: Hedging::new(HedgingConfig::OFF) }
     }
 
-    /// The same store, which also sends reads again whose answers are late.
+    /// Enables hedging of slow reads.
     #[must_use]
     pub fn with_hedging(self, config: HedgingConfig) -> Self {
         Self { hedging: Hedging::new(config), ..self }
     }
 
     async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        let mut retries = Retries::new(self.policy);
+        let mut retries = RetryState::new(self.policy);
         loop {
             match attempt().await {
-                Err(e) if may_pass(&e) && retries.pause().await => {
-                    tracing::debug!(error = %e, "repeating request to object store");
+                Err(e) if is_retryable(&e) && retries.backoff().await => {
+                    tracing::debug!(error = %e, "retrying object store request");
                 }
                 result => return result,
             }
@@ -109,16 +111,18 @@ impl<S: ObjectStore> RetryStore<S> {
     }
 }
 
-/// Returns true if trying again may help. Refusals and absences stay what they are.
-fn may_pass(e: &Error) -> bool {
+/// Returns `true` for transient errors. Rejections, missing objects, a full disk and invalid ranges are
+/// permanent.
+fn is_retryable(e: &Error) -> bool {
     matches!(e, Error::Generic { .. } | Error::JoinError { .. }) && !is_full(e) && !is_out_of_range(e)
 }
 
-/// Reads a small body to its end, so that nothing is left to break off later. A file is opened already.
-async fn complete(result: GetResult) -> Result<GetResult> {
+/// Buffers a small streamed body, so that it cannot fail outside the retry loop. File payloads are passed
+/// through.
+async fn buffer_body(result: GetResult) -> Result<GetResult> {
     let length = result.range.end.saturating_sub(result.range.start);
     let GetResult { payload: GetResultPayload::Stream(_), .. } = &result else { return Ok(result) };
-    if length > BODY_BYTES_MAX {
+    if length > MAX_BUFFERED_BODY_BYTES {
         return Ok(result);
     }
     let (meta, range) = (result.meta.clone(), result.range.clone());
@@ -155,7 +159,7 @@ impl<S: ObjectStore> ObjectStore for RetryStore<S> {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let get = || self.inner.get_opts(location, options.clone());
-        self.retry(|| async { complete(self.hedging.first(get).await?).await }).await
+        self.retry(|| async { buffer_body(self.hedging.run(get).await?).await }).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
@@ -166,7 +170,7 @@ impl<S: ObjectStore> ObjectStore for RetryStore<S> {
         self.inner.delete_stream(locations)
     }
 
-    /// Not repeated: a listing may have gone half way when it fails.
+    /// Not retried, because the caller may already have consumed part of the listing.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         self.inner.list(prefix)
     }

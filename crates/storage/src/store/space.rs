@@ -1,7 +1,9 @@
-//! Free space of a local store, and a reserve that lets retention proceed on a full disk.
+//! Free space checks for a local store, and a reserve (ballast) file that lets retention proceed on a full
+//! disk.
 //!
-//! Space is freed only after a commit, a block with expired entries must be rewritten first, and a restart needs a few small files
-//! too. So a disk that is low on space gets a reserve file, which shrinks when one of these writes would fail.
+//! Freeing space requires writes: blocks with expired entries must be rewritten and the change committed. A
+//! restart writes a few small files too. A disk that is low on space therefore gets a reserve file, which
+//! shrinks when one of these writes would fail.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,18 +13,19 @@ use object_store::Extensions;
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 
-const RESERVE: &str = ".skald-reserve";
-/// Twice the default size of a block. On a small disk the reserve is an eighth of it, which also bounds the write-ahead log and so a flush.
+const RESERVE_FILE: &str = ".skald-reserve";
+/// Twice the default block size. On a small disk the reserve is an eighth of the capacity, which also bounds
+/// the WAL and therefore a flush.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// The reserve is created below this much free space.
-const RESERVE_BELOW_BYTES: u64 = 2 << 30;
-/// Released in addition to what a write needs, for directory entries and the write-ahead log's first file.
+const LOW_SPACE_BYTES: u64 = 2 << 30;
+/// Released in addition to a write's size, for directory entries and the first WAL segment file.
 const SLACK_BYTES: u64 = 64 << 10;
-const PRESSURE_BYTES: u64 = 1 << 30;
+const NEARLY_FULL_BYTES: u64 = 1 << 30;
 
-/// Returns true if less than a tenth of the disk with `directory`, and less than 1 GiB, is free.
+/// Returns `true` if free space on the disk of `directory` is below both 10% and 1 GiB.
 pub fn is_nearly_full(directory: &Path) -> bool {
-    disk_space(directory).is_ok_and(|(free, total)| free < (total / 10).min(PRESSURE_BYTES))
+    disk_space(directory).is_ok_and(|(free, total)| free < (total / 10).min(NEARLY_FULL_BYTES))
 }
 
 /// Marks an upload that may borrow from the reserve.
@@ -40,7 +43,7 @@ pub(crate) fn use_reserve() -> Extensions {
 #[derive(Debug)]
 pub(super) struct Reserve {
     root: PathBuf,
-    /// Bytes that rewrites have borrowed. They are reclaimed before pushes can take the space.
+    /// Bytes lent to rewrites. They are reclaimed before pushes can use the space.
     lent: Mutex<u64>,
 }
 
@@ -53,26 +56,26 @@ impl Reserve {
     pub(super) fn fill(&self) -> io::Result<()> {
         let _lent = self.lent.lock();
         let (free, total) = disk_space(&self.root)?;
-        if free >= RESERVE_BELOW_BYTES || free < (total / 10).min(16 << 20) {
+        if free >= LOW_SPACE_BYTES || free < (total / 10).min(16 << 20) {
             return Ok(());
         }
         let file = self.open()?;
         grow(&file, RESERVE_BYTES.min(total / 8).saturating_sub(file.metadata()?.len()).min(free / 2))
     }
 
-    /// Shrinks the reserve unless `bytes` are free. Returns the bytes released.
+    /// Shrinks the reserve until `bytes` plus slack are free. Returns the number of bytes released.
     pub(super) fn release(&self, bytes: u64) -> io::Result<u64> {
         let missing = (bytes + SLACK_BYTES).saturating_sub(disk_space(&self.root)?.0);
         if missing == 0 {
             return Ok(0);
         }
-        let file = OpenOptions::new().write(true).open(self.root.join(RESERVE))?;
+        let file = OpenOptions::new().write(true).open(self.root.join(RESERVE_FILE))?;
         let size = file.metadata()?.len();
         file.set_len(size.saturating_sub(missing))?;
         file.sync_all().map(|()| missing.min(size))
     }
 
-    /// Like [`Self::release`], until [`Self::reclaim`].
+    /// Like [`Self::release`], but records the amount for [`Self::reclaim`].
     pub(super) fn lend(&self, bytes: u64) {
         *self.lent.lock() += self.release(bytes).unwrap_or(0);
     }
@@ -81,7 +84,7 @@ impl Reserve {
         *self.lent.lock() > 0
     }
 
-    /// Takes back what was lent, as far as it is free.
+    /// Grows the reserve by the lent bytes, as far as free space allows.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let mut lent = self.lent.lock();
         if *lent > 0 {
@@ -93,7 +96,7 @@ impl Reserve {
     }
 
     fn open(&self) -> io::Result<File> {
-        OpenOptions::new().create(true).append(true).open(self.root.join(RESERVE))
+        OpenOptions::new().create(true).append(true).open(self.root.join(RESERVE_FILE))
     }
 }
 
@@ -103,7 +106,7 @@ fn grow(mut file: &File, bytes: u64) -> io::Result<()> {
     {
         return Ok(());
     }
-    // Random bytes take space on a compressing file system too.
+    // Without `fallocate`, write random bytes, which a compressing file system cannot shrink.
     let mut chunk = vec![0; 1 << 20];
     for offset in (0..bytes).step_by(chunk.len()) {
         fastrand::Rng::with_seed(offset).fill(&mut chunk);

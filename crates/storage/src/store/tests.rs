@@ -1,4 +1,4 @@
-//! Tests of the layers, each and together.
+//! Tests of the object store layers, individually and combined.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use super::*;
 
 type StoreResult<T> = object_store::Result<T>;
 
-fn create() -> PutOptions {
+fn create_only() -> PutOptions {
     PutOptions { mode: PutMode::Create, ..Default::default() }
 }
 
-fn directory(path: &std::path::Path) -> StoreConfig {
+fn local_config(path: &std::path::Path) -> StoreConfig {
     let filesystem = FilesystemConfig { directory: path.to_owned() };
     StoreConfig { filesystem: Some(filesystem), ..Default::default() }
 }
@@ -44,39 +44,39 @@ async fn paths(store: &dyn ObjectStore) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_directory_is_made_probed_and_left_empty() {
+async fn open_creates_empty_directory() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("a/b");
-    open(&directory(&path), &Registry::new()).await.unwrap();
+    open(&local_config(&path), &Registry::new()).await.unwrap();
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
 }
 
 #[tokio::test]
-async fn an_unusable_directory_is_named_with_its_setting() {
+async fn directory_error_names_path_and_setting() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("file");
     std::fs::write(&file, b"x").unwrap();
     for path in [file.join("sub"), file.clone()] {
-        let error = open(&directory(&path), &Registry::new()).await.unwrap_err();
-        let text = error.to_string();
-        assert!(text.contains(&path.display().to_string()), "{text}");
-        assert!(text.contains("common.storage.filesystem.chunks_directory"), "{text}");
+        let error = open(&local_config(&path), &Registry::new()).await.unwrap_err();
+        let message = error.to_string();
+        assert!(message.contains(&path.display().to_string()), "{message}");
+        assert!(message.contains("common.storage.filesystem.chunks_directory"), "{message}");
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"x");
 }
 
 #[tokio::test]
-async fn contradicting_and_lacking_settings_are_named() {
-    let check = async |config: StoreConfig, words: &str| {
-        let text = open(&config, &Registry::new()).await.unwrap_err().to_string();
-        assert!(text.contains(words), "{text}");
+async fn rejects_conflicting_or_missing_settings() {
+    let check = async |config: StoreConfig, expected: &str| {
+        let message = open(&config, &Registry::new()).await.unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
     };
-    let two = StoreConfig {
+    let two_backends = StoreConfig {
         filesystem: Some(Default::default()),
         s3: Some(Default::default()),
         ..Default::default()
     };
-    check(two, "only one of").await;
+    check(two_backends, "only one of").await;
     check(StoreConfig { s3: Some(Default::default()), ..Default::default() }, "s3.bucketnames is not set")
         .await;
     let several = S3Config { bucketnames: "a,b".into(), ..Default::default() };
@@ -87,10 +87,10 @@ async fn contradicting_and_lacking_settings_are_named() {
 }
 
 #[test]
-fn settings_have_lokis_names_and_hide_secrets() {
-    let text = r#"{"s3": {"endpoint": "127.0.0.1:8333", "bucketnames": "logs", "region": "r", "access_key_id": "k",
+fn parses_loki_settings_and_redacts_secrets() {
+    let json = r#"{"s3": {"endpoint": "127.0.0.1:8333", "bucketnames": "logs", "region": "r", "access_key_id": "k",
         "secret_access_key": "hush", "s3forcepathstyle": true, "insecure": true}}"#;
-    let config: StoreConfig = serde_json::from_str(text).unwrap();
+    let config: StoreConfig = serde_json::from_str(json).unwrap();
     let s3 = config.s3.as_ref().unwrap();
     assert_eq!(s3.secret_access_key.reveal(), "hush");
     assert!(s3.s3forcepathstyle && s3.insecure);
@@ -100,7 +100,7 @@ fn settings_have_lokis_names_and_hide_secrets() {
     assert_eq!(chunks.filesystem.unwrap().directory, std::path::Path::new("/x"));
 }
 
-/// A store that takes "create" for "overwrite", as S3-likes without conditional put do.
+/// A store that ignores `PutMode::Create`, like S3-compatible stores without conditional put.
 #[derive(Debug)]
 struct Overwriting(InMemory);
 
@@ -134,7 +134,7 @@ impl ObjectStore for Overwriting {
     ) -> BoxStream<'static, StoreResult<Path>> {
         self.0.delete_stream(paths)
     }
-    /// As strict as those over HTTP: asking on after the end panics.
+    /// Panics if polled after completion, as the listings of the HTTP stores do.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
         let listing = self.0.list(prefix);
         futures::stream::unfold(listing, |mut l| async move { l.next().await.map(|item| (item, l)) }).boxed()
@@ -148,23 +148,23 @@ impl ObjectStore for Overwriting {
 }
 
 #[tokio::test]
-async fn a_bucket_that_overwrites_is_refused_and_left_empty() {
+async fn rejects_bucket_without_conditional_put() {
     let store = Arc::new(Overwriting(InMemory::new()));
-    let error = open::testing::verdict(Arc::clone(&store)).await.unwrap_err();
+    let error = open::testing::verify(Arc::clone(&store)).await.unwrap_err();
     assert!(matches!(error, Error::NoConditionalPut { .. }));
-    assert!(error.to_string().contains("does not honour conditional put"), "{error}");
+    assert!(error.to_string().contains("does not support conditional put"), "{error}");
     assert!(paths(&*store).await.is_empty());
-    open::testing::verdict(InMemory::new()).await.unwrap();
+    open::testing::verify(InMemory::new()).await.unwrap();
 }
 
 #[tokio::test]
-async fn local_creates_refuse_and_overwrites_replace() {
+async fn local_store_honors_put_mode() {
     let temp = tempfile::tempdir().unwrap();
     let store = LocalStore::open(temp.path()).unwrap();
     let path = Path::from("t/date=2026-01-01/x");
-    store.put_opts(&path, "one".into(), create()).await.unwrap();
-    let again = store.put_opts(&path, "two".into(), create()).await;
-    assert!(matches!(again, Err(StoreError::AlreadyExists { .. })));
+    store.put_opts(&path, "one".into(), create_only()).await.unwrap();
+    let duplicate = store.put_opts(&path, "two".into(), create_only()).await;
+    assert!(matches!(duplicate, Err(StoreError::AlreadyExists { .. })));
     assert_eq!(read(&store, path.as_ref()).await, "one");
     store.put(&path, "three".into()).await.unwrap();
     assert_eq!(read(&store, path.as_ref()).await, "three");
@@ -174,16 +174,16 @@ async fn local_creates_refuse_and_overwrites_replace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn of_many_local_creates_one_wins() {
+async fn concurrent_local_creates_have_one_winner() {
     let temp = tempfile::tempdir().unwrap();
     let store = LocalStore::open(temp.path()).unwrap();
     for round in 0..20 {
         let path = Path::from(format!("t/{round}"));
         let puts = (0..8).map(|n| {
             let (store, path) = (store.clone(), path.clone());
-            tokio::spawn(
-                async move { store.put_opts(&path, format!("{n}").into(), create()).await.map(|_| n) },
-            )
+            tokio::spawn(async move {
+                store.put_opts(&path, format!("{n}").into(), create_only()).await.map(|_| n)
+            })
         });
         let results = futures::future::join_all(puts).await;
         let winners: Vec<_> = results.into_iter().filter_map(|r| r.unwrap().ok()).collect();
@@ -193,13 +193,13 @@ async fn of_many_local_creates_one_wins() {
 }
 
 #[tokio::test]
-async fn local_uploads_in_parts_appear_whole_or_not_at_all() {
+async fn local_multipart_upload_is_atomic() {
     let temp = tempfile::tempdir().unwrap();
     let store = LocalStore::open(temp.path()).unwrap();
     let path = Path::from("t/x");
     let mut upload = store.put_multipart(&path).await.unwrap();
     let parts = [upload.put_part("ab".into()), upload.put_part("cd".into()), upload.put_part("e".into())];
-    // Polled in another order than they were put.
+    // Poll the parts in reverse order.
     for part in parts.into_iter().rev() {
         part.await.unwrap();
     }
@@ -207,20 +207,20 @@ async fn local_uploads_in_parts_appear_whole_or_not_at_all() {
     upload.complete().await.unwrap();
     assert_eq!(read(&store, "t/x").await, "abcde");
 
-    let mut holed = store.put_multipart(&Path::from("t/y")).await.unwrap();
-    drop(holed.put_part("ab".into()));
-    holed.put_part("cd".into()).await.unwrap();
-    assert!(holed.complete().await.is_err());
+    let mut incomplete = store.put_multipart(&Path::from("t/y")).await.unwrap();
+    drop(incomplete.put_part("ab".into()));
+    incomplete.put_part("cd".into()).await.unwrap();
+    assert!(incomplete.complete().await.is_err());
     let mut aborted = store.put_multipart(&Path::from("t/z")).await.unwrap();
     aborted.put_part("ab".into()).await.unwrap();
     aborted.abort().await.unwrap();
-    drop((holed, aborted));
+    drop((incomplete, aborted));
     assert_eq!(paths(&store).await, ["t/x"]);
     assert_eq!(std::fs::read_dir(temp.path().join(".staging")).unwrap().count(), 0);
 }
 
 #[tokio::test]
-async fn staging_of_a_killed_process_is_cleared_once_old() {
+async fn deletes_stale_staging_files() {
     let temp = tempfile::tempdir().unwrap();
     let staging = temp.path().join(".staging");
     std::fs::create_dir(&staging).unwrap();
@@ -228,13 +228,13 @@ async fn staging_of_a_killed_process_is_cleared_once_old() {
     old.set_modified(std::time::SystemTime::now() - Duration::from_secs(7200)).unwrap();
     std::fs::File::create(staging.join("1-2#4")).unwrap();
     let store = LocalStore::open(temp.path()).unwrap();
-    let left: Vec<_> = std::fs::read_dir(&staging).unwrap().map(|e| e.unwrap().file_name()).collect();
-    assert_eq!(left, ["1-2#4"]);
+    let remaining: Vec<_> = std::fs::read_dir(&staging).unwrap().map(|e| e.unwrap().file_name()).collect();
+    assert_eq!(remaining, ["1-2#4"]);
     assert!(paths(&store).await.is_empty());
 }
 
 #[tokio::test]
-async fn local_listings_are_in_order() {
+async fn local_listings_are_sorted() {
     let temp = tempfile::tempdir().unwrap();
     let store = LocalStore::open(temp.path()).unwrap();
     let mut expected: Vec<_> = (0..40).map(|n| format!("t/{:02}/x", n * 7 % 40)).collect();
@@ -250,13 +250,13 @@ async fn local_listings_are_in_order() {
 }
 
 #[test]
-fn faults_are_read_from_text_and_bad_text_is_named() {
+fn parses_fault_config() {
     let config: FaultConfig = "seed:42,error:0.05,lost:0.1,slow:0.2,torn:0.02,slow_ms_max:7".parse().unwrap();
     assert_eq!(
         (config.seed, config.error, config.lost, config.slow, config.torn),
         (42, 0.05, 0.1, 0.2, 0.02)
     );
-    assert_eq!(config.slow_max, Duration::from_millis(7));
+    assert_eq!(config.max_delay, Duration::from_millis(7));
     assert_eq!(String::from(config.clone()).parse(), Ok(config));
     for bad in ["error", "error:2", "error:x", "seed:-1", "flood:0.1"] {
         assert!(bad.parse::<FaultConfig>().is_err(), "{bad}");
@@ -278,20 +278,20 @@ async fn outcomes(seed: u64) -> Vec<bool> {
 }
 
 #[tokio::test]
-async fn one_seed_gives_one_sequence_of_faults() {
+async fn faults_are_deterministic_per_seed() {
     assert_eq!(outcomes(1).await, outcomes(1).await);
     assert_ne!(outcomes(1).await, outcomes(2).await);
 }
 
 #[tokio::test]
-async fn armed_faults_do_what_they_say_once() {
+async fn armed_faults_fire_once() {
     let store = FaultStore::new(InMemory::new(), FaultConfig::default());
     let handle = store.handle();
     let (data, commit) = (Path::from("t/x.parquet"), Path::from("t/_delta_log/0.json"));
 
     handle.arm(Request::Put, "_delta_log", Fault::Lost);
     store.put(&data, "12345678".into()).await.unwrap();
-    assert!(store.put_opts(&commit, "c".into(), create()).await.is_err());
+    assert!(store.put_opts(&commit, "c".into(), create_only()).await.is_err());
     assert_eq!(read(&store, commit.as_ref()).await, "c");
 
     handle.arm(Request::Put, "x.parquet", Fault::Torn);
@@ -300,7 +300,7 @@ async fn armed_faults_do_what_they_say_once() {
 
     store.delete(&commit).await.unwrap();
     handle.arm(Request::Put, "_delta_log", Fault::Torn);
-    assert!(store.put_opts(&commit, "c".into(), create()).await.is_err());
+    assert!(store.put_opts(&commit, "c".into(), create_only()).await.is_err());
     assert!(store.head(&commit).await.is_err());
 
     handle.arm(Request::Get, "", Fault::Error);
@@ -313,7 +313,7 @@ async fn armed_faults_do_what_they_say_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_ride_out_what_passes_and_never_repeat_a_create() {
+async fn retries_transient_errors_except_conditional_put() {
     let faults = FaultStore::new(InMemory::new(), FaultConfig::default());
     let handle = faults.handle();
     let metrics = StoreMetrics::unregistered();
@@ -328,27 +328,27 @@ async fn retries_ride_out_what_passes_and_never_repeat_a_create() {
     assert_eq!(read(&store, "x").await, "abc");
     assert_eq!(store.get_range(&path, 1..2).await.unwrap(), "b");
     assert_eq!(store.head(&path).await.unwrap().size, 3);
-    let counted = [Operation::Get, Operation::GetRange, Operation::Attributes].map(|o| metrics.requests(o));
-    assert_eq!(counted, [3, 1, 1]);
+    let counts = [Operation::Get, Operation::GetRange, Operation::Attributes].map(|o| metrics.requests(o));
+    assert_eq!(counts, [3, 1, 1]);
 
     handle.arm(Request::Put, "y", Fault::Lost);
-    assert!(store.put_opts(&Path::from("y"), "1".into(), create()).await.is_err());
+    assert!(store.put_opts(&Path::from("y"), "1".into(), create_only()).await.is_err());
     assert_eq!(metrics.requests(Operation::Upload), 5);
     assert!(matches!(store.get(&Path::from("z")).await, Err(StoreError::NotFound { .. })));
     assert_eq!(metrics.requests(Operation::Get), 4);
 
-    // For ever is too long: the policy ends it.
+    // A persistent failure stops at the policy's deadline.
     (0..1000).for_each(|_| handle.arm(Request::Get, "x", Fault::Error));
     assert!(store.get(&path).await.is_err());
     assert!(metrics.requests(Operation::Get) < 100);
 }
 
 #[tokio::test]
-async fn listings_pass_all_layers_whole_even_if_empty() {
-    let core = Overwriting(InMemory::new());
-    let faulty = FaultStore::new(core, FaultConfig::default());
-    let measured = InstrumentedStore::new(faulty, StoreMetrics::unregistered());
-    let store = RetryStore::new(measured, RetryPolicy::default());
+async fn listings_pass_through_all_layers() {
+    let backend = Overwriting(InMemory::new());
+    let faulty = FaultStore::new(backend, FaultConfig::default());
+    let instrumented = InstrumentedStore::new(faulty, StoreMetrics::unregistered());
+    let store = RetryStore::new(instrumented, RetryPolicy::default());
     assert!(paths(&store).await.is_empty());
     for path in ["a", "b/c", "d"] {
         store.put(&Path::from(path), "x".into()).await.unwrap();
@@ -357,7 +357,7 @@ async fn listings_pass_all_layers_whole_even_if_empty() {
 }
 
 #[tokio::test]
-async fn failures_are_counted_but_absence_is_none() {
+async fn not_found_is_not_counted_as_failure() {
     let registry = Registry::new();
     let faults = FaultStore::new(InMemory::new(), FaultConfig::default());
     let handle = faults.handle();

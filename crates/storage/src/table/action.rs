@@ -1,7 +1,8 @@
-//! The actions of a Delta log.
+//! Delta log actions.
 //!
-//! An action is a line of a commit (as JSON) and a row of a checkpoint (as Parquet), with the same names in both. Only the
-//! fields that tables of Skald's protocol use are here; the Delta protocol reads a missing field as null.
+//! An action is a JSON line in a commit file or a Parquet row in a checkpoint, with the same field names in
+//! both. Only the fields that Skald's tables use are modeled; the Delta protocol treats a missing field as
+//! null.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::checksum;
 
-/// Names with values that may be null.
+/// A string map with nullable values.
 pub(super) type Properties = BTreeMap<String, Option<String>>;
 
-/// One change of a table.
+/// A single change to a table.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Action {
@@ -25,7 +26,7 @@ pub(super) enum Action {
     Remove(Remove),
 }
 
-/// Describes the commit that it stands in, for people and tools.
+/// Commit provenance information, for operators and tools.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CommitInfo {
@@ -34,13 +35,13 @@ pub(super) struct CommitInfo {
     pub(super) operation_parameters: BTreeMap<&'static str, &'static str>,
     pub(super) is_blind_append: bool,
     pub(super) engine_info: &'static str,
-    /// The number of actions in the commit, this one included. So a reader sees if the end is lost.
+    /// The number of actions in the commit, including this one. Lets readers detect truncation.
     pub(super) actions: usize,
     /// See [`crate::checksum`].
     pub(super) skald_checksum: &'static str,
 }
 
-/// The versions of the Delta protocol that a reader and a writer of the table need.
+/// The minimum Delta protocol versions required to read and to write the table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Protocol {
@@ -48,7 +49,7 @@ pub(super) struct Protocol {
     pub(super) min_writer_version: i32,
 }
 
-/// The schema and the properties of the table.
+/// The table's schema, partitioning and properties.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Metadata {
@@ -83,7 +84,7 @@ impl Default for Format {
     }
 }
 
-/// Sets the version of an application.
+/// A transaction identifier: the latest committed version of an application, used for idempotent writes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Txn {
@@ -93,11 +94,11 @@ pub(super) struct Txn {
     pub(super) last_updated: Option<i64>,
 }
 
-/// Adds a data file, or replaces what the log says of it.
+/// Adds a data file, or replaces the metadata of an existing one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Add {
-    /// Path below the table's folder, percent-encoded.
+    /// Percent-encoded path, relative to the table root.
     pub(super) path: String,
     #[serde(default)]
     pub(super) partition_values: Properties,
@@ -106,7 +107,7 @@ pub(super) struct Add {
     /// Milliseconds since the Unix epoch.
     #[serde(default)]
     pub(super) modification_time: i64,
-    /// False if the same entries were in the table before.
+    /// False if the commit only rearranges entries that are already in the table.
     #[serde(default)]
     pub(super) data_change: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,18 +116,18 @@ pub(super) struct Add {
     pub(super) tags: Option<Properties>,
 }
 
-/// Removes a data file. It stays in checkpoints as a tombstone until nobody reads the file any more.
+/// Removes a data file. Checkpoints retain the action as a tombstone until it expires.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Remove {
-    /// Path below the table's folder, percent-encoded.
+    /// Percent-encoded path, relative to the table root.
     pub(super) path: String,
     /// Milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deletion_timestamp: Option<i64>,
     #[serde(default)]
     pub(super) data_change: bool,
-    /// True if the partition and the size are there.
+    /// True if `partition_values` and `size` are present.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) extended_file_metadata: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,11 +136,11 @@ pub(super) struct Remove {
     pub(super) size: Option<i64>,
 }
 
-/// A line or a row as it is read. All fields are missing if the action is of a kind that does not matter to Skald.
+/// A deserialized commit line or checkpoint row. All fields are `None` for action types that Skald ignores.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Line {
-    commit_info: Option<CommitLength>,
+struct RawAction {
+    commit_info: Option<CommitInfoSummary>,
     protocol: Option<Protocol>,
     meta_data: Option<Metadata>,
     txn: Option<Txn>,
@@ -147,16 +148,16 @@ struct Line {
     remove: Option<Remove>,
 }
 
-/// The part of a [`CommitInfo`] that matters to readers.
+/// The subset of [`CommitInfo`] that readers need.
 #[derive(Debug, Deserialize)]
-struct CommitLength {
-    /// Missing in commits of other programs.
+struct CommitInfoSummary {
+    /// Absent in commits by other writers.
     #[serde(default)]
     actions: Option<usize>,
 }
 
-impl Line {
-    fn action(self) -> Option<Action> {
+impl RawAction {
+    fn into_action(self) -> Option<Action> {
         let Self { commit_info: _, protocol, meta_data, txn, add, remove } = self;
         protocol
             .map(Action::Protocol)
@@ -167,7 +168,8 @@ impl Line {
     }
 }
 
-/// Encodes commit `version` with one action per line, and completes its `commitInfo`.
+/// Encodes commit `version` as newline-delimited JSON. Fills in the action count and checksum of its
+/// `commitInfo`.
 pub(super) fn encode(mut actions: Vec<Action>, version: i64) -> serde_json::Result<Bytes> {
     let count = actions.len();
     if let Some(Action::CommitInfo(info)) = actions.first_mut() {
@@ -182,34 +184,34 @@ pub(super) fn encode(mut actions: Vec<Action>, version: i64) -> serde_json::Resu
     Ok(out.into())
 }
 
-/// Reads the actions of a commit. Kinds that do not matter to Skald are left out.
+/// Decodes the actions of a commit, skipping action types that Skald ignores.
 pub(super) fn decode(commit: &[u8]) -> impl Iterator<Item = serde_json::Result<Action>> {
-    let lines = serde_json::Deserializer::from_slice(commit).into_iter::<Line>();
-    lines.filter_map(|line| line.map(Line::action).transpose())
+    let lines = serde_json::Deserializer::from_slice(commit).into_iter::<RawAction>();
+    lines.filter_map(|line| line.map(RawAction::into_action).transpose())
 }
 
-/// Reads the actions of a commit like [`decode`], and checks that it is there to its end.
+/// Like [`decode`], but also verifies that the commit is not truncated.
 ///
 /// # Errors
-/// The fault of the commit.
-pub(super) fn decode_whole(commit: &[u8]) -> Result<Vec<Action>, String> {
+/// Returns a description if the commit is empty, truncated or malformed.
+pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, String> {
     let (mut actions, mut lines, mut expected) = (Vec::new(), 0, None);
-    for line in serde_json::Deserializer::from_slice(commit).into_iter::<Line>() {
+    for line in serde_json::Deserializer::from_slice(commit).into_iter::<RawAction>() {
         let line = line.map_err(|e| e.to_string())?;
         lines += 1;
         expected = expected.or(line.commit_info.as_ref().and_then(|info| info.actions));
-        actions.extend(line.action());
+        actions.extend(line.into_action());
     }
     match expected.unwrap_or(lines) {
-        _ if lines == 0 => Err("it is empty".into()),
-        expected if expected != lines => Err(format!("it has {lines} of {expected} actions")),
+        _ if lines == 0 => Err("file is empty".into()),
+        expected if expected != lines => Err(format!("expected {expected} actions, got {lines}")),
         _ => Ok(actions),
     }
 }
 
-/// Reads an action from a row of a checkpoint, as [`decode`] reads a line.
+/// Decodes a checkpoint row. Returns `None` for action types that Skald ignores.
 pub(super) fn from_row(row: serde_json::Value) -> serde_json::Result<Option<Action>> {
-    serde_json::from_value(row).map(Line::action)
+    serde_json::from_value(row).map(RawAction::into_action)
 }
 
 #[cfg(test)]
@@ -217,28 +219,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_that_do_not_matter_are_left_out() {
+    fn skips_unused_action_types() {
         let commit = b"{\"cdc\":{\"path\":\"x\"}}\n{\"domainMetadata\":{\"domain\":\"d\"}}\n{\"txn\":{\"appId\":\"a\",\"version\":3,\"lastUpdated\":1}}";
         let actions: Vec<Action> = decode(commit).map(Result::unwrap).collect();
         assert_eq!(actions, [Action::Txn(Txn { app_id: "a".into(), version: 3, last_updated: Some(1) })]);
     }
 
     #[test]
-    fn a_commit_without_its_end_is_damaged() {
+    fn rejects_truncated_commit() {
         let commit = b"{\"commitInfo\":{\"actions\":2}}\n{\"txn\":{\"appId\":\"a\",\"version\":3}}\n";
-        assert_eq!(decode_whole(commit).unwrap().len(), 1);
+        assert_eq!(decode_complete(commit).unwrap().len(), 1);
         for length in 0..commit.len() - 1 {
-            assert!(decode_whole(&commit[..length]).is_err(), "{length}");
+            assert!(decode_complete(&commit[..length]).is_err(), "{length}");
         }
-        assert_eq!(decode_whole(b"").unwrap_err(), "it is empty");
+        assert_eq!(decode_complete(b"").unwrap_err(), "file is empty");
         let foreign = b"{\"commitInfo\":{}}\n{\"txn\":{\"appId\":\"a\",\"version\":3}}\n";
-        assert_eq!(decode_whole(foreign).unwrap().len(), 1);
+        assert_eq!(decode_complete(foreign).unwrap().len(), 1);
     }
 
     #[test]
-    fn missing_fields_are_not_written() {
+    fn omits_null_fields() {
         let remove = Remove { path: "p".into(), ..Default::default() };
-        let text = encode(vec![Action::Remove(remove)], 0).unwrap();
-        assert_eq!(text, "{\"remove\":{\"path\":\"p\",\"dataChange\":false}}\n");
+        let encoded = encode(vec![Action::Remove(remove)], 0).unwrap();
+        assert_eq!(encoded, "{\"remove\":{\"path\":\"p\",\"dataChange\":false}}\n");
     }
 }

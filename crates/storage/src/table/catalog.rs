@@ -1,4 +1,4 @@
-//! The tables of all tenants.
+//! The catalog of all tenants' tables, with an in-memory snapshot cache.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use object_store::path::Path;
 use object_store::{Extensions, ObjectStore};
 use prometheus::Registry;
 use skald_model::TenantId;
-use skald_runtime::Repeats;
+use skald_runtime::LogThrottle;
 
 use super::commit::{
-    AppliedCommit, Commit, CommitReceipt, CopiesCommit, DeletesCommit, FlushCommit, RewriteCommit,
+    AppendCommit, Commit, CommitReceipt, DeletesAppliedCommit, DeletesCommit, FlushCommit, RewriteCommit,
 };
 use super::config::CatalogConfig;
 use super::delete_lists::DeleteListCodec;
@@ -22,25 +22,28 @@ use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use super::metrics::{ObjectKind, TableMetrics};
 use super::snapshot::{NO_VERSION, Snapshot};
-use super::tenant::{Maintenance, TenantTable, Tombstones};
+use super::tenant::{MaintenanceReport, TenantTable, Tombstones};
 use crate::block::{self, BlockMeta, PushList};
 use crate::reader::BlockReader;
-use crate::store::retry::{Retries, RetryPolicy};
-use crate::store::{is_full, put_whole_with};
+use crate::store::retry::{RetryPolicy, RetryState};
+use crate::store::{is_full, put_object_with};
 
-/// The time for which the only user of the tables believes that nobody else has committed.
-const ONLY_USER_TRUST: Duration = Duration::from_secs(30);
-/// Bytes that a table takes in memory without its snapshot, its place in the cache included.
-const TABLE_BYTES: usize = 1024;
+/// How long a standalone process serves queries from a cached snapshot without checking for external commits.
+const STANDALONE_MAX_STALENESS: Duration = Duration::from_secs(30);
+/// Memory per cached table, including its cache entry but excluding its snapshot.
+const TABLE_OVERHEAD_BYTES: usize = 1024;
 
-/// The tables of all tenants below one root of a store. Share it by `Arc`; there should be one in a process.
+/// The Delta tables of all tenants under one root path of an object store. Create one per process and share
+/// it in an `Arc`.
 ///
-/// * [`snapshot`](Self::snapshot) sees every commit that was acknowledged anywhere before it was called.
-/// * [`commit_flush`](Self::commit_flush) adds all its blocks or none, exactly once per application id and
-///   version, and when it returns, every snapshot taken through this catalog has them.
-/// * [`commit_rewrite`](Self::commit_rewrite) replaces blocks; of rewrites with the same base one wins.
+/// * [`snapshot`](Self::snapshot) includes every commit that any process acknowledged before the call.
+/// * [`commit_flush`](Self::commit_flush) adds its blocks atomically and exactly once per application ID and
+///   version. After it returns, every snapshot from this catalog includes them.
+/// * [`commit_rewrite`](Self::commit_rewrite) replaces blocks. At most one rewrite per base snapshot
+///   succeeds.
 ///
-/// All of them may be dropped at any point: a dropped commit has happened or not, and asking again settles it.
+/// All three are cancellation safe. A canceled commit is either fully applied or not at all; retry it to
+/// determine the outcome.
 #[derive(Debug)]
 pub struct Catalog {
     pub(super) config: CatalogConfig,
@@ -48,30 +51,32 @@ pub struct Catalog {
     reader: BlockReader,
     root: Path,
     pub(super) metrics: TableMetrics,
-    upload_failures: Repeats,
-    /// Set in a standalone process, which repairs corrupt Delta logs by itself.
+    upload_failures: LogThrottle,
+    /// Set in standalone mode, in which corrupt Delta logs are repaired automatically.
     pub(super) standalone: Option<DeleteListCodec>,
-    /// True while a standalone process sees another one on the same store.
+    /// True while a standalone process detects another process on the same store.
     is_shared: AtomicBool,
-    /// The tenants whose tables this process has tried to repair.
+    /// Tenants for which this process has already attempted an automatic repair.
     pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
     tables: moka::sync::Cache<TenantId, Arc<TenantTable>>,
 }
 
 impl Catalog {
-    /// A catalog of the tables below `root` (may be empty) of `store`, with its metrics in `registry`. Nothing
-    /// is read yet.
+    /// Creates a catalog of the tables under `root` (may be empty) in `store`. Performs no I/O.
+    ///
+    /// # Errors
+    /// Fails if the metrics cannot be registered in `registry`.
     pub fn new(
         config: &CatalogConfig,
         store: Arc<dyn ObjectStore>,
         root: &str,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
-        let config = config.checked();
+        let config = config.clamped();
         let tables = moka::sync::Cache::builder()
-            .max_capacity(config.snapshots_bytes_max)
+            .max_capacity(config.snapshot_cache_bytes)
             .weigher(|_, table: &Arc<TenantTable>| {
-                let bytes = table.known().map_or(0, |s| s.memory_bytes()) + TABLE_BYTES;
+                let bytes = table.cached().map_or(0, |s| s.memory_bytes()) + TABLE_OVERHEAD_BYTES;
                 u32::try_from(bytes).unwrap_or(u32::MAX)
             })
             .build();
@@ -81,7 +86,7 @@ impl Catalog {
             store,
             root: Path::from(root),
             metrics: TableMetrics::new(registry)?,
-            upload_failures: Repeats::default(),
+            upload_failures: LogThrottle::default(),
             standalone: None,
             is_shared: AtomicBool::new(false),
             repaired: Default::default(),
@@ -89,10 +94,10 @@ impl Catalog {
         })
     }
 
-    /// Configures the catalog for a process that uses the tables alone: queries trust cached snapshots, and a corrupt Delta log
-    /// is repaired when it is first read.
+    /// Configures the catalog for a process that is the only writer: queries use cached snapshots, and a
+    /// corrupt Delta log is repaired on first read.
     #[must_use]
-    pub fn for_only_user(self, codec: DeleteListCodec) -> Self {
+    pub fn into_standalone(self, codec: DeleteListCodec) -> Self {
         Self { standalone: Some(codec), ..self }
     }
 
@@ -101,28 +106,32 @@ impl Catalog {
         self.is_shared.store(is_shared, Ordering::Relaxed);
     }
 
-    /// The same catalog, whose blocks queries read by `reader`.
+    /// Sets the reader that queries use for blocks.
     #[must_use]
     pub fn with_reader(self, reader: BlockReader) -> Self {
         Self { reader, ..self }
     }
 
-    /// The newest version of the tenant's table: at least as new as when this was called. Empty, with version
-    /// -1, while there is no table.
+    /// Returns a snapshot of the tenant's table that includes every commit acknowledged before the call. If
+    /// the table does not exist, the snapshot is empty and has version [`NO_VERSION`].
     ///
-    /// Costs one small request when there is nothing new.
+    /// Costs one small request if there are no new commits.
     pub async fn snapshot(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
-        self.snapshot_trusting(tenant, Duration::ZERO).await
+        self.snapshot_with_max_staleness(tenant, Duration::ZERO).await
     }
 
-    /// The same, but if somebody else has got a snapshot meanwhile, it may be so old.
-    async fn snapshot_trusting(&self, tenant: &TenantId, trust: Duration) -> Result<Arc<Snapshot>> {
+    /// Like [`Self::snapshot`], but accepts a cached snapshot that was validated within `max_staleness`.
+    async fn snapshot_with_max_staleness(
+        &self,
+        tenant: &TenantId,
+        max_staleness: Duration,
+    ) -> Result<Arc<Snapshot>> {
         let table = self.table(tenant);
-        let before = table.known();
-        let mut refreshed = table.refresh_trusting(trust).await;
+        let before = table.cached();
+        let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
         let may_be_corrupt = match &refreshed {
             Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
-            Err(error) => matches!(error, Error::Damaged { .. }),
+            Err(error) => matches!(error, Error::Corrupt { .. }),
         };
         if let Some(codec) = self.standalone.filter(|_| may_be_corrupt)
             && (refreshed.is_err() || !self.data_files(tenant).await?.is_empty())
@@ -131,48 +140,49 @@ impl Catalog {
             refreshed = table.refresh().await;
         }
         let snapshot = refreshed?;
-        self.weigh_again(&table, before.as_ref(), &snapshot);
+        self.update_cache_weight(&table, before.as_ref(), &snapshot);
         Ok(snapshot)
     }
 
-    /// The newest version of the tenant's table for a query: every commit that this process knows of is in it, and every commit of others
-    /// if they use the tables, too.
+    /// Returns a snapshot for a query. It includes all commits of this process and, unless the process is
+    /// standalone, all commits of other processes.
     ///
-    /// Costs no request while this process is the only user. What a tool commits meanwhile is seen within half a minute.
+    /// In standalone mode the snapshot usually comes from the cache, and external commits become visible
+    /// within 30 seconds.
     pub async fn snapshot_for_query(&self, tenant: &TenantId) -> Result<Arc<Snapshot>> {
         if self.standalone.is_none() || self.is_shared.load(Ordering::Relaxed) {
             return self.snapshot(tenant).await;
         }
-        match self.table(tenant).confirmed_within(ONLY_USER_TRUST) {
-            Some(known) => Ok(known),
-            None => self.snapshot_trusting(tenant, ONLY_USER_TRUST).await,
+        match self.table(tenant).validated_within(STANDALONE_MAX_STALENESS) {
+            Some(snapshot) => Ok(snapshot),
+            None => self.snapshot_with_max_staleness(tenant, STANDALONE_MAX_STALENESS).await,
         }
     }
 
-    /// The newest version that this process has seen, its own commits included, without a request; `None` if it
-    /// has seen none lately.
+    /// Returns the cached snapshot without I/O; it includes this process's own commits. Returns `None` if no
+    /// snapshot is cached or it is stale.
     pub fn cached(&self, tenant: &TenantId) -> Option<Arc<Snapshot>> {
-        self.tables.get(tenant)?.known()
+        self.tables.get(tenant)?.cached()
     }
 
-    /// The newest committed version of application `app_id` in the tenant's table.
+    /// Returns the latest committed transaction version of application `app_id` in the tenant's table.
     pub async fn txn_version(&self, tenant: &TenantId, app_id: &str) -> Result<Option<i64>> {
         Ok(self.snapshot(tenant).await?.txn(app_id))
     }
 
-    /// Uploads the file of a block to `path`, made by [`block_path`](super::block_path). Durable when it
-    /// returns; not part of the table before a commit names it.
+    /// Uploads a block to `path`, which must come from [`block_path`](super::block_path). The file is durable
+    /// on return, but is not part of the table until a commit adds it.
     ///
-    /// A file that an earlier try left at `path` is replaced, because one name stands for one content; but a block that
-    /// the table has already is left alone.
+    /// A file from an earlier attempt is overwritten, which is safe because the name determines the content.
+    /// The upload is skipped if the block is already committed.
     pub async fn put_block(&self, tenant: &TenantId, path: &str, bytes: Bytes) -> Result<()> {
-        if self.table(tenant).known_or_load().await?.block(path).is_some() {
+        if self.table(tenant).cached_or_load().await?.block(path).is_some() {
             return Ok(());
         }
         self.upload_block(tenant, path, bytes, &Extensions::new()).await
     }
 
-    /// Uploads the file of a block with retries, replacing any file at `path`.
+    /// Uploads a block with retries, overwriting any file at `path`.
     pub(super) async fn upload_block(
         &self,
         tenant: &TenantId,
@@ -182,77 +192,79 @@ impl Catalog {
     ) -> Result<()> {
         let table = self.table(tenant);
         let location = self.location(tenant, path);
-        let policy = RetryPolicy { elapsed_max: self.config.commit_timeout, ..Default::default() };
-        let mut retries = Retries::new(policy);
+        let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
+        let mut retries = RetryState::new(policy);
         loop {
-            match put_whole_with(&self.store, &location, &bytes, extensions).await {
+            match put_object_with(&self.store, &location, &bytes, extensions).await {
                 Ok(()) => {
-                    self.reader.keep(&location, &bytes);
+                    self.reader.cache_block(&location, &bytes);
                     return Ok(());
                 }
                 Err(e) => {
-                    if let Some(failures) = self.upload_failures.count() {
-                        tracing::warn!(%tenant, path, error = %e, failures, "failed to upload a block; it is tried again");
+                    if let Some(failures) = self.upload_failures.record() {
+                        tracing::warn!(%tenant, path, error = %e, failures, "failed to upload block, retrying");
                     }
-                    if is_full(&e) || !retries.pause().await {
-                        return Err(table.failed("upload a block", e));
+                    if is_full(&e) || !retries.backoff().await {
+                        return Err(table.store_error("upload a block", e));
                     }
                 }
             }
         }
     }
 
-    /// Adds the blocks of a flush to the tenant's table, which is made if it is not there. The files must lie in
-    /// place.
+    /// Adds the blocks of a flush to the tenant's table, creating the table if necessary. The files must
+    /// already be uploaded.
     ///
-    /// Flushes of one application id must come in order of their version: if a version that is not older is
-    /// committed already, nothing is done and [`CommitReceipt::already`] is set.
+    /// Flushes of one application ID must be committed in version order. If the table already has this
+    /// version or a later one, the call is a no-op and sets [`CommitReceipt::already_committed`].
     pub async fn commit_flush(&self, tenant: &TenantId, commit: &FlushCommit) -> Result<CommitReceipt> {
         self.commit(tenant, commit).await
     }
 
-    /// Adds blocks that one of several replicas has written. The files must lie in place.
+    /// Adds the blocks that are not yet in the table, deduplicating by path. The files must already be
+    /// uploaded.
     ///
-    /// If the table has them all, nothing is done and [`CommitReceipt::already`] is set.
-    pub async fn commit_copies(&self, tenant: &TenantId, commit: &CopiesCommit) -> Result<CommitReceipt> {
+    /// If the table has all of them, the call is a no-op and sets [`CommitReceipt::already_committed`].
+    pub async fn commit_append(&self, tenant: &TenantId, commit: &AppendCommit) -> Result<CommitReceipt> {
         self.commit(tenant, commit).await
     }
 
-    /// The pushes that the entries of a block came with; empty if it does not tell.
-    pub async fn pushes(&self, tenant: &TenantId, block: &BlockEntry) -> Result<PushList> {
-        let Some(place) = &block.origin.pushes else { return Ok(PushList::default()) };
-        let range = place.offset..place.offset.saturating_add(place.length);
+    /// Reads the list of pushes that a block's entries came from. The result is empty if the block has no
+    /// push list.
+    pub async fn read_push_list(&self, tenant: &TenantId, block: &BlockEntry) -> Result<PushList> {
+        let Some(section) = &block.origin.pushes else { return Ok(PushList::default()) };
+        let range = section.offset..section.offset.saturating_add(section.length);
         let bytes = self.read_range(tenant, &block.path, range).await?;
-        PushList::read(&bytes, place).map_err(|e| Error::unreadable(tenant, &block.path, e))
+        PushList::read(&bytes, section).map_err(|e| Error::unreadable(tenant, &block.path, e))
     }
 
-    /// Reads the end of a block's file of `size` bytes, with its line index: from `from` on, or from an earlier position if the
-    /// end begins there. The inner error describes a fault of the block.
+    /// Reads the footer and line index of a block of `size` bytes. The first read starts at offset `from` and
+    /// is extended backward if the footer starts earlier. The inner error indicates a corrupt block.
     ///
     /// # Errors
-    /// If the store fails.
-    pub async fn read_end(
+    /// As classified by [`Catalog::read_error`].
+    pub async fn read_block_meta(
         &self,
         tenant: &TenantId,
         path: &str,
         size: u64,
         from: u64,
     ) -> Result<block::Result<BlockMeta>> {
-        self.read_end_by(&self.reader, tenant, path, size, from).await
+        self.read_block_meta_with(&self.reader, tenant, path, size, from).await
     }
 
-    /// The same, but it reads what the store has, whatever is cached.
-    pub(super) async fn read_stored_end(
+    /// Like [`Self::read_block_meta`], but bypasses caches.
+    pub(super) async fn read_block_meta_uncached(
         &self,
         tenant: &TenantId,
         path: &str,
         size: u64,
         from: u64,
     ) -> Result<block::Result<BlockMeta>> {
-        self.read_end_by(&self.reader.without_caches(), tenant, path, size, from).await
+        self.read_block_meta_with(&self.reader.without_caches(), tenant, path, size, from).await
     }
 
-    async fn read_end_by(
+    async fn read_block_meta_with(
         &self,
         reader: &BlockReader,
         tenant: &TenantId,
@@ -262,12 +274,12 @@ impl Catalog {
     ) -> Result<block::Result<BlockMeta>> {
         let (location, mut from) = (self.location(tenant, path), from.min(size));
         loop {
-            let tail = match reader.read_end(&location, from..size).await {
+            let tail = match reader.read_footer(&location, from..size).await {
                 Ok(tail) => tail,
                 Err(e) => return Err(self.read_error(tenant, path, size, e).await),
             };
             if tail.len() as u64 != size - from {
-                let detail = format!("it has fewer than the {size} bytes that the table says");
+                let detail = format!("shorter than the {size} bytes recorded in the Delta log");
                 return Ok(Err(block::Error::Corrupt { what: "file", detail }));
             }
             match BlockMeta::parse(&tail, size) {
@@ -277,59 +289,68 @@ impl Catalog {
         }
     }
 
-    /// Replaces blocks of the tenant's table by others, or removes them.
+    /// Atomically replaces or removes blocks in the tenant's table.
     ///
-    /// [`Error::Conflict`] means that another rewrite came between `base` and now.
+    /// # Errors
+    /// [`Error::Conflict`] if another rewrite was committed after the base snapshot.
     pub async fn commit_rewrite(&self, tenant: &TenantId, commit: &RewriteCommit) -> Result<CommitReceipt> {
         self.commit(tenant, commit).await
     }
 
-    /// Notes that more delete requests have been applied to blocks. Other engines see no change.
+    /// Records that further delete requests have been applied to blocks without changing their data.
     ///
-    /// [`Error::Conflict`] as for [`Catalog::commit_rewrite`].
-    pub async fn commit_applied(&self, tenant: &TenantId, commit: &AppliedCommit) -> Result<CommitReceipt> {
+    /// # Errors
+    /// [`Error::Conflict`], as for [`Catalog::commit_rewrite`].
+    pub async fn commit_deletes_applied(
+        &self,
+        tenant: &TenantId,
+        commit: &DeletesAppliedCommit,
+    ) -> Result<CommitReceipt> {
         self.commit(tenant, commit).await
     }
 
-    /// Makes `generation` of the tenant's delete requests the one that counts, in place of `base`: snapshots from then on tell
-    /// it ([`Snapshot::deletes`]). A tenant without a table gets one.
+    /// Advances the tenant's delete request generation from `base` to `generation`, creating the table if
+    /// necessary. Later snapshots report it as [`Snapshot::delete_generation`].
     ///
-    /// [`Error::Conflict`] means that another generation counts by now.
+    /// # Errors
+    /// [`Error::Conflict`] if the current generation is neither `base` nor `generation`.
     pub async fn commit_deletes(
         &self,
         tenant: &TenantId,
         base: u64,
         generation: u64,
     ) -> Result<CommitReceipt> {
-        let number = |generation| i64::try_from(generation).unwrap_or(i64::MAX);
-        let commit = DeletesCommit { base: number(base), generation: number(generation) };
+        let to_txn_version = |generation| i64::try_from(generation).unwrap_or(i64::MAX);
+        let commit = DeletesCommit { base: to_txn_version(base), generation: to_txn_version(generation) };
         self.commit(tenant, &commit).await
     }
 
-    /// The tenant's table without the rewrites (compaction, retention, deletion, restore) after `version`: all blocks of that
-    /// version, and those that were flushed since. `None` if the log does not reach back so far. Reads the log anew.
+    /// Replays the Delta log, skipping all rewrites (compaction, retention, deletion, restore) after
+    /// `version`. The result has the blocks of that version plus those flushed since. Returns `None` if the
+    /// log no longer covers `version`.
     pub async fn without_rewrites_since(&self, tenant: &TenantId, version: i64) -> Result<Option<Snapshot>> {
         self.table(tenant).without_rewrites_since(version).await
     }
 
-    /// Returns true if the tenant's folder is a copy of another tenant's table, to which this tenant has never committed.
+    /// Returns true if the tenant's directory is a copy of another tenant's table and this tenant has never
+    /// committed to it.
     pub async fn is_copy(&self, tenant: &TenantId) -> Result<bool> {
         self.table(tenant).is_copy().await
     }
 
-    /// Returns true if the tenant's table has a log, readable or not.
+    /// Returns true if the tenant's table has a Delta log, even an unreadable one.
     pub async fn has_log(&self, tenant: &TenantId) -> Result<bool> {
-        Ok(!self.table(tenant).list(None).await?.is_empty())
+        Ok(!self.table(tenant).list_log_files(None).await?.is_empty())
     }
 
-    /// Writes a checkpoint of the tenant's table if enough was committed since the last, and then removes from
-    /// the log what is older than its retention. To be called now and then by one process per tenant.
-    pub async fn maintain(&self, tenant: &TenantId) -> Result<Maintenance> {
+    /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files. One process
+    /// per tenant should call this periodically.
+    pub async fn maintain(&self, tenant: &TenantId) -> Result<MaintenanceReport> {
         self.table(tenant).maintain().await
     }
 
-    /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes expired log files.
-    /// Returns the tombstones, by which vacuum knows obsolete files.
+    /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes
+    /// expired log files. Returns the tombstones, which vacuum uses to identify obsolete data files.
     pub async fn vacuum_log(&self, tenant: &TenantId) -> Result<Tombstones> {
         self.table(tenant).vacuum_log().await
     }
@@ -339,7 +360,8 @@ impl Catalog {
         self.metrics.count_corruption(kind);
     }
 
-    /// Returns the top-level folders whose names are valid tenant ids, in order. In a shared store some are not Skald's.
+    /// Lists the top-level directories whose names are valid tenant IDs, sorted. In a shared store, some may
+    /// not be Skald tables.
     pub async fn tenants(&self) -> Result<Vec<TenantId>> {
         let root = (!self.root.as_ref().is_empty()).then_some(&self.root);
         let listing = self.store.list_with_delimiter(root).await;
@@ -350,43 +372,43 @@ impl Catalog {
         Ok(tenants)
     }
 
-    /// The place of the block at `path` of the tenant's table in the [`store`](Self::store).
+    /// Resolves `path`, which is relative to the tenant's table, to a location in the [`store`](Self::store).
     pub fn location(&self, tenant: &TenantId, path: &str) -> Path {
-        path.split('/').fold(self.folder(tenant), |folder, part| folder.join(part))
+        path.split('/').fold(self.table_root(tenant), |parent, part| parent.join(part))
     }
 
-    /// The reader of blocks for queries.
+    /// Returns the block reader for queries.
     pub fn reader(&self) -> &BlockReader {
         &self.reader
     }
 
-    /// Returns true if the store answers and has the place of the tables.
+    /// Returns true if the store is reachable and the catalog's root can be listed.
     pub async fn is_reachable(&self) -> bool {
         self.store.list_with_delimiter(Some(&self.root.clone().join(".skald-probe"))).await.is_ok()
     }
 
-    /// The store that the tables are in.
+    /// Returns the object store that holds the tables.
     pub fn store(&self) -> &Arc<dyn ObjectStore> {
         &self.store
     }
 
     pub(super) fn table(&self, tenant: &TenantId) -> Arc<TenantTable> {
         self.tables.get_with_by_ref(tenant, || {
-            let (path, store) = (self.folder(tenant), Arc::clone(&self.store));
+            let (path, store) = (self.table_root(tenant), Arc::clone(&self.store));
             Arc::new(TenantTable::new(self.config, tenant.clone(), store, path, self.metrics.clone()))
         })
     }
 
     async fn commit(&self, tenant: &TenantId, commit: &impl Commit) -> Result<CommitReceipt> {
         let table = self.table(tenant);
-        let before = table.known();
+        let before = table.cached();
         let committed = table.commit(commit).await?;
-        self.weigh_again(&table, before.as_ref(), &committed.snapshot);
+        self.update_cache_weight(&table, before.as_ref(), &committed.snapshot);
         Ok(committed)
     }
 
-    /// Tells the cache that a table has grown or shrunk.
-    pub(super) fn weigh_again(
+    /// Reinserts a table whose snapshot has changed, so that the cache recomputes its weight.
+    pub(super) fn update_cache_weight(
         &self,
         table: &Arc<TenantTable>,
         before: Option<&Arc<Snapshot>>,
@@ -397,10 +419,11 @@ impl Catalog {
         }
     }
 
-    pub(super) fn folder(&self, tenant: &TenantId) -> Path {
-        // As it is: every character of a tenant id is allowed in a path, even those that `join` would escape.
+    pub(super) fn table_root(&self, tenant: &TenantId) -> Path {
+        // Use the tenant ID verbatim. All its characters are valid in a path, but `join` would escape some of
+        // them.
         let root = self.root.as_ref();
-        let text = if root.is_empty() { tenant.to_string() } else { format!("{root}/{tenant}") };
-        Path::parse(&text).unwrap_or_else(|_| self.root.clone().join(tenant.as_str()))
+        let path = if root.is_empty() { tenant.to_string() } else { format!("{root}/{tenant}") };
+        Path::parse(&path).unwrap_or_else(|_| self.root.clone().join(tenant.as_str()))
     }
 }

@@ -1,4 +1,4 @@
-//! Checks a table without changing it. The report is also the plan that `repair` carries out.
+//! Read-only integrity check of a table. The report also serves as the plan for `repair`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,90 +12,91 @@ use super::delete_lists::{DeleteListCodec, list_paths};
 use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
-use super::paths::{HEAD_FILE, date_of_path};
+use super::paths::{HEAD_FILE, partition_date};
 use super::snapshot::{NO_VERSION, Snapshot};
 use super::tenant::LogScan;
-use super::verify::{Depth, split_corruption};
+use super::verify::{VerifyDepth, split_corruption};
 use crate::block::{self, BlockMeta, BlockSummary};
 use crate::rewrite::{KeepAll, Removal};
 
-/// The result of a check.
+/// The result of [`Catalog::check`].
 #[derive(Clone, Debug)]
 pub struct CheckReport {
     pub(super) log: LogScan,
-    /// The generation of delete requests that the repaired table has.
-    pub(super) deletes: u64,
-    /// The fault of the current list of delete requests, if it has one.
-    pub delete_list: Option<DeleteListFault>,
-    /// Blocks of the table that are missing or corrupt.
+    /// The delete request generation of the repaired table.
+    pub(super) delete_generation: u64,
+    /// Set if the current delete request list is missing or corrupt.
+    pub delete_list: Option<CorruptDeleteList>,
+    /// Referenced blocks that are missing or corrupt.
     pub corrupt: Vec<CorruptBlock>,
-    /// Intact blocks outside the table that hold entries which the table lacks.
+    /// Intact unreferenced blocks with entries that are missing from the table.
     pub recoverable: Vec<Arc<BlockEntry>>,
-    /// Blocks that a lost commit must have removed, because their rewrites are in the table.
+    /// Blocks that a lost commit must have removed, because their rewritten versions are in the table.
     pub(super) superseded: Vec<String>,
-    /// Corrupt blocks outside the table: path and reason.
+    /// Corrupt unreferenced blocks, as (path, reason).
     pub unreadable: Vec<(String, String)>,
-    /// Blocks outside the table that vacuum will delete.
+    /// Unreferenced blocks that vacuum will delete.
     pub obsolete: Vec<DataFile>,
 }
 
-/// A list of delete requests that is missing or corrupt.
+/// A missing or corrupt delete request list.
 #[derive(Clone, Debug)]
-pub struct DeleteListFault {
+pub struct CorruptDeleteList {
     /// The path of the list, relative to the table.
     pub path: String,
-    /// If both copies are lost, the newest intact generation (0 for none). Requests made after it are lost.
+    /// If both copies are lost, the latest intact generation (0 if none). Later requests are lost.
     pub reverts_to: Option<u64>,
     pub(super) replacement: Bytes,
 }
 
-/// A block of the table that is missing or corrupt.
+/// A referenced block that is missing or corrupt.
 #[derive(Clone, Debug)]
 pub struct CorruptBlock {
-    /// Its entry in the Delta log.
+    /// The block's entry in the Delta log.
     pub block: Arc<BlockEntry>,
-    /// The fault.
+    /// A description of the corruption.
     pub reason: String,
-    /// The action of a repair.
+    /// How a repair would handle the block.
     pub remedy: Remedy,
 }
 
 /// How a repair handles a corrupt block.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Remedy {
-    /// All rows are intact. The block is rewritten from this description of its file.
+    /// All rows are intact. The block is rewritten using this entry, which is reconstructed from its footer.
     Rewrite(Arc<BlockEntry>),
-    /// The recoverable blocks hold exactly its entries.
+    /// Recoverable blocks contain exactly the same entries and replace the block.
     Replace,
-    /// The block is removed from the table. Holds its streams, if the footer is readable.
-    GiveUp(Vec<Labels>),
+    /// The block is removed and its entries are lost. Lists the affected streams if the footer is readable.
+    Discard(Vec<Labels>),
 }
 
 impl CheckReport {
-    /// Returns the table as far as its log is readable.
+    /// Returns the table state reconstructed from the readable part of the Delta log.
     pub fn snapshot(&self) -> &Snapshot {
         &self.log.snapshot
     }
 
-    /// Describes each missing, corrupt or external file of the Delta log.
-    pub fn log_faults(&self) -> &[String] {
-        &self.log.faults
+    /// Returns a description of each Delta log file that is missing, corrupt, or from another writer.
+    pub fn log_errors(&self) -> &[String] {
+        &self.log.errors
     }
 
     /// Returns the number of problems; 0 for a healthy table.
-    pub fn problems(&self) -> usize {
+    pub fn problem_count(&self) -> usize {
         let files = self.corrupt.len() + self.recoverable.len() + self.unreadable.len();
-        files + self.log.faults.len() + usize::from(self.delete_list.is_some())
+        files + self.log.errors.len() + usize::from(self.delete_list.is_some())
     }
 
     fn intact_blocks(&self) -> Vec<Arc<BlockEntry>> {
         let corrupt = self.corrupt.iter().map(|corrupt| corrupt.block.path.clone());
-        self.log.snapshot.without(corrupt.collect()).blocks.to_vec()
+        self.log.snapshot.without_blocks(corrupt.collect()).blocks.to_vec()
     }
 
-    /// Digests add up, so equal sums prove that the recoverable blocks of a day hold the entries of its lost ones.
+    /// Marks lost blocks as [`Remedy::Replace`] where possible. Digests are additive, so equal sums prove
+    /// that a day's recoverable blocks contain the same entries as its lost blocks.
     fn mark_replaced(&mut self) {
-        let is_lost = |corrupt: &CorruptBlock| matches!(corrupt.remedy, Remedy::GiveUp(_));
+        let is_lost = |corrupt: &CorruptBlock| matches!(corrupt.remedy, Remedy::Discard(_));
         let lost: Vec<_> = self.corrupt.iter().filter(|c| is_lost(c)).map(|c| c.block.clone()).collect();
         let found = self.recoverable.iter().filter(|block| lost.iter().any(|lost| lost.overlaps(block)));
         let found: Vec<_> = found.cloned().collect();
@@ -114,23 +115,24 @@ impl CheckReport {
 }
 
 impl Catalog {
-    /// Checks the Delta log, the delete requests, every block, and the unreferenced files of a tenant's table. Servers may run
-    /// meanwhile. Returns `None` if the folder has no table.
+    /// Checks the Delta log, delete requests, blocks and unreferenced files of a tenant's table. Safe to run
+    /// concurrently with servers. Returns `None` if the directory contains no table.
     ///
     /// # Errors
-    /// [`Error::Foreign`] if the table is not Skald's; [`Error::Store`] if the store fails.
+    /// [`Error::Foreign`] if Skald did not create the table; [`Error::Store`] if the store fails.
     pub async fn check(
         &self,
         tenant: &TenantId,
-        depth: Depth,
+        depth: VerifyDepth,
         codec: DeleteListCodec,
     ) -> Result<Option<CheckReport>> {
-        // Listed first, so that the log references the files that are committed meanwhile.
+        // List files before reading the log, so that concurrently committed files do not look unreferenced.
         let mut files = self.data_files(tenant).await?;
         files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
         let table = self.table(tenant);
         let mut log = table.scan_log().await?;
-        // The folder may be the prefix of another installation, which has a `_skald` folder too, or hold copies of blocks.
+        // The directory may be the root of another installation, which also has a `_skald` directory, or may
+        // contain copied blocks.
         if log.snapshot.table_id().is_none()
             && self.file_size(tenant, HEAD_FILE).await?.is_none()
             && !Box::pin(self.has_own_block(tenant, &files)).await?
@@ -138,11 +140,11 @@ impl Catalog {
             return Ok(None);
         }
         if log.snapshot.version == NO_VERSION {
-            log.faults.push("all commits are missing".into());
+            log.errors.push("all commits are missing".into());
             log.is_broken = true;
         }
         let mut report = CheckReport {
-            deletes: log.snapshot.deletes(),
+            delete_generation: log.snapshot.delete_generation(),
             corrupt: Box::pin(self.check_blocks(tenant, &log.snapshot, depth)).await?,
             log,
             delete_list: None,
@@ -155,8 +157,8 @@ impl Catalog {
         Box::pin(self.check_orphans(tenant, &mut report, files, depth, &*removal)).await?;
         if report.log.is_broken {
             report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;
-        } else if report.problems() > 0 {
-            // Flushes, compactions and vacuum that ran during the check are not faults.
+        } else if report.problem_count() > 0 {
+            // Discard false positives caused by concurrent flushes, compactions and vacuum.
             let LogScan { snapshot, tombstones, .. } = table.scan_log().await?;
             let is_unchanged = |path: &String| {
                 snapshot.block(path).is_none() && tombstones.get(path) == report.log.tombstones.get(path)
@@ -174,12 +176,12 @@ impl Catalog {
         Ok(Some(report))
     }
 
-    /// Returns true unless all `files` were written for other tenants, as their stream ids prove.
+    /// Returns false if the stream IDs prove that all `files` were written for other tenants.
     async fn has_own_block(&self, tenant: &TenantId, files: &[DataFile]) -> Result<bool> {
         for file in files {
             let streams = async { self.open_streams(tenant, &self.describe_file(tenant, file).await?).await };
             let Ok((_, streams)) = split_corruption(streams.await)? else { return Ok(true) };
-            if streams.first().is_none_or(|stream| stream.id == StreamId::of(tenant, stream.labels.as_ref()))
+            if streams.first().is_none_or(|stream| stream.id == StreamId::new(tenant, stream.labels.as_ref()))
             {
                 return Ok(true);
             }
@@ -191,27 +193,27 @@ impl Catalog {
         &self,
         tenant: &TenantId,
         snapshot: &Snapshot,
-        depth: Depth,
+        depth: VerifyDepth,
     ) -> Result<Vec<CorruptBlock>> {
-        let (mut faults, mut runs) = (Vec::new(), BTreeMap::<u64, Vec<_>>::new());
+        let (mut failures, mut runs) = (Vec::new(), BTreeMap::<u64, Vec<_>>::new());
         for block in snapshot.blocks.iter() {
             let verified = split_corruption(self.verify_block(tenant, block, depth).await)?;
-            match verified.and_then(|meta| ends(&meta).map_err(|e| e.to_string())) {
-                Ok(Some(ends)) if block.origin.run != 0 => {
-                    runs.entry(block.origin.run).or_default().push((block, ends))
+            match verified.and_then(|meta| stream_bounds(&meta).map_err(|e| e.to_string())) {
+                Ok(Some(bounds)) if block.origin.run != 0 => {
+                    runs.entry(block.origin.run).or_default().push((block, bounds))
                 }
                 Ok(_) => {}
-                Err(reason) => faults.push((block.clone(), reason)),
+                Err(reason) => failures.push((block.clone(), reason)),
             }
         }
-        faults.extend(runs.into_values().flat_map(overlaps));
+        failures.extend(runs.into_values().flat_map(find_overlaps));
         let mut corrupt = Vec::new();
-        for (block, reason) in faults {
+        for (block, reason) in failures {
             let remedy = split_corruption(self.choose_remedy(tenant, &block).await)?;
             corrupt.push(CorruptBlock {
                 block,
                 reason,
-                remedy: remedy.unwrap_or(Remedy::GiveUp(Vec::new())),
+                remedy: remedy.unwrap_or(Remedy::Discard(Vec::new())),
             });
         }
         Ok(corrupt)
@@ -223,7 +225,7 @@ impl Catalog {
         report: &CheckReport,
         removal: &dyn Removal,
     ) -> Result<Vec<String>> {
-        // Only blocks of a higher rank can vouch for a block, so no two vouch for each other.
+        // Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
         let rank = |block: &BlockEntry| (block.origin.deletes, block.origin.level, block.summary.rows);
         let (intact, mut superseded) = (report.intact_blocks(), Vec::new());
         for block in &intact {
@@ -245,26 +247,27 @@ impl Catalog {
 
     async fn choose_remedy(&self, tenant: &TenantId, block: &BlockEntry) -> Result<Remedy> {
         let mut file = block.clone();
-        // Without a checksum the log entry may be the corrupt part.
-        let trusts_log = block.summary.crc32.is_some();
-        if !trusts_log {
+        // Entries without a file checksum are not trusted: the log entry itself may be corrupt.
+        let is_log_trusted = block.summary.crc32.is_some();
+        if !is_log_trusted {
             file.summary.file_size = self.file_size(tenant, &block.path).await?.unwrap_or(0);
         }
         let (meta, streams) = self.open_streams(tenant, &file).await?;
         file.summary =
             BlockSummary::from_footer(&meta).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
         file.summary.fields.clone_from(&block.summary.fields);
-        let same_start = !trusts_log && file.summary.min_ts == block.summary.min_ts;
-        if file.summary.digest != block.summary.digest && !same_start {
-            return Ok(Remedy::GiveUp(Vec::new()));
+        let has_same_min_ts = !is_log_trusted && file.summary.min_ts == block.summary.min_ts;
+        if file.summary.digest != block.summary.digest && !has_same_min_ts {
+            return Ok(Remedy::Discard(Vec::new()));
         }
         Ok(match split_corruption(self.scan_rows(tenant, &block.path, &meta, None, |_, _| {}).await)? {
             Ok(()) => Remedy::Rewrite(Arc::new(file)),
-            Err(_) => Remedy::GiveUp(streams.into_iter().map(|stream| stream.labels).collect()),
+            Err(_) => Remedy::Discard(streams.into_iter().map(|stream| stream.labels).collect()),
         })
     }
 
-    /// Checks the current list of delete requests. Returns the requests that can no longer be cancelled.
+    /// Checks the current delete request list. Returns a filter for the requests that can no longer be
+    /// canceled.
     async fn check_delete_list(
         &self,
         tenant: &TenantId,
@@ -273,15 +276,15 @@ impl Catalog {
         codec: DeleteListCodec,
     ) -> Result<Arc<dyn Removal>> {
         let stored = self.delete_list_generations(tenant).await?;
-        let named =
+        let from_names =
             files.iter().filter_map(|file| BlockOrigin::from_path(&file.path)).map(|origin| origin.deletes);
         let applied =
-            named.chain(report.log.snapshot.blocks.iter().map(|b| b.origin.deletes)).max().unwrap_or(0);
+            from_names.chain(report.log.snapshot.blocks.iter().map(|b| b.origin.deletes)).max().unwrap_or(0);
         if report.log.is_broken {
             // A lost commit may have activated a newer list.
-            report.deletes = stored.keys().copied().fold(report.deletes, u64::max);
+            report.delete_generation = stored.keys().copied().fold(report.delete_generation, u64::max);
         }
-        let current = report.deletes;
+        let current = report.delete_generation;
         let [primary, _] = list_paths(current);
         let (mut removal, mut source): (Arc<dyn Removal>, _) = (Arc::new(KeepAll::default()), None);
         'search: for (&generation, _) in stored.range(..=current).rev() {
@@ -297,7 +300,7 @@ impl Catalog {
         }
         if current > 0 {
             let (generation, list) = source.unzip();
-            report.delete_list = Some(DeleteListFault {
+            report.delete_list = Some(CorruptDeleteList {
                 path: primary,
                 reverts_to: Some(generation.unwrap_or(0)).filter(|generation| *generation != current),
                 replacement: (codec.renumber)(list.as_deref(), current),
@@ -306,17 +309,17 @@ impl Catalog {
         Ok(removal)
     }
 
-    /// Sorts the unreferenced files into recoverable, unreadable and obsolete ones.
+    /// Classifies unreferenced files as recoverable, unreadable or obsolete.
     async fn check_orphans(
         &self,
         tenant: &TenantId,
         report: &mut CheckReport,
         mut files: Vec<DataFile>,
-        depth: Depth,
+        depth: VerifyDepth,
         removal: &dyn Removal,
     ) -> Result<()> {
         files.retain(|file| report.log.snapshot.block(&file.path).is_none());
-        // The outputs of a rewrite come before its inputs, which are then redundant.
+        // Examine the outputs of a rewrite first, so that its inputs are classified as redundant.
         files.sort_by_cached_key(|file| {
             Reverse(BlockOrigin::from_path(&file.path).map(|o| (o.deletes, o.level, file.modified)))
         });
@@ -329,18 +332,19 @@ impl Catalog {
             }
         }
         for file in files {
-            // The inputs of a compaction can stand in for its lost output.
+            // The inputs of a compaction can replace its lost output.
             let is_removed = report.log.tombstones.contains_key(&file.path);
-            let examine = async {
-                if is_removed && !lost.iter().any(|lost| Some(lost.date) == date_of_path(&file.path)) {
+            let classify = async {
+                if is_removed && !lost.iter().any(|lost| Some(lost.date) == partition_date(&file.path)) {
                     return Ok(None);
                 }
                 let mut orphan = self.describe_file(tenant, &file).await?;
                 if is_removed && !lost.iter().any(|lost| lost.overlaps(&orphan)) {
                     return Ok(None);
                 }
-                // The name may stem from a table with more generations; future requests must still apply.
-                orphan.origin.deletes = orphan.origin.deletes.min(report.deletes);
+                // The file may come from a table with a higher generation. Clamp it so that future delete
+                // requests still apply.
+                orphan.origin.deletes = orphan.origin.deletes.min(report.delete_generation);
                 if split_corruption(Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await)?
                     == Ok(true)
                 {
@@ -349,7 +353,7 @@ impl Catalog {
                 self.verify_block(tenant, &orphan, depth).await?;
                 Ok(Some(Arc::new(orphan)))
             };
-            match split_corruption(Box::pin(examine).await)? {
+            match split_corruption(Box::pin(classify).await)? {
                 Ok(Some(orphan)) => {
                     intact.push(orphan.clone());
                     report.recoverable.push(orphan);
@@ -364,30 +368,31 @@ impl Catalog {
     }
 }
 
-/// The first and the last stream of a block, with the time of its last row and of its first.
-struct StreamEnds {
+/// The sort keys (labels, stream ID, timestamp) of a block's first and last rows.
+struct StreamBounds {
     first: (Labels, StreamId, Timestamp),
     last: (Labels, StreamId, Timestamp),
 }
 
-fn ends(meta: &BlockMeta) -> block::Result<Option<StreamEnds>> {
+fn stream_bounds(meta: &BlockMeta) -> block::Result<Option<StreamBounds>> {
     let Some(last) = meta.streams().len().checked_sub(1) else { return Ok(None) };
     let (first, last) = (meta.streams().get(0)?, meta.streams().get(last as u32)?);
-    Ok(Some(StreamEnds {
+    Ok(Some(StreamBounds {
         first: (first.labels, first.id, first.min_ts),
         last: (last.labels, last.id, last.max_ts),
     }))
 }
 
-/// Blocks of one rewrite follow each other in the order of streams, within each slice of the day.
-fn overlaps(mut blocks: Vec<(&Arc<BlockEntry>, StreamEnds)>) -> Vec<(Arc<BlockEntry>, String)> {
+/// Finds blocks that violate the ordering invariant: within a slice, the blocks of one rewrite are sorted by
+/// stream and disjoint.
+fn find_overlaps(mut blocks: Vec<(&Arc<BlockEntry>, StreamBounds)>) -> Vec<(Arc<BlockEntry>, String)> {
     blocks.sort_by(|a, b| (a.0.origin.part, &a.0.path).cmp(&(b.0.origin.part, &b.0.path)));
     let mut findings = Vec::new();
     for pair in blocks.windows(2) {
-        let [(one, a), (other, b)] = pair else { continue };
-        if one.overlaps(other) && one.origin.part != other.origin.part && a.last > b.first {
-            let what = format!("it overlaps with {} of the same rewrite", one.path);
-            findings.push((Arc::clone(other), what));
+        let [(previous, a), (next, b)] = pair else { continue };
+        if previous.overlaps(next) && previous.origin.part != next.origin.part && a.last > b.first {
+            let reason = format!("overlaps block {} of the same rewrite", previous.path);
+            findings.push((Arc::clone(next), reason));
         }
     }
     findings

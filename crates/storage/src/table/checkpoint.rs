@@ -1,17 +1,17 @@
-//! Checkpoints: the state of a table at one version as a Parquet file, one action per row.
+//! Delta checkpoints: the state of a table at one version, stored as a Parquet file with one action per row.
 //!
-//! These are Delta's classic checkpoints: one file, every column of an action under the name that it has in commits.
+//! Skald writes classic single-file checkpoints. Column names match the field names in commit files.
 
 mod read;
-mod sum;
+mod reconcile;
 mod write;
 
-pub(super) use read::{read, read_whole};
-pub(super) use sum::{Checkpoint, from_actions, sum_up};
+pub(super) use read::{read, read_actions};
+pub(super) use reconcile::{Checkpoint, from_actions, from_log};
 
 use serde::{Deserialize, Serialize};
 
-/// The content of `_last_checkpoint`, which tells readers where to begin.
+/// The content of `_last_checkpoint`, which points readers to the latest checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LastCheckpoint {

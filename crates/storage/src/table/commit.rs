@@ -1,74 +1,75 @@
-//! The kinds of commits: what each writes, and how it recognises that it is in the table already.
+//! Commit types: the actions that each one writes, its idempotency check, and its conflict detection.
 
 use std::sync::Arc;
 
 use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
 use super::entry::NewBlock;
-use super::snapshot::{DELETES, NO_VERSION, RESETS, REWRITES, Snapshot};
+use super::snapshot::{DELETES_APP_ID, NO_VERSION, RESET_APP_ID, REWRITE_APP_ID, Snapshot};
 
 const ENGINE: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
-/// Adds what an ingester has flushed.
+/// Adds the blocks of an ingester flush. Idempotent by application ID and version.
 #[derive(Clone, Debug)]
 pub struct FlushCommit {
-    /// The blocks, one for each day that the flush touches. Their files lie in place.
+    /// One block per day covered by the flush. The files must already be uploaded.
     pub blocks: Vec<NewBlock>,
-    /// The name of the writer, for example the ingester's id. Its flushes are counted by `app_version`.
+    /// The Delta application ID of the writer, for example the ingester's ID.
     pub app_id: String,
-    /// The number of this flush. It grows from flush to flush, also over restarts.
+    /// The transaction version. Must increase with every flush, including across restarts.
     pub app_version: i64,
 }
 
-/// Adds blocks that one of several replicas has written. Another replica may write the next ones, so there is no order of
-/// flushes by which such a commit could be recognised; it is recognised by the names of its blocks.
+/// Adds blocks, idempotently by path. Used when no single writer orders the commits, for example when several
+/// replicas flush parts of the same data.
 #[derive(Clone, Debug)]
-pub struct CopiesCommit {
-    /// The blocks. Their files lie in place.
+pub struct AppendCommit {
+    /// The blocks to add. The files must already be uploaded.
     pub blocks: Vec<NewBlock>,
-    /// The name of the writer.
+    /// The Delta application ID of the writer.
     pub app_id: String,
-    /// The number up to which the table has everything that this ingester was given, whoever committed it, if the ingester
-    /// knows it. It becomes the version of its application.
-    pub covered: Option<i64>,
+    /// The new transaction version of `app_id`, if any. For an ingester, this is the LSN up to which all its
+    /// entries are committed, by any replica.
+    pub app_version: Option<i64>,
 }
 
 /// Replaces or removes blocks.
 #[derive(Clone, Debug)]
 pub struct RewriteCommit {
-    /// The snapshot that the inputs were chosen from.
+    /// The snapshot from which the input blocks were selected.
     pub base: Arc<Snapshot>,
-    /// Paths of the blocks that go.
+    /// The paths of the blocks to remove.
     pub removes: Vec<String>,
-    /// The blocks that come in their place. Their files lie in place.
+    /// The replacement blocks. The files must already be uploaded.
     pub adds: Vec<NewBlock>,
-    /// True if entries are gone afterwards (retention, deletion), false if the same entries only lie in other blocks
-    /// (compaction).
+    /// Delta's `dataChange` flag: true if entries are removed (retention, deletion), false if they only move
+    /// to other blocks (compaction).
     pub data_change: bool,
-    /// An application and its version, which the commit sets besides that of rewrites.
-    pub note: Option<(String, i64)>,
+    /// An additional `txn` action to commit atomically, as (application ID, version).
+    pub extra_txn: Option<(String, i64)>,
 }
 
-/// Notes that more delete requests have been applied to blocks in which nothing had to go. Their files stay.
+/// Records that further delete requests were applied to blocks and matched no entries. The files are
+/// unchanged.
 #[derive(Clone, Debug)]
-pub struct AppliedCommit {
-    /// The snapshot that the blocks were chosen from.
+pub struct DeletesAppliedCommit {
+    /// The snapshot from which the blocks were selected.
     pub base: Arc<Snapshot>,
-    /// The blocks, as the table should know them.
+    /// The blocks with their updated metadata.
     pub blocks: Vec<NewBlock>,
 }
 
-/// Makes a generation of the tenant's delete requests the one that counts.
+/// Activates a new generation of the tenant's delete requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeletesCommit {
-    /// The generation that the new list was made from; 0 if there was none.
+    /// The generation from which the new list was derived; 0 if there was none.
     pub(super) base: i64,
-    /// The generation. Its list lies in place.
+    /// The new generation. Its list must already be stored.
     pub(super) generation: i64,
 }
 
-/// Records a loss of data, and removes the blocks that a repair gives up.
+/// Records data loss, and removes the blocks that a repair discards.
 #[derive(Clone, Debug)]
-pub(super) struct LossCommit {
+pub(super) struct DataLossCommit {
     pub(super) paths: Vec<String>,
     /// From [`new_fork_id`](super::snapshot::new_fork_id).
     pub(super) fork_id: String,
@@ -76,40 +77,40 @@ pub(super) struct LossCommit {
     pub(super) intact_versions: i64,
 }
 
-/// A commit that the table has.
+/// The result of a successful commit.
 #[derive(Clone, Debug)]
 pub struct CommitReceipt {
-    /// A version of the table that has it, and that this process has published.
+    /// A snapshot that includes the commit. It is already published to this process's cache.
     pub snapshot: Arc<Snapshot>,
-    /// True if an earlier call had committed it, perhaps without learning of its success.
-    pub already: bool,
+    /// True if an earlier call had already committed it, possibly without observing the success.
+    pub already_committed: bool,
 }
 
-/// The state of a commit, seen from a snapshot.
+/// The state of a commit relative to a snapshot.
 #[derive(Debug)]
 pub(super) enum CommitState {
-    /// The snapshot has it.
-    Done,
-    /// It can be written on top of the snapshot.
-    Open,
-    /// It can't be written any more, for this reason.
+    /// The snapshot already includes the commit.
+    Committed,
+    /// The commit can be written on top of the snapshot.
+    Pending,
+    /// The commit conflicts with a concurrent commit, for the given reason.
     Conflict(String),
 }
 
-/// A kind of commit.
+/// A change to a table that the commit loop can retry safely.
 pub(super) trait Commit {
-    /// The blocks that it adds.
+    /// Returns the blocks that the commit adds.
     fn adds(&self) -> &[NewBlock];
 
-    /// The oldest version of the table from which the commit's state can be told.
+    /// Returns the oldest table version for which [`Self::state`] is meaningful.
     fn base_version(&self) -> i64 {
         NO_VERSION
     }
 
-    /// The commit's state, seen from `snapshot`.
+    /// Checks whether the commit is included in `snapshot`, can be applied to it, or conflicts with it.
     fn state(&self, snapshot: &Snapshot) -> CommitState;
 
-    /// The actions that bring it on top of `snapshot`. The first is the `commitInfo`.
+    /// Builds the actions to write on top of `snapshot`, starting with `commitInfo`.
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>>;
 }
 
@@ -120,37 +121,35 @@ impl Commit for FlushCommit {
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
         match snapshot.txn(&self.app_id) {
-            Some(committed) if committed >= self.app_version => CommitState::Done,
-            _ => CommitState::Open,
+            Some(committed) if committed >= self.app_version => CommitState::Committed,
+            _ => CommitState::Pending,
         }
     }
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        let mut actions = vec![Operation::Flush.info(now_ms)];
-        add(&mut actions, &self.blocks, true, now_ms)?;
+        let mut actions = vec![Operation::Flush.commit_info(now_ms)];
+        push_adds(&mut actions, &self.blocks, true, now_ms)?;
         actions.push(txn(&self.app_id, self.app_version, now_ms));
         Ok(actions)
     }
 }
 
-impl Commit for CopiesCommit {
+impl Commit for AppendCommit {
     fn adds(&self) -> &[NewBlock] {
         &self.blocks
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        match self.blocks.iter().all(|block| snapshot.block(&block.path).is_some()) {
-            true => CommitState::Done,
-            false => CommitState::Open,
-        }
+        let all_added = self.blocks.iter().all(|block| snapshot.block(&block.path).is_some());
+        if all_added { CommitState::Committed } else { CommitState::Pending }
     }
 
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        let mut actions = vec![Operation::Flush.info(now_ms)];
+        let mut actions = vec![Operation::Flush.commit_info(now_ms)];
         let missing = self.blocks.iter().filter(|block| snapshot.block(&block.path).is_none());
-        add(&mut actions, missing, true, now_ms)?;
-        let covered = self.covered.filter(|c| snapshot.txn(&self.app_id).is_none_or(|known| known < *c));
-        actions.extend(covered.map(|covered| txn(&self.app_id, covered, now_ms)));
+        push_adds(&mut actions, missing, true, now_ms)?;
+        let is_newer = |version: &i64| snapshot.txn(&self.app_id).is_none_or(|current| current < *version);
+        actions.extend(self.app_version.filter(is_newer).map(|version| txn(&self.app_id, version, now_ms)));
         Ok(actions)
     }
 }
@@ -165,27 +164,27 @@ impl Commit for RewriteCommit {
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        let all_gone = self.removes.iter().all(|path| snapshot.block(path).is_none());
-        let all_there = self.adds.iter().all(|block| snapshot.block(&block.path).is_some());
-        if all_gone && all_there {
-            return CommitState::Done;
+        let all_removed = self.removes.iter().all(|path| snapshot.block(path).is_none());
+        let all_added = self.adds.iter().all(|block| snapshot.block(&block.path).is_some());
+        if all_removed && all_added {
+            return CommitState::Committed;
         }
-        state_of_open_rewrite(&self.base, snapshot, self.removes.iter())
+        pending_rewrite_state(&self.base, snapshot, self.removes.iter())
     }
 
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let operation = if self.data_change { Operation::Delete } else { Operation::Compact };
-        let mut actions = vec![operation.info(now_ms)];
+        let mut actions = vec![operation.commit_info(now_ms)];
         let removed = self.removes.iter().filter_map(|path| snapshot.block(path));
-        actions.extend(removed.map(|block| Action::Remove(block.remove(self.data_change, now_ms))));
-        add(&mut actions, &self.adds, self.data_change, now_ms)?;
+        actions.extend(removed.map(|block| Action::Remove(block.to_remove_action(self.data_change, now_ms))));
+        push_adds(&mut actions, &self.adds, self.data_change, now_ms)?;
         actions.push(rewrite_txn(&self.base, now_ms));
-        actions.extend(self.note.iter().map(|(app_id, version)| txn(app_id, *version, now_ms)));
+        actions.extend(self.extra_txn.iter().map(|(app_id, version)| txn(app_id, *version, now_ms)));
         Ok(actions)
     }
 }
 
-impl Commit for AppliedCommit {
+impl Commit for DeletesAppliedCommit {
     fn adds(&self) -> &[NewBlock] {
         &self.blocks
     }
@@ -195,17 +194,18 @@ impl Commit for AppliedCommit {
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        let is_known = |b: &NewBlock| snapshot.block(&b.path).is_some_and(|known| known.origin == b.origin);
-        if self.blocks.iter().all(is_known) {
-            return CommitState::Done;
+        let is_recorded =
+            |b: &NewBlock| snapshot.block(&b.path).is_some_and(|current| current.origin == b.origin);
+        if self.blocks.iter().all(is_recorded) {
+            return CommitState::Committed;
         }
-        state_of_open_rewrite(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
+        pending_rewrite_state(&self.base, snapshot, self.blocks.iter().map(|b| &b.path))
     }
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        let mut actions = vec![Operation::Applied.info(now_ms)];
-        // An `add` of a path that is there already replaces what the log says of the file.
-        add(&mut actions, &self.blocks, false, now_ms)?;
+        let mut actions = vec![Operation::DeletesApplied.commit_info(now_ms)];
+        // An `add` for an existing path replaces that file's metadata.
+        push_adds(&mut actions, &self.blocks, false, now_ms)?;
         actions.push(rewrite_txn(&self.base, now_ms));
         Ok(actions)
     }
@@ -217,31 +217,31 @@ impl Commit for DeletesCommit {
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        match snapshot.txn(DELETES).unwrap_or(0) {
-            known if known == self.generation => CommitState::Done,
-            known if known == self.base => CommitState::Open,
-            known => CommitState::Conflict(format!("its delete requests are at generation {known}")),
+        match snapshot.txn(DELETES_APP_ID).unwrap_or(0) {
+            current if current == self.generation => CommitState::Committed,
+            current if current == self.base => CommitState::Pending,
+            current => CommitState::Conflict(format!("delete requests are already at generation {current}")),
         }
     }
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        Ok(vec![Operation::Requests.info(now_ms), txn(DELETES, self.generation, now_ms)])
+        Ok(vec![Operation::DeleteRequests.commit_info(now_ms), txn(DELETES_APP_ID, self.generation, now_ms)])
     }
 }
 
-impl Commit for LossCommit {
+impl Commit for DataLossCommit {
     fn adds(&self) -> &[NewBlock] {
         &[]
     }
 
     fn state(&self, snapshot: &Snapshot) -> CommitState {
-        if snapshot.txn(&self.fork_id).is_some() { CommitState::Done } else { CommitState::Open }
+        if snapshot.txn(&self.fork_id).is_some() { CommitState::Committed } else { CommitState::Pending }
     }
 
     fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         let mut actions =
-            vec![Operation::Delete.info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
-        // A removal at time 0 leaves no tombstone, so vacuum spares the file if it turns up again.
+            vec![Operation::Delete.commit_info(now_ms), txn(&self.fork_id, self.intact_versions, now_ms)];
+        // A `remove` with timestamp 0 leaves no tombstone, so vacuum keeps the file if it reappears.
         let remove =
             |path| Remove { path, deletion_timestamp: Some(0), data_change: true, ..Remove::default() };
         actions.extend(self.paths.iter().cloned().map(remove).map(Action::Remove));
@@ -249,76 +249,82 @@ impl Commit for LossCommit {
     }
 }
 
-/// Returns the actions of a reset commit; see [`RESETS`].
+/// Returns the actions of a reset commit; see [`RESET_APP_ID`].
 pub(super) fn reset_actions(metadata: Metadata, version: i64, now_ms: i64) -> Vec<Action> {
-    let protocol = Action::Protocol(Protocol::of_new_table());
-    vec![Operation::Reset.info(now_ms), protocol, Action::MetaData(metadata), txn(RESETS, version, now_ms)]
+    let protocol = Action::Protocol(Protocol::for_new_table());
+    vec![
+        Operation::Reset.commit_info(now_ms),
+        protocol,
+        Action::MetaData(metadata),
+        txn(RESET_APP_ID, version, now_ms),
+    ]
 }
 
-/// The state of a rewrite that began on `base`, needs the blocks at `paths`, and is not done in `snapshot`.
-fn state_of_open_rewrite<'a>(
+/// Checks for conflicts with an uncommitted rewrite that was planned on `base` and requires the blocks at
+/// `paths`.
+fn pending_rewrite_state<'a>(
     base: &Snapshot,
     snapshot: &Snapshot,
     mut paths: impl Iterator<Item = &'a String>,
 ) -> CommitState {
-    if snapshot.txn(REWRITES) != base.txn(REWRITES) {
+    if snapshot.txn(REWRITE_APP_ID) != base.txn(REWRITE_APP_ID) {
         return CommitState::Conflict(format!(
-            "version {} of the table is another's rewrite",
+            "table version {} includes a concurrent rewrite",
             snapshot.version
         ));
     }
     match paths.find(|path| snapshot.block(path).is_none()) {
-        Some(path) => CommitState::Conflict(format!("block {path} is gone")),
-        None => CommitState::Open,
+        Some(path) => CommitState::Conflict(format!("block {path} was removed")),
+        None => CommitState::Pending,
     }
 }
 
-/// Excludes all other rewrites that begin on `base`.
+/// Returns the `txn` action that makes all other rewrites planned on `base` conflict.
 fn rewrite_txn(base: &Snapshot, now_ms: i64) -> Action {
-    txn(REWRITES, base.txn(REWRITES).unwrap_or(0) + 1, now_ms)
+    txn(REWRITE_APP_ID, base.txn(REWRITE_APP_ID).unwrap_or(0) + 1, now_ms)
 }
 
 pub(super) fn txn(app_id: &str, version: i64, now_ms: i64) -> Action {
     Action::Txn(Txn { app_id: app_id.to_owned(), version, last_updated: Some(now_ms) })
 }
 
-fn add<'a>(
+fn push_adds<'a>(
     actions: &mut Vec<Action>,
     blocks: impl IntoIterator<Item = &'a NewBlock>,
     data_change: bool,
     now_ms: i64,
 ) -> serde_json::Result<()> {
     for block in blocks {
-        actions.push(Action::Add(block.add(data_change, now_ms)?));
+        actions.push(Action::Add(block.to_add_action(data_change, now_ms)?));
     }
     Ok(())
 }
 
-/// The operation that a commit names in its `commitInfo`. For people and tools; nothing depends on it.
+/// The operation recorded in `commitInfo`. Informational only.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     /// Adds blocks.
     Flush,
-    /// Replaces blocks by others with the same entries.
+    /// Replaces blocks with others that contain the same entries.
     Compact,
-    /// Takes entries out.
+    /// Removes entries.
     Delete,
-    /// Changes the tenant's delete requests, but no block.
-    Requests,
-    /// Notes that requests were applied to blocks in which nothing had to go.
-    Applied,
+    /// Changes the tenant's delete requests without changing any block.
+    DeleteRequests,
+    /// Records that delete requests were applied to blocks and matched no entries.
+    DeletesApplied,
     /// Replaces the state of the table with a checkpoint.
     Reset,
 }
 
 impl Operation {
-    fn info(self, now_ms: i64) -> Action {
+    fn commit_info(self, now_ms: i64) -> Action {
         let (operation, parameters): (_, &[_]) = match self {
             Self::Flush => ("WRITE", &[("mode", "Append"), ("partitionBy", "[\"date\"]")]),
             Self::Compact => ("OPTIMIZE", &[("predicate", "[]")]),
             Self::Delete => ("DELETE", &[("predicate", "[]")]),
-            Self::Requests => ("SKALD DELETE REQUESTS", &[]),
-            Self::Applied => ("SKALD DELETES APPLIED", &[]),
+            Self::DeleteRequests => ("SKALD DELETE REQUESTS", &[]),
+            Self::DeletesApplied => ("SKALD DELETES APPLIED", &[]),
             Self::Reset => ("SKALD RESET", &[]),
         };
         Action::CommitInfo(CommitInfo {

@@ -1,4 +1,4 @@
-//! The files with a tenant's delete requests. Their content belongs to `skald-removal`.
+//! Storage of a tenant's delete request lists. The file content is defined by `skald-removal`.
 //!
 //! Each generation is stored twice, as `_skald/deletes/<generation>.json` and `.copy`. Unlike a commit, a list cannot be
 //! reconstructed from the blocks, and losing it would make deleted entries visible again.
@@ -15,31 +15,33 @@ use super::error::{Error, Result};
 use super::metrics::ObjectKind;
 use crate::checksum;
 use crate::rewrite::Removal;
-use crate::store::read_if_there;
+use crate::store::read_if_exists;
 
-const FOLDER: &str = "_skald/deletes";
+const DELETES_DIR: &str = "_skald/deletes";
 
 type CompiledRequests = Arc<dyn Removal>;
 
-/// Interprets lists of delete requests for checks and repairs; this crate does not parse LogQL.
+/// Callbacks that interpret delete request lists for check and repair, because this crate does not parse
+/// LogQL.
 #[derive(Clone, Copy, Debug)]
 pub struct DeleteListCodec {
-    /// Compiles the requests of a list that are processed or have at most the given generation. `None` if the list is invalid.
+    /// Compiles the requests in a list that are processed or whose generation is at most the given one.
+    /// Returns `None` if the list is invalid.
     pub compile: fn(&[u8], u64) -> Option<CompiledRequests>,
-    /// Encodes a list, or an empty one, under another generation.
+    /// Re-encodes a list (an empty one for `None`) with the given generation.
     pub renumber: fn(Option<&[u8]>, u64) -> Bytes,
 }
 
-/// Returns the paths of both copies of a list, relative to the tenant's folder.
+/// Returns the paths of both copies of a list, relative to the table root.
 pub(super) fn list_paths(generation: u64) -> [String; 2] {
-    ["json", "copy"].map(|extension| format!("{FOLDER}/{generation:010}.{extension}"))
+    ["json", "copy"].map(|extension| format!("{DELETES_DIR}/{generation:010}.{extension}"))
 }
 
 impl Catalog {
     /// Returns the first intact copy of a list.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if both copies are missing or corrupt; [`Error::Store`] if the store fails.
+    /// [`Error::Corrupt`] if both copies are missing or corrupt; [`Error::Store`] if the store fails.
     pub async fn read_delete_list(&self, tenant: &TenantId, generation: u64) -> Result<Bytes> {
         let paths = list_paths(generation);
         for path in &paths {
@@ -48,8 +50,8 @@ impl Catalog {
             }
             self.count_corruption(ObjectKind::DeleteList);
         }
-        let reason = format!("its delete requests in {} are missing or corrupt", paths[0]);
-        Err(Error::Damaged { table: self.folder(tenant).to_string(), reason })
+        let reason = format!("delete requests in {} are missing or corrupt", paths[0]);
+        Err(Error::Corrupt { table: self.table_root(tenant).to_string(), reason })
     }
 
     /// Returns one copy of a list; `None` if it is missing or corrupt.
@@ -59,12 +61,12 @@ impl Catalog {
         path: &str,
         generation: u64,
     ) -> Result<Option<Bytes>> {
-        let file = read_if_there(&self.store, &self.location(tenant, path)).await;
-        let file = file.map_err(|e| self.table(tenant).failed("read the delete requests", e))?;
+        let file = read_if_exists(&self.store, &self.location(tenant, path)).await;
+        let file = file.map_err(|e| self.table(tenant).store_error("read the delete requests", e))?;
         Ok(file.filter(|file| checksum::from_json::<serde_json::Value>(file, generation as i64).is_ok()))
     }
 
-    /// Stores a list under a new generation. Returns false if another list has that generation.
+    /// Stores a list under a new generation. Returns false if a different list already has that generation.
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -82,13 +84,13 @@ impl Catalog {
                         return Ok(false);
                     }
                 }
-                Err(e) => return Err(self.table(tenant).failed("write the delete requests", e)),
+                Err(e) => return Err(self.table(tenant).store_error("write the delete requests", e)),
             }
         }
         Ok(true)
     }
 
-    /// Writes the copies of a list that differ from `list`.
+    /// Overwrites each stored copy that differs from `list`.
     pub(super) async fn replace_delete_list(
         &self,
         tenant: &TenantId,
@@ -98,7 +100,7 @@ impl Catalog {
         for path in list_paths(generation) {
             if self.read_list_copy(tenant, &path, generation).await?.as_ref() != Some(list) {
                 let written = self.store.put(&self.location(tenant, &path), list.clone().into()).await;
-                written.map_err(|e| self.table(tenant).failed("write the delete requests", e))?;
+                written.map_err(|e| self.table(tenant).store_error("write the delete requests", e))?;
             }
         }
         Ok(())
@@ -109,15 +111,16 @@ impl Catalog {
     /// # Errors
     /// Fails if the store fails.
     pub async fn delete_list_generations(&self, tenant: &TenantId) -> Result<BTreeMap<u64, i64>> {
-        let objects = self.list_folder(tenant, FOLDER).await?;
+        let objects = self.list_dir(tenant, DELETES_DIR).await?;
         let lists = objects.iter().filter_map(|object| {
-            let (number, "json" | "copy") = object.location.filename()?.split_once('.')? else { return None };
-            Some((number.parse().ok().filter(|_| number.len() == 10)?, object.last_modified.timestamp()))
+            let (digits, "json" | "copy") = object.location.filename()?.split_once('.')? else { return None };
+            Some((digits.parse().ok().filter(|_| digits.len() == 10)?, object.last_modified.timestamp()))
         });
         Ok(lists.collect())
     }
 
-    /// Restores a lost copy of the `current` list, and deletes the lists that were superseded before Unix second `before`.
+    /// Restores a lost copy of the `current` list, and deletes the lists that were superseded before the
+    /// timestamp `before` (Unix seconds).
     ///
     /// # Errors
     /// Fails, and deletes nothing, if the current list cannot be read.
@@ -127,7 +130,7 @@ impl Catalog {
         }
         self.replace_delete_list(tenant, current, &self.read_delete_list(tenant, current).await?).await?;
         let lists = self.delete_list_generations(tenant).await?;
-        let oldest_needed = lists.range(..=current).rfind(|(_, written)| **written < before);
+        let oldest_needed = lists.range(..=current).rfind(|(_, modified)| **modified < before);
         for (generation, _) in lists.range(..oldest_needed.map_or(0, |(generation, _)| *generation)) {
             for path in list_paths(*generation) {
                 self.remove_file(tenant, &path).await?;

@@ -1,50 +1,52 @@
-//! The blocks of a table, as the table's log describes them.
+//! Block metadata, and its encoding in Delta `add` and `remove` actions.
 
 use std::collections::BTreeSet;
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
-use skald_model::time::day_of;
+use skald_model::time::epoch_day;
 
 use super::action::{Add, Properties, Remove};
 use super::error::LogError;
-use super::paths::{date_of_text, date_text};
-use crate::block::{BlockSummary, PushesPlace, is_zero};
+use super::paths::{format_date, parse_date};
+use crate::block::{BlockSummary, PushListLocation, is_zero};
 
-/// The tag of an `add` action that has a [`BlockTag`].
+/// The key of the `add` action tag that holds a [`BlockTag`].
 const BLOCK_TAG: &str = "skald.block";
 
-/// The origin of a block.
+/// The provenance of a block: when, how and by which process it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockOrigin {
-    /// 0: as flushed by an ingester. Above: compacted, with a level more at each pass.
+    /// The compaction level: 0 for a flushed block, incremented by each compaction pass.
     pub level: u8,
-    /// The time at which the first of its entries was received, seconds since the Unix epoch; 0 when nobody knows.
+    /// When the first entry was received, in Unix seconds; 0 if unknown.
     #[serde(default)]
     pub received_min: i64,
-    /// The time at which the last of its entries was received, seconds since the Unix epoch.
+    /// When the last entry was received, in Unix seconds.
     #[serde(default)]
     pub received_max: i64,
-    /// Number of names under which it was written before, because commits of them were given up.
+    /// For a rewritten block, its position in the rewrite's output. For a flushed block, the number of
+    /// earlier file names whose commits were abandoned.
     #[serde(default)]
     pub part: u32,
-    /// The ingester or compactor that wrote it.
+    /// The ingester or compactor that wrote the block.
     #[serde(default)]
     pub writer: String,
-    /// The place of its list of pushes, if it has one.
+    /// The location of the push list in the file, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pushes: Option<PushesPlace>,
-    /// The generation of the tenant's delete requests up to which all have been carried out on its rows.
+    pub pushes: Option<PushListLocation>,
+    /// The generation up to which all of the tenant's delete requests have been applied to the block.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deletes: u64,
-    /// The number of the rewrite that wrote it; 0 for a flushed block. The blocks of one rewrite in one slice follow each other in the order
-    /// of streams, by `part`.
+    /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a slice, the blocks of one
+    /// rewrite are in stream order when sorted by `part`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub run: u64,
 }
 
 impl BlockOrigin {
-    /// Parses the part of the origin that a file name records. Returns `None` for a name that Skald does not generate.
+    /// Parses the origin fields that are encoded in a file name. Returns `None` for a name that Skald does
+    /// not generate.
     ///
     /// ```text
     /// flushed    <received>-<writer>-<first LSN>-<last LSN>-<attempt>-<hash>[-d<generation>-<deletes>][-p<part>]
@@ -55,47 +57,47 @@ impl BlockOrigin {
         let hash =
             parts.iter().rposition(|part| part.len() == 16 && u64::from_str_radix(part, 16).is_ok())?;
         let [received, _, .., kind] = &parts[..hash] else { return None };
-        let number = |part: &str, prefix: &str| part.strip_prefix(prefix)?.parse::<u64>().ok();
-        let level = number(kind, "c");
+        let parse_prefixed = |part: &str, prefix: &str| part.strip_prefix(prefix)?.parse::<u64>().ok();
+        let level = parse_prefixed(kind, "c");
         let mut suffix = &parts[hash + 1..];
         if let [rest @ .., last] = suffix
-            && number(last, "p").is_some()
+            && parse_prefixed(last, "p").is_some()
         {
             suffix = rest;
         }
         let deletes = match (level, suffix) {
-            (Some(_), [part]) => number(part, "").and(Some(0)),
-            (Some(_), [part, deletes]) => number(part, "").and(number(deletes, "d")),
-            (None, []) => number(kind, "").and(Some(0)),
-            (None, [generation, deletes]) => number(generation, "d").and(number(deletes, "")),
+            (Some(_), [part]) => parse_prefixed(part, "").and(Some(0)),
+            (Some(_), [part, deletes]) => parse_prefixed(part, "").and(parse_prefixed(deletes, "d")),
+            (None, []) => parse_prefixed(kind, "").and(Some(0)),
+            (None, [generation, deletes]) => parse_prefixed(generation, "d").and(parse_prefixed(deletes, "")),
             _ => None,
         }?;
         let (received, level) = (received.parse().ok()?, level.unwrap_or(0).try_into().ok()?);
         Some(Self { level, received_min: received, received_max: received, deletes, ..Self::default() })
     }
 
-    /// The same for a copy in another table. That has delete requests of its own, counted anew; and lists of pushes are for
-    /// ingesters, of which none writes there.
-    pub fn in_another_table(&self) -> Self {
+    /// Returns the origin for a copy of the block in another table. Resets the delete generation, which is
+    /// per table, and drops the push list, which only ingesters use.
+    pub fn for_other_table(&self) -> Self {
         Self { pushes: None, deletes: 0, ..self.clone() }
     }
 }
 
-/// A block that the table holds.
+/// A committed block: an active data file of the table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BlockEntry {
-    /// Path below the tenant's folder: `date=2026-01-31/<name>.parquet`. It identifies the block.
+    /// The unique path relative to the table root: `date=2026-01-31/<name>.parquet`.
     pub path: String,
-    /// The day of all its entries (UTC), days since the Unix epoch.
+    /// The partition value: the UTC date of all entries, in days since the Unix epoch.
     pub date: i32,
-    /// Its summary.
+    /// Statistics for query planning and pruning.
     pub summary: BlockSummary,
-    /// Its origin.
+    /// The block's provenance.
     pub origin: BlockOrigin,
 }
 
 impl BlockEntry {
-    /// Length of the file in bytes.
+    /// Returns the file size in bytes.
     pub fn size(&self) -> u64 {
         self.summary.file_size
     }
@@ -105,94 +107,96 @@ impl BlockEntry {
         self.summary.min_ts <= other.summary.max_ts && other.summary.min_ts <= self.summary.max_ts
     }
 
-    /// Reads a block from the action that adds it.
+    /// Decodes an entry from its `add` action.
     pub(super) fn from_add(add: &Add) -> Result<Self, LogError> {
         let path = decode_path(&add.path)?;
         let Some(tag) = add.tags.as_ref().and_then(|tags| tags.get(BLOCK_TAG)?.as_deref()) else {
-            return Err(LogError::Foreign(format!("its file {path} was written by something else")));
+            return Err(LogError::Foreign(format!("file {path} was not written by Skald")));
         };
-        let damaged = |reason: String| LogError::Damaged(format!("file {path}: {reason}"));
+        let corrupt = |reason: String| LogError::Corrupt(format!("file {path}: {reason}"));
         let BlockTag { summary, origin } =
-            serde_json::from_str(tag).map_err(|e| damaged(format!("tag {BLOCK_TAG}: {e}")))?;
-        let date = add.partition_values.get("date").and_then(|date| date_of_text(date.as_deref()?));
-        let date = date.ok_or_else(|| damaged("no date".into()))?;
+            serde_json::from_str(tag).map_err(|e| corrupt(format!("tag {BLOCK_TAG}: {e}")))?;
+        let date = add.partition_values.get("date").and_then(|date| parse_date(date.as_deref()?));
+        let date = date.ok_or_else(|| corrupt("missing or invalid date partition value".into()))?;
         Ok(Self { path, date, summary, origin })
     }
 
-    /// The action that removes the block. `data_change` is false if its entries stay in the table.
-    pub(super) fn remove(&self, data_change: bool, now_ms: i64) -> Remove {
+    /// Builds the block's `remove` action. `data_change` is false if its entries remain in the table.
+    pub(super) fn to_remove_action(&self, data_change: bool, now_ms: i64) -> Remove {
         Remove {
             path: self.path.clone(),
             deletion_timestamp: Some(now_ms),
             data_change,
             extended_file_metadata: Some(true),
-            partition_values: Some(partition(self.date)),
+            partition_values: Some(partition_values(self.date)),
             size: Some(self.size() as i64),
         }
     }
 
-    /// Bytes in memory, about.
+    /// Estimates the memory usage in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let set = |values: &BTreeSet<String>| {
-            tree_bytes(values.len(), size_of::<String>())
-                + values.iter().map(|v| text_bytes(v)).sum::<usize>()
+        let set_bytes = |values: &BTreeSet<String>| {
+            btree_heap_bytes(values.len(), size_of::<String>())
+                + values.iter().map(|v| string_heap_bytes(v)).sum::<usize>()
         };
         let labels = &self.summary.label_values;
-        let texts = labels.iter().map(|(name, values)| text_bytes(name) + values.as_ref().map_or(0, set));
+        let label_bytes = labels
+            .iter()
+            .map(|(name, values)| string_heap_bytes(name) + values.as_ref().map_or(0, set_bytes));
         let entry = size_of::<String>() + size_of::<Option<BTreeSet<String>>>();
-        let fields = self.summary.fields.iter().map(|name| size_of::<String>() + text_bytes(name));
+        let fields = self.summary.fields.iter().map(|name| size_of::<String>() + string_heap_bytes(name));
         size_of::<Self>()
             + fields.sum::<usize>()
             + 16
-            + text_bytes(&self.path)
-            + text_bytes(&self.origin.writer)
-            + tree_bytes(labels.len(), entry)
-            + texts.sum::<usize>()
+            + string_heap_bytes(&self.path)
+            + string_heap_bytes(&self.origin.writer)
+            + btree_heap_bytes(labels.len(), entry)
+            + label_bytes.sum::<usize>()
     }
 }
 
-/// Bytes of an allocation for a text, about.
-pub(super) fn text_bytes(text: &str) -> usize {
-    text.len().next_multiple_of(16)
+/// Estimates the heap allocation of a string.
+pub(super) fn string_heap_bytes(string: &str) -> usize {
+    string.len().next_multiple_of(16)
 }
 
-/// Bytes of the nodes of a tree with `len` entries of `entry_bytes`, about. A node has room for 11, and mostly two thirds of it
-/// are used.
-pub(super) fn tree_bytes(len: usize, entry_bytes: usize) -> usize {
+/// Estimates the node memory of a B-tree with `len` entries of `entry_bytes` each. A node holds up to 11
+/// entries and is typically two-thirds full.
+pub(super) fn btree_heap_bytes(len: usize, entry_bytes: usize) -> usize {
     len.div_ceil(8) * (11 * entry_bytes + 16)
 }
 
 impl From<&BlockEntry> for NewBlock {
-    /// The same block, to be added again or to another table.
+    /// Prepares a committed block to be added again, to the same table or another one.
     fn from(block: &BlockEntry) -> Self {
         let BlockEntry { path, date, summary, origin } = block.clone();
         Self { path, date, summary, origin, stream_ids: None }
     }
 }
 
-/// A block whose file lies in place already and that a commit is to add.
+/// An uploaded block that is ready to be committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewBlock {
-    /// Path below the tenant's folder, as [`block_path`](super::block_path) makes it.
+    /// The path relative to the table root, from [`block_path`](super::block_path).
     pub path: String,
-    /// The day of all its entries (UTC), days since the Unix epoch.
+    /// The partition value: the UTC date of all entries, in days since the Unix epoch.
     pub date: i32,
-    /// Its summary.
+    /// Statistics for query planning and pruning.
     pub summary: BlockSummary,
-    /// Its origin.
+    /// The block's provenance.
     pub origin: BlockOrigin,
-    /// The least and the greatest stream id as the file's signed column has them, for other engines' pruning.
+    /// The minimum and maximum of the signed `stream_id` column, for data skipping by other engines.
     pub stream_ids: Option<(i64, i64)>,
 }
 
 impl NewBlock {
-    /// The action that adds the block. `data_change` is false if its entries were in the table before.
-    pub(super) fn add(&self, data_change: bool, now_ms: i64) -> serde_json::Result<Add> {
+    /// Builds the block's `add` action. `data_change` is false if its entries are already in the table.
+    pub(super) fn to_add_action(&self, data_change: bool, now_ms: i64) -> serde_json::Result<Add> {
         let tag = BlockTag { summary: self.summary.clone(), origin: self.origin.clone() };
         let tag = serde_json::to_string(&tag)?;
         Ok(Add {
             path: self.path.clone(),
-            partition_values: partition(self.date),
+            partition_values: partition_values(self.date),
             size: self.summary.file_size as i64,
             modification_time: now_ms,
             data_change,
@@ -201,38 +205,39 @@ impl NewBlock {
         })
     }
 
-    /// Delta's statistics, by which other engines skip files. Times are milliseconds there: the least is rounded
-    /// down, the greatest up, so that no entry lies outside.
+    /// Encodes Delta's per-file statistics, which other engines use for data skipping. Timestamps have
+    /// millisecond precision, so the minimum is rounded down and the maximum up.
     fn stats(&self) -> String {
         let summary = &self.summary;
-        let min = delta_time(summary.min_ts.div_euclid(1_000_000));
-        let max = delta_time(-(-summary.max_ts).div_euclid(1_000_000));
-        let (id_min, id_max) = match self.stream_ids {
+        let min = format_stats_timestamp(summary.min_ts.div_euclid(1_000_000));
+        let max = format_stats_timestamp(-(-summary.max_ts).div_euclid(1_000_000));
+        let (min_id, max_id) = match self.stream_ids {
             Some((min, max)) => (format!(",\"stream_id\":{min}"), format!(",\"stream_id\":{max}")),
             None => Default::default(),
         };
         format!(
-            "{{\"numRecords\":{},\"minValues\":{{\"timestamp\":\"{min}\"{id_min}}},\"maxValues\":{{\"timestamp\":\"{max}\"{id_max}}},\"nullCount\":{{\"timestamp\":0,\"nanos\":0,\"stream_id\":0}}}}",
+            "{{\"numRecords\":{},\"minValues\":{{\"timestamp\":\"{min}\"{min_id}}},\"maxValues\":{{\"timestamp\":\"{max}\"{max_id}}},\"nullCount\":{{\"timestamp\":0,\"nanos\":0,\"stream_id\":0}}}}",
             summary.rows
         )
     }
 
-    /// Returns the rule that the block breaks, if it does. The order of the table and the choice of blocks for a query rely
-    /// on these rules.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let (summary, date) = (&self.summary, date_text(self.date));
+    /// Checks the invariants that snapshot ordering and block pruning rely on. The error describes the first
+    /// violation.
+    pub(super) fn validate(&self) -> Result<(), String> {
+        let (summary, date) = (&self.summary, format_date(self.date));
         let name = self.path.strip_prefix(&format!("date={date}/"));
-        let name = name.and_then(|n| n.strip_suffix(".parquet")).ok_or("the path does not fit its date")?;
+        let name =
+            name.and_then(|n| n.strip_suffix(".parquet")).ok_or("path does not match the partition date")?;
         if name.is_empty() || name.chars().any(|c| !(c.is_ascii_alphanumeric() || "._-".contains(c))) {
-            return Err("the name has characters other than 0-9A-Za-z._-".into());
+            return Err("invalid file name: expected only the characters 0-9A-Za-z._-".into());
         }
         let (min, max) = (summary.min_ts, summary.max_ts);
-        if min > max || day_of(min) != self.date || day_of(max) != self.date {
-            return Err(format!("its times {min} to {max} do not lie within {date}"));
+        if min > max || epoch_day(min) != self.date || epoch_day(max) != self.date {
+            return Err(format!("time range {min} to {max} is not within {date}"));
         }
         if summary.rows == 0 || summary.file_size == 0 || summary.tail_offset > summary.file_size {
             return Err(format!(
-                "its sizes are not those of a block (rows {}, bytes {}, tail at {})",
+                "invalid sizes (rows {}, bytes {}, footer offset {})",
                 summary.rows, summary.file_size, summary.tail_offset
             ));
         }
@@ -240,25 +245,25 @@ impl NewBlock {
     }
 }
 
-/// The tag of an `add` action by which queries are planned without opening the file.
+/// Block metadata stored in the `add` action, so that queries can be planned without opening the file.
 #[derive(Debug, Serialize, Deserialize)]
 struct BlockTag {
     summary: BlockSummary,
     origin: BlockOrigin,
 }
 
-fn partition(date: i32) -> Properties {
-    [("date".to_owned(), Some(date_text(date)))].into()
+fn partition_values(date: i32) -> Properties {
+    [("date".to_owned(), Some(format_date(date)))].into()
 }
 
-fn delta_time(ms: i64) -> String {
+fn format_stats_timestamp(ms: i64) -> String {
     DateTime::from_timestamp_millis(ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
-/// The path of a file as the store has it, from the percent-encoded one of an action.
+/// Decodes the percent-encoded path of an action to an object store path.
 pub(super) fn decode_path(path: &str) -> Result<String, LogError> {
     let decoded = percent_encoding::percent_decode_str(path).decode_utf8();
-    decoded.map(|p| p.into_owned()).map_err(|_| LogError::Damaged(format!("path {path:?} is not UTF-8")))
+    decoded.map(|p| p.into_owned()).map_err(|_| LogError::Corrupt(format!("path {path:?} is not UTF-8")))
 }
 
 #[cfg(test)]
@@ -271,7 +276,7 @@ mod tests {
     use crate::table::paths::block_path;
 
     fn block(min_ts: i64, max_ts: i64) -> NewBlock {
-        let date = day_of(min_ts);
+        let date = epoch_day(min_ts);
         let summary = BlockSummary { rows: 3, min_ts, max_ts, file_size: 10, ..Default::default() };
         NewBlock {
             path: block_path(date, "a-1"),
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn statistics_enclose_every_entry() {
+    fn stats_round_timestamps_outward() {
         let stats = |min, max| serde_json::from_str::<serde_json::Value>(&block(min, max).stats()).unwrap();
         let rounded = stats(1_999_999, 2_000_001);
         assert_eq!(rounded["numRecords"], 3);
@@ -294,41 +299,41 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_break_a_rule_are_refused() {
-        block(5, 6).check().unwrap();
-        let mut across = block(5, DAY + 1);
-        assert!(across.check().unwrap_err().contains("do not lie within 1970-01-01"));
-        across.path = block_path(1, "a-1");
-        assert!(across.check().unwrap_err().contains("does not fit its date"));
-        let odd = NewBlock { path: block_path(0, "a b"), ..block(5, 6) };
-        assert!(odd.check().unwrap_err().contains("characters"));
-        let mut hollow = block(5, 6);
-        hollow.summary.rows = 0;
-        assert!(hollow.check().unwrap_err().contains("rows 0"));
+    fn rejects_invalid_blocks() {
+        block(5, 6).validate().unwrap();
+        let mut spanning = block(5, DAY + 1);
+        assert!(spanning.validate().unwrap_err().contains("is not within 1970-01-01"));
+        spanning.path = block_path(1, "a-1");
+        assert!(spanning.validate().unwrap_err().contains("does not match the partition date"));
+        let bad_name = NewBlock { path: block_path(0, "a b"), ..block(5, 6) };
+        assert!(bad_name.validate().unwrap_err().contains("characters"));
+        let mut empty = block(5, 6);
+        empty.summary.rows = 0;
+        assert!(empty.validate().unwrap_err().contains("rows 0"));
     }
 
     proptest! {
         #[test]
-        fn a_block_reads_back_as_it_was_added(
-            from in 0i64..DAY / 2,
-            long in 0i64..DAY / 2,
+        fn add_action_round_trips(
+            start in 0i64..DAY / 2,
+            duration in 0i64..DAY / 2,
             rows in 1u64..,
             sum in any::<u128>(),
             value in "[ -~ü]{0,12}",
         ) {
-            let mut new = block(from, from + long);
+            let mut new = block(start, start + duration);
             new.summary.rows = rows;
             new.summary.digest = Digest { count: rows, sum };
             new.summary.label_values.insert("app".into(), Some([value, String::new()].into()));
-            let text = serde_json::to_string(&new.add(true, 1).unwrap()).unwrap();
-            let add: Add = serde_json::from_str(&text).unwrap();
+            let json = serde_json::to_string(&new.to_add_action(true, 1).unwrap()).unwrap();
+            let add: Add = serde_json::from_str(&json).unwrap();
             let read = BlockEntry::from_add(&add).unwrap();
             prop_assert_eq!(NewBlock { stream_ids: new.stream_ids, ..NewBlock::from(&read) }, new);
         }
     }
 
     #[test]
-    fn tags_keep_every_bit() {
+    fn tag_round_trips_extreme_values() {
         let values = |values: &[&str]| Some(values.iter().map(|v| (*v).to_owned()).collect());
         let summary = BlockSummary {
             digest: Digest { count: 3, sum: u128::MAX - 7 },
@@ -342,21 +347,21 @@ mod tests {
             received_max: 9,
             part: 2,
             writer: "i-\"1\"".into(),
-            pushes: Some(PushesPlace { offset: 1, length: 2, crc: 3 }),
+            pushes: Some(PushListLocation { offset: 1, length: 2, crc: 3 }),
             deletes: 7,
             run: u64::MAX,
         };
         let tag = BlockTag { summary, origin };
-        let text = serde_json::to_string(&tag).unwrap();
-        let back: BlockTag = serde_json::from_str(&text).unwrap();
-        assert_eq!((back.summary, back.origin), (tag.summary, tag.origin));
+        let json = serde_json::to_string(&tag).unwrap();
+        let decoded: BlockTag = serde_json::from_str(&json).unwrap();
+        assert_eq!((decoded.summary, decoded.origin), (tag.summary, tag.origin));
     }
 
-    /// Tags of tables out there; they have to stay readable.
+    /// Deployed tables contain tags in this format, so it must remain readable.
     #[test]
-    fn old_tags_stay_readable() {
-        let text = r#"{"summary":{"rows":2,"raw_bytes":10,"metadata_bytes":0,"streams":1,"min_ts":1,"max_ts":2,"file_size":99,"tail_offset":50,"label_values":{"app":["a"],"id":null},"digest":{"count":2,"sum":340282366920938463463374607431768211448}},"origin":{"level":0,"received_min":5,"received_max":5}}"#;
-        let tag: BlockTag = serde_json::from_str(text).unwrap();
+    fn parses_legacy_tag() {
+        let json = r#"{"summary":{"rows":2,"raw_bytes":10,"metadata_bytes":0,"streams":1,"min_ts":1,"max_ts":2,"file_size":99,"tail_offset":50,"label_values":{"app":["a"],"id":null},"digest":{"count":2,"sum":340282366920938463463374607431768211448}},"origin":{"level":0,"received_min":5,"received_max":5}}"#;
+        let tag: BlockTag = serde_json::from_str(json).unwrap();
         assert_eq!(tag.summary.digest, Digest { count: 2, sum: u128::MAX - 7 });
         assert_eq!(tag.summary.label_values["id"], None);
         assert_eq!(tag.origin, BlockOrigin { received_min: 5, received_max: 5, ..Default::default() });

@@ -1,4 +1,4 @@
-//! Errors of tables.
+//! Table error types.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,109 +6,109 @@ use std::time::Duration;
 use object_store::path::Path;
 use skald_model::{Kind, TenantId};
 
-/// A result of this module.
+/// The result type of table operations.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An error of a table. Cheap to clone, so that one failure can be told to all who waited for it.
+/// A table operation error. Cheap to clone, so that one failure can be returned to all waiting callers.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The folder holds a table that is not Skald's, or one of a later version. Nothing was changed.
+    /// The directory contains a table that was created by another Delta writer or a later Skald version.
+    /// Nothing was changed.
     #[error(
         "the table at {table} was not written by this version of Skald: {reason}; nothing was changed, move it away or choose another directory"
     )]
     Foreign {
-        /// The place of the table.
+        /// The location of the table.
         table: String,
-        /// The difference.
+        /// The incompatibility.
         reason: String,
     },
 
-    /// Another Delta writer has changed one of Skald's tables.
+    /// Another Delta writer has modified a Skald table.
     #[error(
-        "the table at {table} was modified by another program: {reason}; `skald table repair` reverts the change"
+        "the table at {table} was modified by another Delta writer: {reason}; `skald table repair` reverts the change"
     )]
     Modified {
         /// The location of the table.
         table: String,
-        /// The change.
+        /// A description of the change.
         reason: String,
     },
     /// The Delta log or another metadata file of the table is corrupt.
     #[error("the table at {table} is corrupt: {reason}; see `skald table check`")]
-    Damaged {
-        /// The place of the table.
+    Corrupt {
+        /// The location of the table.
         table: String,
-        /// The fault.
+        /// A description of the corruption.
         reason: String,
     },
 
-    /// Updating a backup would delete data that its source lacks.
+    /// Updating a backup would delete data that is missing from the source table.
     #[error(
-        "the backup of tenant {tenant} may hold data that the table lacks, because the table was replaced, restored or rolled back, or has lost commits or blocks; keep this backup and choose another location"
+        "the backup of tenant {tenant} may contain data that is missing from the table, because the table was replaced, restored or rolled back, or has lost commits or blocks; keep this backup and choose another location"
     )]
     Diverged {
         /// The tenant.
         tenant: TenantId,
     },
-    /// A block that the caller wants to commit breaks a rule of the table.
-    #[error("block {path} can't be added to the table: {reason}")]
+    /// A block in a commit violates a table invariant.
+    #[error("cannot commit invalid block {path}: {reason}")]
     InvalidBlock {
         /// The block's path.
         path: String,
-        /// Which rule.
+        /// The violated invariant.
         reason: String,
     },
 
-    /// A block's file can't be read as one.
+    /// A block file is missing or corrupt.
     #[error("failed to read block {path} of tenant {tenant}: {reason}")]
     Unreadable {
         /// The tenant.
         tenant: TenantId,
         /// The block's path.
         path: String,
-        /// The fault.
+        /// A description of the corruption.
         reason: String,
     },
 
-    /// A rewrite took so long that its files might have been taken for garbage. Nothing was committed.
+    /// A rewrite took so long that vacuum might have deleted its uncommitted files. Nothing was committed.
     #[error(
         "a rewrite of the table of tenant {tenant} took longer than {limit:?}, a quarter of compactor.retention_delete_delay; nothing was changed"
     )]
-    TooSlow {
+    RewriteTimeout {
         /// The tenant.
         tenant: TenantId,
-        /// The time it had.
+        /// The time limit.
         limit: Duration,
     },
 
-    /// Another commit was faster that excludes this one: begin anew from a new snapshot.
-    #[error("another commit to the table of tenant {tenant} was faster: {reason}")]
+    /// A conflicting commit was written first. Retry from a new snapshot.
+    #[error("conflicting commit to the table of tenant {tenant}: {reason}")]
     Conflict {
         /// The tenant.
         tenant: TenantId,
-        /// The change that is in the way.
+        /// The conflicting change.
         reason: String,
     },
 
-    /// The commit could not be brought to an end in time. It may still take place: ask with the same
-    /// application id and version again.
+    /// The commit timed out and its outcome is unknown. Retry with the same application ID and version.
     #[error(
         "commit to the table of tenant {tenant} was not confirmed within {limit:?} (setting commit_timeout): {reason}"
     )]
     Unconfirmed {
         /// The tenant.
         tenant: TenantId,
-        /// The time it was given.
+        /// The timeout.
         limit: Duration,
-        /// The last thing that went wrong.
+        /// The error of the last attempt.
         reason: String,
     },
 
-    /// The store failed.
-    #[error("failed to {what} of tenant {tenant}: {source}")]
+    /// An object store request failed.
+    #[error("failed to {operation} of tenant {tenant}: {source}")]
     Store {
-        /// The action that failed.
-        what: &'static str,
+        /// The operation that failed.
+        operation: &'static str,
         /// The tenant.
         tenant: TenantId,
         /// The store's error.
@@ -122,14 +122,14 @@ pub enum Error {
         source: Arc<object_store::Error>,
     },
 
-    /// A file of the table's log could not be encoded.
+    /// A Delta log file could not be encoded.
     #[error("failed to encode {file} of the table of tenant {tenant}: {reason}")]
     Encode {
         /// The kind of file.
         file: &'static str,
         /// The tenant.
         tenant: TenantId,
-        /// The reason.
+        /// The encoder's error message.
         reason: String,
     },
 }
@@ -139,17 +139,17 @@ impl Error {
         Self::Unreadable { tenant: tenant.clone(), path: path.to_owned(), reason: reason.to_string() }
     }
 
-    /// The kind of error, by what the caller should do next.
+    /// Classifies the error, which determines whether the caller should retry.
     pub fn kind(&self) -> Kind {
         match self {
             Error::Foreign { .. }
-            | Error::Damaged { .. }
+            | Error::Corrupt { .. }
             | Error::Modified { .. }
             | Error::Diverged { .. }
             | Error::InvalidBlock { .. }
             | Error::Unreadable { .. } => Kind::Internal,
             Error::Conflict { .. }
-            | Error::TooSlow { .. }
+            | Error::RewriteTimeout { .. }
             | Error::Unconfirmed { .. }
             | Error::Store { .. }
             | Error::Listing { .. }
@@ -167,25 +167,25 @@ impl From<Error> for skald_model::Error {
     }
 }
 
-/// The reason why a part of the log can't be used.
+/// The reason why a commit or checkpoint cannot be applied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LogError {
-    /// Well formed, but not of Skald's kind.
+    /// Well formed, but not compatible with Skald.
     Foreign(String),
     /// A well formed change to Skald's table by another writer.
     Modified(String),
-    /// Not well formed.
-    Damaged(String),
+    /// Malformed or missing.
+    Corrupt(String),
 }
 
 impl LogError {
-    /// The error of the table at `table`.
-    pub(super) fn at(self, table: &Path) -> Error {
+    /// Converts to an [`Error`] for the table at `table`.
+    pub(super) fn into_error(self, table: &Path) -> Error {
         let table = table.to_string();
         match self {
             Self::Foreign(reason) => Error::Foreign { table, reason },
             Self::Modified(reason) => Error::Modified { table, reason },
-            Self::Damaged(reason) => Error::Damaged { table, reason },
+            Self::Corrupt(reason) => Error::Corrupt { table, reason },
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The data files of a table as the store has them, whether a commit names them or not.
+//! Lists, reads and deletes a table's data files in the object store, whether or not a commit references
+//! them.
 
 use std::ops::Range;
 
@@ -9,47 +10,54 @@ use skald_model::TenantId;
 
 use super::catalog::Catalog;
 use super::error::{Error, Result};
-use super::paths::date_of_path;
+use super::paths::partition_date;
 use crate::block::{self, BlockMeta, FetchedBytes};
-use crate::store::delete_if_there;
+use crate::store::delete_if_exists;
 
-/// Bytes at the end of a file that are read first to find its footer.
-const FOOTER_GUESS: u64 = 64 << 10;
+/// Bytes fetched from the end of a file in the first attempt to read its footer.
+const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
-/// The most requests for the footer and the sections that it names.
-const FOOTER_ROUNDS: usize = 12;
+/// Maximum number of requests for a footer and the sections that it references.
+const MAX_FOOTER_REQUESTS: usize = 12;
 
-/// A data file in the folder of a table.
+/// A data file in a table's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataFile {
-    /// Path below the tenant's folder, as commits name it.
+    /// The path relative to the table root, as used in commits.
     pub path: String,
-    /// Bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// The time of its last change, seconds since the Unix epoch.
+    /// The modification time in Unix seconds.
     pub modified: i64,
 }
 
 impl Catalog {
-    /// Lists the files `date=YYYY-MM-DD/*.parquet` in a tenant's folder, sorted by path. Skald need not have written them.
+    /// Lists the `date=YYYY-MM-DD/*.parquet` files in a tenant's directory, sorted by path. Includes files
+    /// from other writers.
     pub async fn data_files(&self, tenant: &TenantId) -> Result<Vec<DataFile>> {
-        let folder = self.folder(tenant);
+        let dir = self.table_root(tenant);
         let table = self.table(tenant);
-        // The folder may be another program's, with millions of files.
-        let top = self
+        // Check the top level first: the directory may belong to another application and contain millions of
+        // files.
+        let top_level = self
             .store
-            .list_with_delimiter(Some(&folder))
+            .list_with_delimiter(Some(&dir))
             .await
-            .map_err(|e| table.failed("list the files", e))?;
-        if !top.common_prefixes.iter().filter_map(|p| p.filename()).any(|name| name.starts_with("date=")) {
+            .map_err(|e| table.store_error("list the files", e))?;
+        if !top_level
+            .common_prefixes
+            .iter()
+            .filter_map(|p| p.filename())
+            .any(|name| name.starts_with("date="))
+        {
             return Ok(Vec::new());
         }
-        let listing = self.store.list(Some(&folder)).try_filter_map(|object| {
-            let path = object.location.prefix_match(&folder).map(|parts| {
+        let listing = self.store.list(Some(&dir)).try_filter_map(|object| {
+            let path = object.location.prefix_match(&dir).map(|parts| {
                 let parts: Vec<String> = parts.map(|p| p.as_ref().to_owned()).collect();
                 parts.join("/")
             });
-            let file = path.filter(|path| date_of_path(path).is_some()).map(|path| DataFile {
+            let file = path.filter(|path| partition_date(path).is_some()).map(|path| DataFile {
                 path,
                 size: object.size,
                 modified: object.last_modified.timestamp(),
@@ -57,12 +65,13 @@ impl Catalog {
             std::future::ready(Ok(file))
         });
         let mut files: Vec<DataFile> =
-            listing.try_collect().await.map_err(|e| table.failed("list the files", e))?;
+            listing.try_collect().await.map_err(|e| table.store_error("list the files", e))?;
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(files)
     }
 
-    /// Erases the blocks that no longer exist in the store from the disk cache, so that deleted entries do not outlive them.
+    /// Evicts blocks that no longer exist in the store from the disk cache, so that deleted entries do not
+    /// persist there.
     ///
     /// # Errors
     /// Fails if the store cannot be listed.
@@ -79,10 +88,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Lists the objects directly in a subfolder of a tenant's folder.
-    pub(super) async fn list_folder(&self, tenant: &TenantId, folder: &str) -> Result<Vec<ObjectMeta>> {
-        let listing = self.store.list_with_delimiter(Some(&self.location(tenant, folder))).await;
-        Ok(listing.map_err(|e| self.table(tenant).failed("list the files", e))?.objects)
+    /// Lists a subdirectory of the table root, non-recursively.
+    pub(super) async fn list_dir(&self, tenant: &TenantId, dir: &str) -> Result<Vec<ObjectMeta>> {
+        let listing = self.store.list_with_delimiter(Some(&self.location(tenant, dir))).await;
+        Ok(listing.map_err(|e| self.table(tenant).store_error("list the files", e))?.objects)
     }
 
     /// Returns the size of a file in bytes; `None` if it is missing.
@@ -90,12 +99,12 @@ impl Catalog {
         match self.store.head(&self.location(tenant, path)).await {
             Ok(meta) => Ok(Some(meta.size)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(e) => Err(self.table(tenant).failed("look up a file", e)),
+            Err(e) => Err(self.table(tenant).store_error("look up a file", e)),
         }
     }
 
-    /// Classifies a failed read of a block up to offset `end`. A missing or truncated file is [`Error::Unreadable`], which
-    /// no retry can fix; anything else is [`Error::Store`].
+    /// Classifies a failed read of a block up to offset `end`. A missing or truncated file is
+    /// [`Error::Unreadable`], which is not retryable; anything else is [`Error::Store`].
     pub async fn read_error(
         &self,
         tenant: &TenantId,
@@ -108,7 +117,7 @@ impl Catalog {
             Ok(Some(size)) if size < end => {
                 Error::unreadable(tenant, path, format!("the file is truncated to {size} bytes"))
             }
-            _ => self.table(tenant).failed("read a block", error),
+            _ => self.table(tenant).store_error("read a block", error),
         }
     }
 
@@ -119,15 +128,15 @@ impl Catalog {
         path: &str,
         ranges: &[Range<u64>],
     ) -> Result<FetchedBytes> {
-        let pieces = match self.store.get_ranges(&self.location(tenant, path), ranges).await {
-            Ok(pieces) => pieces,
+        let buffers = match self.store.get_ranges(&self.location(tenant, path), ranges).await {
+            Ok(buffers) => buffers,
             Err(e) => {
                 let end = ranges.iter().map(|range| range.end).max().unwrap_or(0);
                 return Err(self.read_error(tenant, path, end, e).await);
             }
         };
         let mut fetched = FetchedBytes::new();
-        for (range, bytes) in ranges.iter().zip(pieces) {
+        for (range, bytes) in ranges.iter().zip(buffers) {
             if range.start + (bytes.len() as u64) < range.end {
                 return Err(Error::unreadable(tenant, path, "the file is truncated"));
             }
@@ -144,10 +153,15 @@ impl Catalog {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        Ok(self.fetch(tenant, path, std::slice::from_ref(&range)).await?.bytes(&range).unwrap_or_default())
+        Ok(self
+            .fetch(tenant, path, std::slice::from_ref(&range))
+            .await?
+            .get_bytes(&range)
+            .unwrap_or_default())
     }
 
-    /// Reads the parts of a file of `size` bytes that `parse` requests. Returns its result and the number of bytes read.
+    /// Fetches the byte ranges that `parse` requests from a file of `size` bytes. Returns the parsed footer
+    /// and the number of bytes read.
     pub(crate) async fn read_footer(
         &self,
         tenant: &TenantId,
@@ -155,23 +169,23 @@ impl Catalog {
         size: u64,
         parse: impl Fn(&FetchedBytes, u64) -> block::Result<BlockMeta>,
     ) -> Result<(BlockMeta, u64)> {
-        let mut pieces = FetchedBytes::new();
-        let mut wanted = size.saturating_sub(FOOTER_GUESS)..size;
-        for _ in 0..FOOTER_ROUNDS {
-            pieces.insert(wanted.start, self.read_range(tenant, path, wanted).await?);
-            match parse(&pieces, size) {
-                Ok(meta) => return Ok((meta, pieces.len() as u64)),
-                Err(block::Error::NotFetched { start, end }) => wanted = start..end,
+        let mut fetched = FetchedBytes::new();
+        let mut range = size.saturating_sub(FOOTER_PREFETCH_BYTES)..size;
+        for _ in 0..MAX_FOOTER_REQUESTS {
+            fetched.insert(range.start, self.read_range(tenant, path, range).await?);
+            match parse(&fetched, size) {
+                Ok(meta) => return Ok((meta, fetched.len() as u64)),
+                Err(block::Error::NotFetched { start, end }) => range = start..end,
                 Err(e) => return Err(Error::unreadable(tenant, path, e)),
             }
         }
         Err(Error::unreadable(tenant, path, "the footer has invalid offsets"))
     }
 
-    /// Removes a data file for good. The caller knows that no version of the table that anybody needs names it, and that
-    /// no commit under way will.
+    /// Permanently deletes a file. The caller must ensure that no retained table version and no in-flight
+    /// commit references it.
     pub async fn remove_file(&self, tenant: &TenantId, path: &str) -> Result<()> {
-        let removed = delete_if_there(&self.store, &self.location(tenant, path)).await;
-        removed.map_err(|e| self.table(tenant).failed("remove a file", e))
+        let removed = delete_if_exists(&self.store, &self.location(tenant, path)).await;
+        removed.map_err(|e| self.table(tenant).store_error("remove a file", e))
     }
 }

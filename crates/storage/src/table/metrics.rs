@@ -1,30 +1,29 @@
-//! The instruments of the tables.
+//! Prometheus metrics of the table catalog.
 
 use prometheus::{DEFAULT_BUCKETS, Histogram, IntCounter, IntCounterVec, Registry};
-use skald_runtime::Instruments;
+use skald_runtime::MetricFactory;
 
-/// A kind of stored object, as a metric label.
+/// The type of a stored object, used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     /// A data file.
     Block,
     /// A commit or a checkpoint.
     DeltaLog,
-    /// A list of delete requests.
+    /// A delete request list.
     DeleteList,
 }
 
 /// The label values, in the order of [`ObjectKind`].
 const KINDS: [&str; 3] = ["block", "delta_log", "delete_list"];
 
-/// The instruments of the tables.
 #[derive(Clone, Debug)]
 pub(super) struct TableMetrics {
-    /// Commits that were confirmed, with the seconds they took.
+    /// Latency of successful commits.
     pub(super) commit_seconds: Histogram,
-    /// Attempts that found their number taken or ended in an error.
+    /// Commit attempts that lost the race for a version or failed.
     pub(super) commit_retries: IntCounter,
-    /// Commits that were given up without being confirmed.
+    /// Commits that timed out with an unknown outcome.
     pub(super) commits_unconfirmed: IntCounter,
     corruptions: IntCounterVec,
 }
@@ -35,25 +34,25 @@ impl TableMetrics {
     }
 
     pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let r = Instruments(registry);
+        let r = MetricFactory(registry);
         let help = "Reads that found a missing or corrupt object, by kind.";
-        let corruptions = r.counters("skald_storage_corruptions_total", help, &["kind"])?;
-        // Alerts on an increase need the initial zero.
+        let corruptions = r.counter_vec("skald_storage_corruptions_total", help, &["kind"])?;
+        // Initialize every series to zero, so that alerts on `increase()` see the first increment.
         KINDS.iter().for_each(|kind| corruptions.with_label_values(&[kind]).reset());
         Ok(Self {
             corruptions,
             commit_seconds: r.histogram(
                 "skald_table_commit_duration_seconds",
-                "Time from the begin of a commit to a table until it was confirmed.",
+                "Time from the start of a table commit until it is confirmed.",
                 DEFAULT_BUCKETS,
             )?,
             commit_retries: r.counter(
                 "skald_table_commit_retries_total",
-                "Attempts to commit that found their number taken or failed, and were made again.",
+                "Commit attempts that were retried after a version conflict or an error.",
             )?,
             commits_unconfirmed: r.counter(
                 "skald_table_commits_unconfirmed_total",
-                "Commits that were given up for a time-out.",
+                "Commits that timed out with an unknown outcome.",
             )?,
         })
     }

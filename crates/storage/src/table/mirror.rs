@@ -1,7 +1,8 @@
 //! Copies one version of a table to another store, for backup and restore.
 //!
-//! The copy has the same table id, version, transactions and delete requests, so a write-ahead log that belongs to the
-//! original continues on it. Blocks are copied first and the log last; an interrupted run leaves the previous copy intact.
+//! The copy has the same table ID, version, transaction identifiers and delete requests, so a WAL of the
+//! original table can be replayed onto it. Blocks are copied first and the Delta log last, so an interrupted
+//! run leaves the previous copy intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::snapshot::{Changes, Snapshot, new_fork_id};
-use super::verify::{Depth, split_corruption};
+use super::verify::{VerifyDepth, split_corruption};
 
-/// Blocks that are copied concurrently, each with at most 24 MiB of buffers.
-const CONCURRENT_BLOCKS: usize = 4;
+/// Maximum number of blocks copied concurrently. Each buffers at most 24 MiB.
+const MAX_CONCURRENT_COPIES: usize = 4;
 
-/// The most times that a copy moves on to a newer version because vacuum has deleted blocks of the older one.
-const CATCH_UPS_MAX: usize = 16;
+/// How many times a copy may switch to a newer version because vacuum deleted blocks of the version being
+/// copied.
+const MAX_CATCH_UPS: usize = 16;
 
 /// The purpose of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,34 +38,36 @@ pub enum MirrorMode {
 /// The result of [`Catalog::mirror`].
 #[derive(Clone, Debug)]
 pub struct MirrorReport {
-    /// The version that the target has now.
+    /// The source snapshot that was copied.
     pub snapshot: Arc<Snapshot>,
     /// The number of blocks that this run copied.
     pub copied_blocks: usize,
-    /// Their size in bytes.
+    /// The total size of the copied blocks in bytes.
     pub copied_bytes: u64,
-    /// The blocks that are corrupt or missing in the source and absent from the target, with the reason.
+    /// Blocks that are corrupt or missing in the source and absent from the target, as (path, reason).
     pub failed: Vec<(String, String)>,
 }
 
 impl Catalog {
-    /// Returns the id and the newest known version of a tenant's table, even if its log is corrupt. The id is `None` if it is
-    /// lost; the version is [`NO_VERSION`](super::NO_VERSION) if there is no table.
+    /// Returns the ID and the latest known version of a tenant's table, even if its Delta log is corrupt. The
+    /// ID is `None` if it is lost; the version is [`NO_VERSION`](super::NO_VERSION) if there is no table.
     ///
     /// # Errors
-    /// Fails if the store fails or the table is not Skald's.
+    /// Fails if the store fails or Skald did not create the table.
     pub async fn identify(&self, tenant: &TenantId) -> Result<(Option<String>, i64)> {
         let snapshot = self.table(tenant).scan_log().await?.snapshot;
         Ok((snapshot.table_id().map(str::to_owned), snapshot.version))
     }
 
-    /// Makes the tenant's table in `target` a copy of the newest version here, and deletes the target's other blocks. The caller
-    /// has established that the target is empty or a copy that no server uses.
+    /// Copies the latest version of the tenant's table to `target`, and deletes all other blocks of the
+    /// tenant there. The caller must ensure that the target is empty, or is a copy that no server uses.
     ///
-    /// Each copied block is read back and verified. `progress` receives the bytes done and the total.
+    /// Each copied block is read back and verified. `progress` is called with the completed and the total
+    /// bytes.
     ///
     /// # Errors
-    /// Fails if a store fails, or if the source's log or delete requests are corrupt. [`Error::Diverged`] protects a backup.
+    /// Fails if a store fails, or if the source's Delta log or delete requests are corrupt. Returns
+    /// [`Error::Diverged`] if updating a backup could lose data.
     pub async fn mirror(
         &self,
         tenant: &TenantId,
@@ -81,34 +85,34 @@ impl Catalog {
             .filter(|b| mode == MirrorMode::Backup && sizes.get(&b.path) == Some(&b.size()));
         let mut verified: BTreeSet<String> = present.map(|block| block.path.clone()).collect();
         let snapshot = self.snapshot(tenant).await?;
-        if mode != MirrorMode::Restore && !self.descends(tenant, &snapshot, &previous.snapshot).await? {
+        if mode != MirrorMode::Restore && !self.descends_from(tenant, &snapshot, &previous.snapshot).await? {
             return Err(Error::Diverged { tenant: tenant.clone() });
         }
         let mut report = MirrorReport { snapshot, copied_blocks: 0, copied_bytes: 0, failed: Vec::new() };
         for catch_ups in 0.. {
             self.copy_version(tenant, target, &mut report, &mut verified, &progress).await?;
-            let newest = self.snapshot(tenant).await?;
-            if catch_ups == CATCH_UPS_MAX
-                || report.failed.iter().all(|(path, _)| newest.block(path).is_some())
+            let latest = self.snapshot(tenant).await?;
+            if catch_ups == MAX_CATCH_UPS
+                || report.failed.iter().all(|(path, _)| latest.block(path).is_some())
             {
                 break;
             }
-            (report.snapshot, report.failed) = (newest, Vec::new());
+            (report.snapshot, report.failed) = (latest, Vec::new());
         }
-        // Blocks of the previous copy may hold the entries of a failed one, so they stay.
+        // Retain blocks of the previous copy that may contain the entries of a failed block.
         let failed: Vec<_> =
             report.failed.iter().filter_map(|(path, _)| report.snapshot.block(path)).collect();
-        let is_kept = |old: &&Arc<BlockEntry>| {
+        let is_retained = |old: &&Arc<BlockEntry>| {
             report.snapshot.block(&old.path).is_none() && failed.iter().any(|block| block.overlaps(old))
         };
         let version = report.snapshot.version;
-        let snapshot = report.snapshot.after(&[Changes {
+        let snapshot = report.snapshot.apply(&[Changes {
             version,
-            adds: previous.snapshot.blocks.iter().filter(is_kept).cloned().collect(),
+            adds: previous.snapshot.blocks.iter().filter(is_retained).cloned().collect(),
             txns: (mode == MirrorMode::Restore).then(|| (new_fork_id(), version + 1)).into_iter().collect(),
             ..Changes::default()
         }]);
-        if previous.snapshot != snapshot || !previous.faults.is_empty() {
+        if previous.snapshot != snapshot || !previous.errors.is_empty() {
             target.table(tenant).install(&Arc::new(snapshot)).await?;
         }
         // Reading the log back verifies it before anything is deleted.
@@ -120,20 +124,26 @@ impl Catalog {
                 }
             }
         }
-        target.vacuum_delete_lists(tenant, installed.deletes(), i64::MAX).await?;
+        target.vacuum_delete_lists(tenant, installed.delete_generation(), i64::MAX).await?;
         Ok(report)
     }
 
-    /// Returns true if `snapshot` was reached from `earlier` without a loss. A rollback that no process noticed leaves no fork, but
-    /// the log then tells another story for the version of `earlier`, as long as it reaches back.
-    async fn descends(&self, tenant: &TenantId, snapshot: &Snapshot, earlier: &Snapshot) -> Result<bool> {
+    /// Returns true if `snapshot` descends from `earlier` without data loss. An undetected rollback leaves no
+    /// fork marker, so this also compares `earlier` with the same version replayed from the log, if that is
+    /// still retained.
+    async fn descends_from(
+        &self,
+        tenant: &TenantId,
+        snapshot: &Snapshot,
+        earlier: &Snapshot,
+    ) -> Result<bool> {
         if !snapshot.supersedes(earlier) {
             return Ok(false);
         }
         match self.table(tenant).at_version(earlier.version).await {
             Ok(ancestor) => Ok(ancestor.is_none_or(|ancestor| ancestor.supersedes(earlier))),
-            // The fault lies behind the checkpoint that `snapshot` was loaded from.
-            Err(Error::Damaged { .. } | Error::Modified { .. }) => Ok(true),
+            // The bad log file precedes the checkpoint that `snapshot` was loaded from.
+            Err(Error::Corrupt { .. } | Error::Modified { .. }) => Ok(true),
             Err(error) => Err(error),
         }
     }
@@ -147,20 +157,20 @@ impl Catalog {
         verified: &mut BTreeSet<String>,
         progress: &impl Fn(u64, u64),
     ) -> Result<()> {
-        let generation = report.snapshot.deletes();
+        let generation = report.snapshot.delete_generation();
         if generation > 0 {
             target
                 .replace_delete_list(tenant, generation, &self.read_delete_list(tenant, generation).await?)
                 .await?;
         }
-        let wanted: Vec<_> =
+        let pending: Vec<_> =
             report.snapshot.blocks.iter().filter(|b| !verified.contains(&b.path)).cloned().collect();
-        let (mut done, total) = (0, wanted.iter().map(|block| block.size()).sum());
-        let copies = stream::iter(wanted).map(|block| async move {
+        let (mut done, total) = (0, pending.iter().map(|block| block.size()).sum());
+        let copies = stream::iter(pending).map(|block| async move {
             split_corruption(Box::pin(self.copy_verified(tenant, &block, target)).await)
                 .map(|outcome| (block, outcome))
         });
-        let mut copies = copies.buffer_unordered(CONCURRENT_BLOCKS);
+        let mut copies = copies.buffer_unordered(MAX_CONCURRENT_COPIES);
         while let Some((block, outcome)) = copies.try_next().await? {
             if outcome == Ok(true) {
                 report.copied_blocks += 1;
@@ -176,14 +186,14 @@ impl Catalog {
         Ok(())
     }
 
-    /// Ensures that `target` has an intact copy of a block. Returns false if it had one already.
+    /// Ensures that `target` has an intact copy of a block. Returns false if it already had one.
     async fn copy_verified(&self, tenant: &TenantId, block: &BlockEntry, target: &Self) -> Result<bool> {
-        if split_corruption(target.verify_block(tenant, block, Depth::Checksum).await)?.is_ok() {
+        if split_corruption(target.verify_block(tenant, block, VerifyDepth::Checksum).await)?.is_ok() {
             return Ok(false);
         }
         self.copy_block(tenant, block, target, &block.path).await?;
-        if let Err(error) = target.verify_block(tenant, block, Depth::Checksum).await.map(drop) {
-            // The next run would trust a file of the right size.
+        if let Err(error) = target.verify_block(tenant, block, VerifyDepth::Checksum).await.map(drop) {
+            // Delete the corrupt copy, because the next run would trust a file of the right size.
             target.remove_file(tenant, &block.path).await?;
             return Err(error);
         }

@@ -1,12 +1,14 @@
-//! Decides whether a block that the table does not reference holds entries that the table lacks.
+//! Orphan detection: determines whether an unreferenced block contains entries that are missing from the
+//! table.
 //!
-//! Such an orphan is left by a crash between upload and commit, or by a lost commit. Only its content tells which. Vacuum
-//! deletes a redundant orphan and quarantines any other; repair adds the latter to the table.
+//! An orphan results from a crash between upload and commit, or from a lost commit. Only its content
+//! distinguishes the two cases. Vacuum deletes redundant orphans and quarantines the others; repair adds
+//! those to the table.
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use skald_model::time::day_of;
+use skald_model::time::epoch_day;
 use skald_model::{EntryHash, StreamId, TenantId, Verdict};
 
 use super::catalog::Catalog;
@@ -14,37 +16,39 @@ use super::entry::{BlockEntry, BlockOrigin, NewBlock};
 use super::error::{Error, Result};
 use super::files::DataFile;
 use super::verify::split_corruption;
-use crate::block::{self, BlockMeta, BlockSummary, StreamInfo, TAIL_GUESS};
+use crate::block::{self, BlockMeta, BlockSummary, StreamInfo, TAIL_SIZE_HINT};
 use crate::rewrite::Removal;
 
-/// Rows that are compared in one pass over the blocks, at 17 bytes of memory each.
+/// Rows compared per pass over the blocks. Each row takes 17 bytes of memory.
 const ROWS_PER_PASS: u64 = 2 << 20;
 
 impl Catalog {
-    /// Reconstructs the log entry of a block from its name and footer.
+    /// Reconstructs the Delta log entry of a block from its file name and footer.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the file is not a block of Skald's; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the file is not a valid Skald block; [`Error::Store`] if the store fails.
     pub async fn describe_file(&self, tenant: &TenantId, file: &DataFile) -> Result<BlockEntry> {
         let corrupt = |reason: String| Error::unreadable(tenant, &file.path, reason);
         let origin =
-            BlockOrigin::from_path(&file.path).ok_or_else(|| corrupt("not the name of a block".into()))?;
+            BlockOrigin::from_path(&file.path).ok_or_else(|| corrupt("invalid block file name".into()))?;
         if file.size == 0 {
             return Err(corrupt("the file is empty".into()));
         }
-        let meta =
-            self.read_stored_end(tenant, &file.path, file.size, file.size.saturating_sub(TAIL_GUESS)).await?;
+        let meta = self
+            .read_block_meta_uncached(tenant, &file.path, file.size, file.size.saturating_sub(TAIL_SIZE_HINT))
+            .await?;
         let summary =
             meta.and_then(|meta| BlockSummary::from_footer(&meta)).map_err(|e| corrupt(e.to_string()))?;
-        let entry = BlockEntry { path: file.path.clone(), date: day_of(summary.min_ts), summary, origin };
-        NewBlock::from(&entry).check().map_err(corrupt)?;
+        let entry = BlockEntry { path: file.path.clone(), date: epoch_day(summary.min_ts), summary, origin };
+        NewBlock::from(&entry).validate().map_err(corrupt)?;
         Ok(entry)
     }
 
     /// Returns true if every entry of `orphan` is in one of `blocks` or is dropped by `removal`.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] if the orphan or a row that is compared with it is corrupt; [`Error::Store`] if the store fails.
+    /// [`Error::Unreadable`] if the orphan or a block that it is compared with is corrupt; [`Error::Store`]
+    /// if the store fails.
     pub async fn is_redundant(
         &self,
         tenant: &TenantId,
@@ -55,10 +59,11 @@ impl Catalog {
         let (meta, streams) = self.open_streams(tenant, orphan).await?;
         let verdict = |s: &StreamInfo| removal.verdict(&orphan.origin, s.labels.as_ref(), s.min_ts, s.max_ts);
 
-        // Row counts settle most cases from footers alone, which keeps the rebuild of a large table cheap.
-        let kept = streams.iter().filter(|stream| matches!(verdict(stream), Verdict::Keep));
-        let mut lacking: FxHashMap<StreamId, usize> =
-            kept.map(|stream| (stream.id, stream.rows.len())).collect();
+        // Fast path: per-stream row counts from the footers decide most cases, which keeps rebuilding a large
+        // table cheap.
+        let retained = streams.iter().filter(|stream| matches!(verdict(stream), Verdict::Keep));
+        let mut unmatched_rows: FxHashMap<StreamId, usize> =
+            retained.map(|stream| (stream.id, stream.rows.len())).collect();
         let mut readable = Vec::new();
         for block in blocks.iter().filter(|block| block.overlaps(orphan)) {
             let Ok((_, streams)) = split_corruption(self.open_streams(tenant, block).await)? else {
@@ -66,15 +71,17 @@ impl Catalog {
             };
             readable.push(block);
             for stream in streams {
-                lacking.entry(stream.id).and_modify(|rows| *rows = rows.saturating_sub(stream.rows.len()));
+                unmatched_rows
+                    .entry(stream.id)
+                    .and_modify(|rows| *rows = rows.saturating_sub(stream.rows.len()));
             }
         }
-        if lacking.values().any(|rows| *rows > 0) {
+        if unmatched_rows.values().any(|rows| *rows > 0) {
             return Ok(false);
         }
 
         for pass in 0..orphan.summary.rows.div_ceil(ROWS_PER_PASS) {
-            let (mut wanted, mut current) = (Vec::new(), (u32::MAX, Verdict::Keep));
+            let (mut keys, mut current) = (Vec::new(), (u32::MAX, Verdict::Keep));
             let collect = self.scan_rows(tenant, &orphan.path, &meta, None, |row, hash| {
                 if u64::from(row.row) / ROWS_PER_PASS != pass {
                     return;
@@ -83,37 +90,37 @@ impl Catalog {
                 if current.0 != row.stream {
                     current = (row.stream, verdict(stream));
                 }
-                let is_kept = match &mut current.1 {
+                let is_retained = match &mut current.1 {
                     Verdict::Keep => true,
                     Verdict::Drop => false,
-                    Verdict::Check(test) => test.keeps(row.timestamp, row.line, row.metadata),
+                    Verdict::Check(filter) => filter.keeps(row.timestamp, row.line, row.metadata),
                 };
-                wanted.extend(is_kept.then(|| identity(stream, hash)));
+                keys.extend(is_retained.then(|| entry_key(stream, hash)));
             });
             collect.await?;
-            if !Box::pin(self.contain_all(tenant, &readable, wanted)).await? {
+            if !Box::pin(self.contains_all_entries(tenant, &readable, keys)).await? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    async fn contain_all(
+    async fn contains_all_entries(
         &self,
         tenant: &TenantId,
         blocks: &[&Arc<BlockEntry>],
-        mut wanted: Vec<u128>,
+        mut keys: Vec<u128>,
     ) -> Result<bool> {
-        wanted.sort_unstable();
-        wanted.dedup();
-        let mut found = vec![false; wanted.len()];
+        keys.sort_unstable();
+        keys.dedup();
+        let mut found = vec![false; keys.len()];
         for block in blocks {
             if !found.contains(&false) {
                 break;
             }
             let (meta, streams) = self.open_streams(tenant, block).await?;
             let search = self.scan_rows(tenant, &block.path, &meta, None, |row, hash| {
-                if let Ok(position) = wanted.binary_search(&identity(&streams[row.stream as usize], hash)) {
+                if let Ok(position) = keys.binary_search(&entry_key(&streams[row.stream as usize], hash)) {
                     found[position] = true;
                 }
             });
@@ -122,7 +129,7 @@ impl Catalog {
         Ok(!found.contains(&false))
     }
 
-    /// Returns the footer of a block and all its streams.
+    /// Reads the footer of a block and decodes all its streams.
     pub(super) async fn open_streams(
         &self,
         tenant: &TenantId,
@@ -135,6 +142,6 @@ impl Catalog {
     }
 }
 
-fn identity(stream: &StreamInfo, hash: EntryHash) -> u128 {
+fn entry_key(stream: &StreamInfo, hash: EntryHash) -> u128 {
     hash.0 ^ u128::from(stream.id.0)
 }

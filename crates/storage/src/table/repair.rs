@@ -1,4 +1,4 @@
-//! Repairs the problems that a check has found. No file is deleted: corrupt ones move to the quarantine folder.
+//! Repairs the problems found by a table check. Corrupt files are quarantined, not deleted.
 
 use std::sync::Arc;
 
@@ -7,26 +7,28 @@ use skald_model::TenantId;
 
 use super::catalog::Catalog;
 use super::check::{CheckReport, Remedy};
-use super::commit::{CopiesCommit, LossCommit, RewriteCommit};
+use super::commit::{AppendCommit, DataLossCommit, RewriteCommit};
 use super::delete_lists::DeleteListCodec;
 use super::entry::NewBlock;
 use super::error::{Error, Result};
 use super::metrics::ObjectKind;
-use super::paths::date_of_path;
-use super::snapshot::{Changes, DELETES, NO_VERSION, new_fork_id};
-use super::verify::Depth;
+use super::paths::partition_date;
+use super::snapshot::{Changes, DELETES_APP_ID, NO_VERSION, new_fork_id};
+use super::verify::VerifyDepth;
 use crate::block::FieldOptions;
 use crate::rewrite::{KeepAll, Removal, RewriteOptions, rewrite};
 
-/// The folder, relative to the table, for corrupt files: `<Unix second>-<original name>.corrupt`.
-pub const QUARANTINE_FOLDER: &str = "_skald/quarantine";
+/// The quarantine directory, relative to the table root. Files in it are named
+/// `<Unix seconds>-<original name>.corrupt`.
+pub const QUARANTINE_DIR: &str = "_skald/quarantine";
 
-/// Corrupt files are kept for 30 days. They may hold entries that are deleted or expire meanwhile.
-const QUARANTINE_SECONDS: i64 = 30 * 24 * 3600;
+/// Quarantined files are deleted after 30 days, because they may contain entries that have since been deleted
+/// or have expired.
+const QUARANTINE_RETENTION_SECONDS: i64 = 30 * 24 * 3600;
 
 const WRITER: &str = "repair";
 
-/// Options of a repair.
+/// Options for [`Catalog::repair`].
 #[derive(Clone, Debug)]
 pub struct RepairOptions {
     /// The field columns of rewritten blocks.
@@ -38,7 +40,8 @@ pub struct RepairOptions {
 }
 
 impl Catalog {
-    /// Repairs every problem in `report`. Servers may run meanwhile. An interrupted repair can be checked and repeated.
+    /// Repairs every problem in `report`. Safe to run concurrently with servers. After an interruption, run
+    /// the check and the repair again.
     ///
     /// # Errors
     /// [`Error::Conflict`] if a concurrent commit invalidated the report; [`Error::Store`] if the store fails.
@@ -50,39 +53,43 @@ impl Catalog {
     ) -> Result<()> {
         if let Some(list) = &report.delete_list {
             self.quarantine(tenant, &list.path, options.now).await?;
-            self.replace_delete_list(tenant, report.deletes, &list.replacement).await?;
+            self.replace_delete_list(tenant, report.delete_generation, &list.replacement).await?;
         }
         self.repair_log(tenant, report).await?;
-        let (lost, saved): (Vec<_>, Vec<_>) =
-            report.corrupt.iter().partition(|corrupt| matches!(corrupt.remedy, Remedy::GiveUp(_)));
+        let (lost, salvageable): (Vec<_>, Vec<_>) =
+            report.corrupt.iter().partition(|corrupt| matches!(corrupt.remedy, Remedy::Discard(_)));
         let loses_requests = report.delete_list.as_ref().is_some_and(|list| list.reverts_to.is_some());
         if loses_requests || !lost.is_empty() || !report.unreadable.is_empty() {
-            // The inputs of a lost block may come back from a backup, so the tombstones of its day no longer prove anything.
-            let removed = report
-                .log
-                .tombstones
-                .keys()
-                .filter(|path| lost.iter().any(|corrupt| date_of_path(path) == Some(corrupt.block.date)));
+            // The inputs of a lost block may be restored from a backup. Clear the tombstones of its day so
+            // that vacuum does not delete them.
+            let removed =
+                report.log.tombstones.keys().filter(|path| {
+                    lost.iter().any(|corrupt| partition_date(path) == Some(corrupt.block.date))
+                });
             let removed = removed.filter(|path| report.recoverable.iter().all(|block| block.path != **path));
             let paths = lost.iter().map(|corrupt| &corrupt.block.path).chain(removed).cloned().collect();
             self.table(tenant)
-                .commit(&LossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 })
+                .commit(&DataLossCommit { paths, fork_id: new_fork_id(), intact_versions: 0 })
                 .await?;
         }
-        for corrupt in saved {
+        for corrupt in salvageable {
             let mut adds = Vec::new();
             if let Remedy::Rewrite(file) = &corrupt.remedy {
-                let alone =
-                    RewriteOptions::alone(file, options.fields.clone(), options.memory_bytes, WRITER.into());
-                // Without a place all rows are decoded, so no corrupt byte is copied.
-                let options = RewriteOptions { place: None, ..alone };
+                let defaults = RewriteOptions::for_single_block(
+                    file,
+                    options.fields.clone(),
+                    options.memory_bytes,
+                    WRITER.into(),
+                );
+                // Writing a new run decodes every row, so no corrupt bytes are copied.
+                let options = RewriteOptions { run_position: None, ..defaults };
                 let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
                 adds =
                     Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?.blocks;
             }
             let (base, path) = (self.snapshot(tenant).await?, &corrupt.block.path);
             let commit =
-                RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, note: None };
+                RewriteCommit { base, removes: vec![path.clone()], adds, data_change: true, extra_txn: None };
             self.commit_rewrite(tenant, &commit).await?;
         }
         for path in lost
@@ -95,7 +102,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Makes the log readable and adds the recoverable blocks. This step removes no entry.
+    /// Makes the Delta log readable and adds the recoverable blocks. This step never removes entries.
     async fn repair_log(&self, tenant: &TenantId, report: &CheckReport) -> Result<()> {
         let (table, log) = (self.table(tenant), &report.log);
         if log.is_broken {
@@ -107,39 +114,43 @@ impl Catalog {
                     .map(|corrupt| corrupt.block.path.clone())
                     .chain(report.superseded.clone())
                     .collect(),
-                // A lost commit may have added blocks that are lost too.
-                txns: vec![(DELETES.to_owned(), report.deletes as i64), (new_fork_id(), log.intact_versions)],
+                // Record a fork: a lost commit may have added blocks that are also lost.
+                txns: vec![
+                    (DELETES_APP_ID.to_owned(), report.delete_generation as i64),
+                    (new_fork_id(), log.intact_versions),
+                ],
                 metadata: None,
             };
-            return table.reset(log.snapshot.after(&[changes]), log.tombstones.clone()).await;
+            return table.reset(log.snapshot.apply(&[changes]), log.tombstones.clone()).await;
         }
-        if !log.faults.is_empty() {
+        if !log.errors.is_empty() {
             table.checkpoint_snapshot(&table.refresh().await?, log.tombstones.clone()).await?;
         }
         if !report.recoverable.is_empty() {
             let blocks = report.recoverable.iter().map(|block| NewBlock::from(&**block)).collect();
-            self.commit_copies(tenant, &CopiesCommit { blocks, app_id: WRITER.into(), covered: None })
+            self.commit_append(tenant, &AppendCommit { blocks, app_id: WRITER.into(), app_version: None })
                 .await?;
         }
         Ok(())
     }
 
-    /// Repairs a corrupt log, at most once per tenant and process. Reverting another program's change is left to the operator.
+    /// Repairs a corrupt Delta log, at most once per tenant and process. Changes by other writers are left
+    /// for the operator to revert.
     pub(super) async fn repair_log_once(&self, tenant: &TenantId, codec: DeleteListCodec) {
         let mut repaired = self.repaired.lock().await;
         if repaired.contains(tenant) {
             return;
         }
         let repair = async {
-            let report = Box::pin(self.check(tenant, Depth::Footer, codec)).await?;
-            // Without an unreadable orphan the table would be silently incomplete.
+            let report = Box::pin(self.check(tenant, VerifyDepth::Footer, codec)).await?;
+            // Do not repair if an orphan is unreadable: the table would be silently incomplete.
             let is_safe = |r: &CheckReport| r.log.is_broken && !r.log.is_modified && r.unreadable.is_empty();
             if let Some(report) = report.filter(is_safe) {
                 self.repair_log(tenant, &report).await?;
                 tracing::error!(
-                    %tenant, faults = report.log.faults.join("; "), recovered_blocks = report.recoverable.len(),
-                    "repaired a corrupt Delta log from the blocks that exist. If blocks were lost with their commits, `skald table check` \
-                     cannot tell: restore them from a backup"
+                    %tenant, faults = report.log.errors.join("; "), recovered_blocks = report.recoverable.len(),
+                    "repaired corrupt Delta log from the existing blocks; `skald table check` cannot detect blocks that were lost \
+                     together with their commits, restore those from a backup"
                 );
             }
             Ok::<_, Error>(())
@@ -150,8 +161,9 @@ impl Catalog {
         }
     }
 
-    /// Reports a table that is older than a `version` which the caller has seen. A standalone process recovers the blocks of the
-    /// lost commits, if they are still there. Otherwise the loss is recorded, which protects backups.
+    /// Checks that the table has reached `version`, which the caller observed earlier, and reports lost
+    /// commits if it has not. A standalone process then recovers the blocks of those commits if they still
+    /// exist. Otherwise the loss is recorded as a fork, which prevents backups from being overwritten.
     ///
     /// # Errors
     /// Fails if the table cannot be read.
@@ -163,10 +175,10 @@ impl Catalog {
             if self.standalone.is_some()
                 && self.data_files(tenant).await?.iter().any(|file| snapshot.block(&file.path).is_none())
             {
-                self.table(tenant).raise_head(&snapshot, version).await;
+                self.table(tenant).advance_head(&snapshot, version).await;
                 self.snapshot(tenant).await?;
             } else if snapshot.version != NO_VERSION {
-                let loss = LossCommit {
+                let loss = DataLossCommit {
                     paths: Vec::new(),
                     fork_id: new_fork_id(),
                     intact_versions: snapshot.version + 1,
@@ -179,25 +191,27 @@ impl Catalog {
 
     async fn quarantine(&self, tenant: &TenantId, path: &str, now: i64) -> Result<()> {
         let name = path.rsplit('/').next().unwrap_or(path);
-        let target = self.location(tenant, &format!("{QUARANTINE_FOLDER}/{now}-{name}.corrupt"));
+        let target = self.location(tenant, &format!("{QUARANTINE_DIR}/{now}-{name}.corrupt"));
         if self.file_size(tenant, path).await?.is_none() {
             return Ok(());
         }
         let moved = self.store.rename(&self.location(tenant, path), &target).await;
-        moved.map_err(|e| self.table(tenant).failed("quarantine a file", e))
+        moved.map_err(|e| self.table(tenant).store_error("quarantine a file", e))
     }
 
-    /// Deletes the corrupt files that a repair quarantined 30 days before Unix second `now`.
+    /// Deletes the files that were quarantined more than 30 days before `now` (Unix seconds).
     ///
     /// # Errors
     /// Fails if the store fails.
     pub async fn vacuum_quarantine(&self, tenant: &TenantId, now: i64) -> Result<()> {
-        for object in self.list_folder(tenant, QUARANTINE_FOLDER).await? {
+        for object in self.list_dir(tenant, QUARANTINE_DIR).await? {
             let name = object.location.filename().unwrap_or_default();
-            let since =
+            let quarantined_at =
                 name.strip_suffix(".corrupt").and_then(|name| name.split_once('-')?.0.parse::<i64>().ok());
-            if since.is_some_and(|since| since < now - QUARANTINE_SECONDS) {
-                self.remove_file(tenant, &format!("{QUARANTINE_FOLDER}/{name}")).await?;
+            if quarantined_at
+                .is_some_and(|quarantined_at| quarantined_at < now - QUARANTINE_RETENTION_SECONDS)
+            {
+                self.remove_file(tenant, &format!("{QUARANTINE_DIR}/{name}")).await?;
             }
         }
         Ok(())

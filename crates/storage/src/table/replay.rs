@@ -1,4 +1,4 @@
-//! The change that a commit or a checkpoint makes to a snapshot.
+//! Log replay: converts the actions of a commit or checkpoint into changes to a snapshot.
 
 use std::sync::Arc;
 
@@ -8,29 +8,30 @@ use super::error::LogError;
 use super::snapshot::Changes;
 use crate::checksum;
 
-/// The actions of a commit or a checkpoint, checked and summed up.
+/// Validates and accumulates the actions of one commit or checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) changes: Changes,
-    /// It has a (checked) `metaData` action.
+    /// True once a `metaData` action has been applied.
     pub(super) has_metadata: bool,
-    /// It has a (checked) `protocol` action.
+    /// True once a `protocol` action has been applied.
     pub(super) has_protocol: bool,
 }
 
 impl Replay {
-    /// Begins with no actions of `version`.
+    /// Starts an empty replay for `version`.
     pub(super) fn new(version: i64) -> Self {
         Self { changes: Changes { version, ..Default::default() }, ..Default::default() }
     }
 
-    /// Reads a whole commit.
-    pub(super) fn of_commit(version: i64, commit: &[u8]) -> Result<Self, LogError> {
+    /// Verifies, decodes and replays a commit file.
+    pub(super) fn from_commit(version: i64, commit: &[u8]) -> Result<Self, LogError> {
         let mut replay = Self::new(version);
-        let corrupt = |reason| LogError::Damaged(format!("commit {version}: {reason}"));
+        let corrupt = |reason| LogError::Corrupt(format!("commit {version}: {reason}"));
         let has_checksum = checksum::verify(commit, version).map_err(corrupt)?;
-        let actions = action::decode_whole(commit).map_err(corrupt)?;
-        // The first commit decides whose table this is.
+        let actions = action::decode_complete(commit).map_err(corrupt)?;
+        // Commit 0 determines ownership: an incompatibility there means a foreign table, not a modified Skald
+        // table.
         let may_be_external = version > 0 && !has_checksum;
         let modified = |reason: &str| LogError::Modified(format!("commit {version}: {reason}"));
         match actions.into_iter().try_for_each(|action| replay.apply(action)) {
@@ -39,24 +40,24 @@ impl Replay {
         }
         // Vacuum trusts tombstones, so only Skald may write them.
         let changes = &replay.changes;
-        let names_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
-        if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !names_skald() {
-            return Err(modified("it removes files"));
+        let is_written_by_skald = || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some();
+        if may_be_external && !changes.removes.is_empty() && !changes.is_rewrite() && !is_written_by_skald() {
+            return Err(modified("contains remove actions"));
         }
         Ok(replay)
     }
 
-    /// Adds one action.
+    /// Validates and applies one action.
     pub(super) fn apply(&mut self, action: Action) -> Result<(), LogError> {
         match action {
             Action::CommitInfo(_) => {}
             Action::Protocol(protocol) => {
                 self.has_protocol = true;
-                protocol.check().map_err(LogError::Foreign)?;
+                protocol.validate().map_err(LogError::Foreign)?;
             }
             Action::MetaData(metadata) => {
                 self.has_metadata = true;
-                metadata.check().map_err(LogError::Foreign)?;
+                metadata.validate().map_err(LogError::Foreign)?;
                 self.changes.metadata = Some(Arc::new(metadata));
             }
             Action::Txn(txn) => self.changes.txns.push((txn.app_id, txn.version)),
@@ -72,12 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_of_others_are_refused_with_the_reason() {
-        let foreign = Replay::of_commit(0, br#"{"add":{"path":"x.parquet","partitionValues":{},"size":1}}"#);
+    fn rejects_foreign_and_corrupt_commits() {
+        let foreign =
+            Replay::from_commit(0, br#"{"add":{"path":"x.parquet","partitionValues":{},"size":1}}"#);
         assert!(matches!(foreign, Err(LogError::Foreign(r)) if r.contains("x.parquet")));
         let raised = br#"{"protocol":{"minReaderVersion":3,"minWriterVersion":7,"readerFeatures":[]}}"#;
-        let raised = Replay::of_commit(0, raised);
+        let raised = Replay::from_commit(0, raised);
         assert!(matches!(raised, Err(LogError::Foreign(r)) if r.contains("reader 3")));
-        assert!(matches!(Replay::of_commit(0, b"{\"add\":{\"pa"), Err(LogError::Damaged(_))));
+        assert!(matches!(Replay::from_commit(0, b"{\"add\":{\"pa"), Err(LogError::Corrupt(_))));
     }
 }

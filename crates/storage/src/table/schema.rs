@@ -1,4 +1,5 @@
-//! The schema and the properties that a table of Skald's has: written when a table is made, checked when one is read.
+//! The Delta protocol versions, schema and properties of a Skald table. They are written at table creation
+//! and validated on read.
 
 use std::collections::BTreeSet;
 
@@ -6,18 +7,18 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::action::{Format, Metadata, Protocol};
-use crate::block::{FIELD_PREFIX, field_column};
+use crate::block::{FIELD_PREFIX, field_column_name};
 
-/// The table property that marks a table as Skald's, and its value in this version.
+/// The table property that identifies a Skald table. Its value is the format version.
 pub(super) const FORMAT_PROPERTY: &str = "skald.format";
 const FORMAT: &str = "1";
 const PARTITION_COLUMN: &str = "date";
 
-/// The oldest protocol that has what is needed, so that every Delta reader opens the table.
+/// The lowest protocol versions that suffice, so that every Delta reader can open the table.
 const PROTOCOL: Protocol = Protocol { min_reader_version: 1, min_writer_version: 2 };
 
-/// The columns that every table has: those of a block, and the partition. All are nullable, as other writers make them; that
-/// constrains no reader. The columns of fields come after them, as blocks bring them.
+/// The base schema: the block columns and the partition column. All are nullable, as with other Delta
+/// writers. Field columns are appended by schema evolution when blocks introduce them.
 const SCHEMA: &str = concat!(
     r#"{"type":"struct","fields":["#,
     r#"{"name":"timestamp","type":"timestamp","nullable":true,"metadata":{}},"#,
@@ -29,21 +30,21 @@ const SCHEMA: &str = concat!(
     r#"{"name":"date","type":"date","nullable":true,"metadata":{}}]}"#,
 );
 
-/// Most columns of fields that a table has. Further ones can only be read from its files.
-const FIELDS_MAX: usize = 128;
+/// Maximum number of field columns in the table schema. Additional ones are only readable directly from the
+/// Parquet files.
+const MAX_FIELDS: usize = 128;
 
 impl Protocol {
-    /// The protocol of a new table.
-    pub(super) fn of_new_table() -> Self {
+    pub(super) fn for_new_table() -> Self {
         PROTOCOL
     }
 
-    /// Returns what is wrong if this version of Skald may not read or write the table.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// Checks that this version of Skald can read and write the table.
+    pub(super) fn validate(&self) -> Result<(), String> {
         let (reader, writer) = (PROTOCOL.min_reader_version, PROTOCOL.min_writer_version);
         if self.min_reader_version > reader || self.min_writer_version > writer {
             return Err(format!(
-                "its Delta protocol was raised to reader {} and writer {}; Skald keeps to {reader} and {writer}",
+                "unsupported Delta protocol: reader {} and writer {}, expected at most reader {reader} and writer {writer}",
                 self.min_reader_version, self.min_writer_version
             ));
         }
@@ -52,8 +53,9 @@ impl Protocol {
 }
 
 impl Metadata {
-    /// The metadata of a new table. `log_retention_hours` is for other writers' clean-up; Skald does its own.
-    pub(super) fn of_new_table(log_retention_hours: u64, now_ms: i64) -> Self {
+    /// Creates the metadata of a new table. `log_retention_hours` only affects other writers; Skald cleans up
+    /// the log itself.
+    pub(super) fn for_new_table(log_retention_hours: u64, now_ms: i64) -> Self {
         let properties = [
             (FORMAT_PROPERTY, FORMAT.to_owned()),
             ("delta.dataSkippingNumIndexedCols", "3".to_owned()),
@@ -72,40 +74,39 @@ impl Metadata {
         }
     }
 
-    /// Returns true if Skald created the table, in the format of this version.
+    /// Returns true if Skald created the table and this version supports its format.
     pub(super) fn has_known_format(&self) -> bool {
         self.configuration.get(FORMAT_PROPERTY).is_some_and(|format| format.as_deref() == Some(FORMAT))
     }
 
-    /// Returns what is different if this is not a table of Skald's.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// Checks the format property, schema and partitioning. The error describes the first mismatch.
+    pub(super) fn validate(&self) -> Result<(), String> {
         match self.configuration.get(FORMAT_PROPERTY).map(Option::as_deref) {
             Some(Some(FORMAT)) => {}
             Some(other) => {
                 let other = other.unwrap_or("null");
-                return Err(format!(
-                    "its property {FORMAT_PROPERTY} is {other:?}, this version knows {FORMAT:?}"
-                ));
+                return Err(format!("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {other:?}"));
             }
-            None => return Err(format!("it has no property {FORMAT_PROPERTY}")),
+            None => return Err(format!("missing table property {FORMAT_PROPERTY}")),
         }
-        let columns = |schema| columns(schema).map_err(|e| format!("its schema can't be read: {e}"));
+        let columns = |schema| columns(schema).map_err(|e| format!("failed to parse schema: {e}"));
         let (found, expected) = (columns(&self.schema_string)?, columns(SCHEMA)?);
         let is_field = |column: &String| column.starts_with(FIELD_PREFIX) && column.ends_with(" string");
         if !found.starts_with(&expected) || !found[expected.len()..].iter().all(is_field) {
             let (found, expected) = (found.join(", "), expected.join(", "));
-            return Err(format!("its columns are ({found}) where ({expected}) are expected"));
+            return Err(format!("invalid columns: expected ({expected}), got ({found})"));
         }
         if self.partition_columns != [PARTITION_COLUMN] {
             return Err(format!(
-                "it is partitioned by {:?}, not by {PARTITION_COLUMN:?}",
+                "invalid partition columns: expected {PARTITION_COLUMN:?}, got {:?}",
                 self.partition_columns
             ));
         }
         Ok(())
     }
 
-    /// Returns the metadata with columns for more fields; `None` if it has them, or as many as it can have.
+    /// Schema evolution: returns the metadata with a column appended for each new field, up to
+    /// [`MAX_FIELDS`]. Returns `None` if no column was added.
     pub(super) fn with_fields<'f>(
         &self,
         fields: impl IntoIterator<Item = &'f String>,
@@ -116,13 +117,13 @@ impl Metadata {
         }
         let mut schema: Value = serde_json::from_str(&self.schema_string)?;
         let Some(columns) = schema["fields"].as_array_mut() else { return Ok(None) };
-        let most = self::columns(SCHEMA)?.len() + FIELDS_MAX;
-        // SQL does not tell names apart by case.
-        let name_of = |column: &Value| column["name"].as_str().unwrap_or_default().to_lowercase();
-        let mut known: BTreeSet<String> = columns.iter().map(name_of).collect();
+        let max_columns = self::columns(SCHEMA)?.len() + MAX_FIELDS;
+        // SQL column names are case-insensitive.
+        let lowercase_name = |column: &Value| column["name"].as_str().unwrap_or_default().to_lowercase();
+        let mut existing: BTreeSet<String> = columns.iter().map(lowercase_name).collect();
         let before = columns.len();
-        for name in fields.map(|field| field_column(field)) {
-            if columns.len() < most && known.insert(name.to_lowercase()) {
+        for name in fields.map(|field| field_column_name(field)) {
+            if columns.len() < max_columns && existing.insert(name.to_lowercase()) {
                 columns.push(json!({"name": name, "type": "string", "nullable": true, "metadata": {}}));
             }
         }
@@ -133,7 +134,7 @@ impl Metadata {
     }
 }
 
-/// A UUID of version 4.
+/// Generates a version 4 UUID (RFC 9562).
 fn random_uuid() -> String {
     let (high, low) = (skald_runtime::random(), skald_runtime::random());
     let (time, version) = (high >> 16, 0x4000 | high & 0x0fff);
@@ -153,7 +154,7 @@ struct Column {
     kind: Value,
 }
 
-/// The names and types of a schema's columns, without the comments and settings that other writers may attach.
+/// Returns each column as `<name> <type>`, ignoring column metadata that other writers may attach.
 fn columns(schema: &str) -> serde_json::Result<Vec<String>> {
     let Schema { fields } = serde_json::from_str(schema)?;
     Ok(fields.iter().map(|column| format!("{} {}", column.name, type_name(&column.kind))).collect())
@@ -174,36 +175,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_table_passes_its_own_check_and_others_are_told_what_differs() {
-        let metadata = Metadata::of_new_table(24, 1);
-        metadata.check().unwrap();
+    fn validates_schema_and_reports_mismatch() {
+        let metadata = Metadata::for_new_table(24, 1);
+        metadata.validate().unwrap();
         let schema_string =
             SCHEMA.replace("\"name\":\"line\",\"type\":\"string\"", "\"name\":\"line\",\"type\":\"binary\"");
-        let reason = Metadata { schema_string, ..metadata.clone() }.check().unwrap_err();
-        assert!(reason.contains("line binary, metadata map<string, string>, date date) where ("), "{reason}");
+        let reason = Metadata { schema_string, ..metadata.clone() }.validate().unwrap_err();
+        assert!(reason.contains("line binary, metadata map<string, string>, date date)"), "{reason}");
         let commented = SCHEMA.replace("\"metadata\":{}", "\"metadata\":{\"comment\":\"c\"}");
-        Metadata { schema_string: commented, ..metadata }.check().unwrap();
+        Metadata { schema_string: commented, ..metadata }.validate().unwrap();
     }
 
     #[test]
-    fn fields_become_columns_once_and_not_without_end() {
-        let metadata = Metadata::of_new_table(24, 1);
+    fn deduplicates_and_caps_field_columns() {
+        let metadata = Metadata::for_new_table(24, 1);
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         assert_eq!(metadata.with_fields(&names(&[])).unwrap(), None);
-        let more = metadata.with_fields(&names(&["status", "Status", "level"])).unwrap().unwrap();
-        more.check().unwrap();
-        assert_eq!(columns(&more.schema_string).unwrap()[7..], ["field_status string", "field_level string"]);
-        assert_eq!(Metadata { schema_string: metadata.schema_string.clone(), ..more.clone() }, metadata);
-        assert_eq!(more.with_fields(&names(&["level", "STATUS"])).unwrap(), None);
+        let extended = metadata.with_fields(&names(&["status", "Status", "level"])).unwrap().unwrap();
+        extended.validate().unwrap();
+        assert_eq!(
+            columns(&extended.schema_string).unwrap()[7..],
+            ["field_status string", "field_level string"]
+        );
+        assert_eq!(Metadata { schema_string: metadata.schema_string.clone(), ..extended.clone() }, metadata);
+        assert_eq!(extended.with_fields(&names(&["level", "STATUS"])).unwrap(), None);
         let many: Vec<String> = (0..1000).map(|n| format!("f{n}")).collect();
-        let most = more.with_fields(&many).unwrap().unwrap();
-        assert_eq!(columns(&most.schema_string).unwrap().len(), 7 + FIELDS_MAX);
-        let foreign = more.schema_string.replace("field_level", "level");
-        assert!(Metadata { schema_string: foreign, ..more }.check().is_err());
+        let capped = extended.with_fields(&many).unwrap().unwrap();
+        assert_eq!(columns(&capped.schema_string).unwrap().len(), 7 + MAX_FIELDS);
+        let foreign = extended.schema_string.replace("field_level", "level");
+        assert!(Metadata { schema_string: foreign, ..extended }.validate().is_err());
     }
 
     #[test]
-    fn ids_of_tables_are_random_uuids() {
+    fn table_ids_are_v4_uuids() {
         let id = random_uuid();
         let lengths: Vec<usize> = id.split('-').map(str::len).collect();
         assert_eq!(lengths, [8, 4, 4, 4, 12]);

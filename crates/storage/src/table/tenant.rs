@@ -1,4 +1,4 @@
-//! One tenant's table: the newest snapshot that this process has seen, and everything that reads or writes the table's log.
+//! A single tenant's Delta table: its cached snapshot, and all reads and writes of its Delta log.
 
 mod commit_loop;
 mod load;
@@ -20,12 +20,12 @@ use super::error::{Error, Result};
 use super::metrics::TableMetrics;
 use super::snapshot::{NO_VERSION, Snapshot};
 
-pub use maintain::Maintenance;
+pub use maintain::MaintenanceReport;
 pub(super) use recover::LogScan;
 pub use recover::Tombstones;
 
-/// The table of one tenant. The functions that need its log are in files of their own: `load`, `commit_loop`, `maintain` and
-/// `recover`.
+/// One tenant's table. The methods that access the Delta log are in the submodules `load`, `commit_loop`,
+/// `maintain` and `recover`.
 #[derive(Debug)]
 pub(super) struct TenantTable {
     pub(super) tenant: TenantId,
@@ -33,40 +33,41 @@ pub(super) struct TenantTable {
     store: Arc<dyn ObjectStore>,
     config: CatalogConfig,
     metrics: TableMetrics,
-    known: Mutex<Option<KnownSnapshot>>,
-    refreshing: tokio::sync::Mutex<()>,
-    /// Number of the newest refresh that began, and of the newest that succeeded.
-    begun: AtomicU64,
-    succeeded: AtomicU64,
-    /// Held by whoever commits: writers of one process queue here instead of racing each other in the store.
-    committing: tokio::sync::Mutex<()>,
+    cached: Mutex<Option<CachedSnapshot>>,
+    refresh_lock: tokio::sync::Mutex<()>,
+    /// Sequence numbers of refreshes, used to coalesce concurrent ones.
+    last_started_refresh: AtomicU64,
+    last_successful_refresh: AtomicU64,
+    /// Serializes the commits of this process, so that they do not race each other in the store.
+    commit_lock: tokio::sync::Mutex<()>,
 }
 
-/// The newest snapshot that this process has seen.
+/// The latest snapshot that this process has seen.
 #[derive(Clone, Debug)]
-struct KnownSnapshot {
+struct CachedSnapshot {
     snapshot: Arc<Snapshot>,
-    /// The moment at which the store last said that there is nothing newer.
-    confirmed: Moment,
-    /// The version of the newest checkpoint known.
+    /// When the store last confirmed that there is no newer version.
+    validated_at: ClockReading,
+    /// The version of the latest known checkpoint.
     checkpoint: i64,
 }
 
-/// One moment by the monotonic clock and by the wall clock.
-type Moment = (Instant, SystemTime);
+/// Simultaneous readings of the monotonic clock and the wall clock.
+type ClockReading = (Instant, SystemTime);
 
-/// The moment by this machine's clocks. Files of the log are compared with it, whose times other machines set by theirs.
-#[expect(clippy::disallowed_methods, reason = "stores set the times of files by their own clock")]
-fn now() -> Moment {
+/// Reads the local clocks. The wall clock is compared with log file modification times, which other machines
+/// set.
+#[expect(clippy::disallowed_methods, reason = "object stores set modification times from the real clock")]
+fn now() -> ClockReading {
     (Instant::now(), SystemTime::now())
 }
 
-fn milliseconds(time: SystemTime) -> i64 {
+fn unix_millis(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i64)
 }
 
 impl TenantTable {
-    /// The table at `path` of `store`. Nothing is read yet.
+    /// Creates a handle for the table at `path` in `store`. Performs no I/O.
     pub(super) fn new(
         config: CatalogConfig,
         tenant: TenantId,
@@ -80,111 +81,117 @@ impl TenantTable {
             store,
             config,
             metrics,
-            known: Mutex::default(),
-            refreshing: tokio::sync::Mutex::default(),
-            begun: AtomicU64::new(0),
-            succeeded: AtomicU64::new(0),
-            committing: tokio::sync::Mutex::default(),
+            cached: Mutex::default(),
+            refresh_lock: tokio::sync::Mutex::default(),
+            last_started_refresh: AtomicU64::new(0),
+            last_successful_refresh: AtomicU64::new(0),
+            commit_lock: tokio::sync::Mutex::default(),
         }
     }
 
-    /// The newest snapshot that this process has seen, if it is not too old to build on.
-    pub(super) fn known(&self) -> Option<Arc<Snapshot>> {
-        self.known.lock().as_ref().filter(|k| !self.is_stale(k)).map(|k| Arc::clone(&k.snapshot))
+    /// Returns the cached snapshot unless it is stale.
+    pub(super) fn cached(&self) -> Option<Arc<Snapshot>> {
+        self.cached
+            .lock()
+            .as_ref()
+            .filter(|entry| !self.is_stale(entry))
+            .map(|entry| Arc::clone(&entry.snapshot))
     }
 
-    /// The known snapshot, if the store has said at most so long ago that there is nothing newer.
-    pub(super) fn confirmed_within(&self, age: Duration) -> Option<Arc<Snapshot>> {
-        let known = self.known.lock();
-        let known = known.as_ref().filter(|k| !self.is_stale(k) && k.confirmed.0.elapsed() <= age)?;
-        Some(Arc::clone(&known.snapshot))
+    /// Returns the cached snapshot if it was validated against the store within `max_age`.
+    pub(super) fn validated_within(&self, max_age: Duration) -> Option<Arc<Snapshot>> {
+        let cached = self.cached.lock();
+        let cached = cached
+            .as_ref()
+            .filter(|entry| !self.is_stale(entry) && entry.validated_at.0.elapsed() <= max_age)?;
+        Some(Arc::clone(&cached.snapshot))
     }
 
-    /// The version of the newest checkpoint known; [`NO_VERSION`] if none is.
-    fn checkpoint(&self) -> i64 {
-        self.known.lock().as_ref().map_or(NO_VERSION, |k| k.checkpoint)
+    /// Returns the version of the latest known checkpoint, or [`NO_VERSION`].
+    fn checkpoint_version(&self) -> i64 {
+        self.cached.lock().as_ref().map_or(NO_VERSION, |entry| entry.checkpoint)
     }
 
-    fn set_checkpoint(&self, version: i64) {
-        if let Some(known) = self.known.lock().as_mut() {
-            known.checkpoint = known.checkpoint.max(version);
+    fn record_checkpoint(&self, version: i64) {
+        if let Some(cached) = self.cached.lock().as_mut() {
+            cached.checkpoint = cached.checkpoint.max(version);
         }
     }
 
-    /// The known snapshot, or one from the store if none is known.
-    pub(super) async fn known_or_load(&self) -> Result<Arc<Snapshot>> {
-        match self.known() {
+    /// Returns the cached snapshot, or loads one if there is none.
+    pub(super) async fn cached_or_load(&self) -> Result<Arc<Snapshot>> {
+        match self.cached() {
             Some(snapshot) => Ok(snapshot),
             None => self.refresh().await,
         }
     }
 
-    /// A snapshot that is at least as new as the table was when this was called. Callers that come together
-    /// share one look at the store.
+    /// Returns a snapshot that includes every commit acknowledged before the call. Concurrent calls are
+    /// coalesced into one refresh.
     pub(super) async fn refresh(&self) -> Result<Arc<Snapshot>> {
-        self.refresh_trusting(Duration::ZERO).await
+        self.refresh_with_max_staleness(Duration::ZERO).await
     }
 
-    /// The same, but a snapshot that somebody else has got meanwhile is new enough if the store has said at most `trust` ago that there
-    /// is nothing newer.
-    pub(super) async fn refresh_trusting(&self, trust: Duration) -> Result<Arc<Snapshot>> {
-        let arrived = self.begun.load(Ordering::SeqCst);
-        let _turn = self.refreshing.lock().await;
-        if !trust.is_zero()
-            && let Some(snapshot) = self.confirmed_within(trust)
+    /// Like [`Self::refresh`], but accepts a cached snapshot that was validated within `max_staleness`.
+    pub(super) async fn refresh_with_max_staleness(&self, max_staleness: Duration) -> Result<Arc<Snapshot>> {
+        let started_before_call = self.last_started_refresh.load(Ordering::SeqCst);
+        let _guard = self.refresh_lock.lock().await;
+        if !max_staleness.is_zero()
+            && let Some(snapshot) = self.validated_within(max_staleness)
         {
             return Ok(snapshot);
         }
-        if self.succeeded.load(Ordering::SeqCst) > arrived
-            && let Some(snapshot) = self.known()
+        if self.last_successful_refresh.load(Ordering::SeqCst) > started_before_call
+            && let Some(snapshot) = self.cached()
         {
             return Ok(snapshot);
         }
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        let asked = now();
-        let followed = match self.known() {
-            Some(known) => Some(self.catch_up(&known).await),
+        let sequence = self.last_started_refresh.fetch_add(1, Ordering::SeqCst) + 1;
+        let started_at = now();
+        let updated = match self.cached() {
+            Some(cached) => Some(self.catch_up(&cached).await),
             None => None,
         };
-        let (snapshot, checkpoint) = match followed {
-            // A checkpoint may have superseded the commit that cannot be applied.
-            None | Some(Err(Error::Damaged { .. } | Error::Modified { .. })) => Box::pin(self.load()).await?,
-            Some(followed) => (followed?, NO_VERSION),
+        let (snapshot, checkpoint) = match updated {
+            // Fall back to a full load: a checkpoint may have superseded the commit that cannot be applied.
+            None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => Box::pin(self.load()).await?,
+            Some(updated) => (updated?, NO_VERSION),
         };
-        let snapshot = self.publish(snapshot, asked, checkpoint);
-        self.succeeded.store(number, Ordering::SeqCst);
+        let snapshot = self.publish(snapshot, started_at, checkpoint);
+        self.last_successful_refresh.store(sequence, Ordering::SeqCst);
         Ok(snapshot)
     }
 
-    /// Makes `snapshot` the known one unless a newer one is. Returns the newer of both.
-    fn publish(&self, snapshot: Arc<Snapshot>, confirmed: Moment, checkpoint: i64) -> Arc<Snapshot> {
-        let mut known = self.known.lock();
-        match known.as_mut() {
-            Some(k) if !self.is_stale(k) && k.snapshot.version >= snapshot.version => {
-                k.confirmed = (k.confirmed.0.max(confirmed.0), k.confirmed.1.max(confirmed.1));
-                Arc::clone(&k.snapshot)
+    /// Caches `snapshot` unless a newer one is already cached. Returns the newer of the two.
+    fn publish(&self, snapshot: Arc<Snapshot>, validated_at: ClockReading, checkpoint: i64) -> Arc<Snapshot> {
+        let mut cached = self.cached.lock();
+        match cached.as_mut() {
+            Some(entry) if !self.is_stale(entry) && entry.snapshot.version >= snapshot.version => {
+                entry.validated_at =
+                    (entry.validated_at.0.max(validated_at.0), entry.validated_at.1.max(validated_at.1));
+                Arc::clone(&entry.snapshot)
             }
             _ => {
-                let checkpoint = checkpoint.max(known.as_ref().map_or(NO_VERSION, |k| k.checkpoint));
-                *known = Some(KnownSnapshot { snapshot: Arc::clone(&snapshot), confirmed, checkpoint });
+                let checkpoint = checkpoint.max(cached.as_ref().map_or(NO_VERSION, |entry| entry.checkpoint));
+                *cached = Some(CachedSnapshot { snapshot: Arc::clone(&snapshot), validated_at, checkpoint });
                 snapshot
             }
         }
     }
 
-    /// Returns true if a snapshot has to be loaded anew: the commits that follow on it may have been removed from the log,
-    /// and their numbers look free. Two clocks are asked, as one may stand still while the machine sleeps, and the other
-    /// may be set back.
-    fn is_stale(&self, known: &KnownSnapshot) -> bool {
-        let by_wall = known.confirmed.1.elapsed().unwrap_or_default();
-        known.confirmed.0.elapsed().max(by_wall) > self.stale_after()
+    /// Returns true if the snapshot must be reloaded instead of updated incrementally: log cleanup may have
+    /// deleted the commits after it, so their versions would look unused. Checks both clocks, because the
+    /// monotonic clock may stop during suspend and the wall clock may be set back.
+    fn is_stale(&self, cached: &CachedSnapshot) -> bool {
+        let wall_elapsed = cached.validated_at.1.elapsed().unwrap_or_default();
+        cached.validated_at.0.elapsed().max(wall_elapsed) > self.stale_after()
     }
 
     fn stale_after(&self) -> Duration {
         self.config.log_retention / 2
     }
 
-    pub(super) fn failed(&self, what: &'static str, source: object_store::Error) -> Error {
-        Error::Store { what, tenant: self.tenant.clone(), source: Arc::new(source) }
+    pub(super) fn store_error(&self, operation: &'static str, source: object_store::Error) -> Error {
+        Error::Store { operation, tenant: self.tenant.clone(), source: Arc::new(source) }
     }
 }

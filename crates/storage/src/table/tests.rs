@@ -1,4 +1,4 @@
-//! Tests of the catalog against stores that are well, slow, faulty, or not ours.
+//! Catalog tests against healthy, slow and faulty object stores, and against foreign tables.
 
 mod check;
 mod faults;
@@ -33,30 +33,30 @@ fn tenant() -> TenantId {
     TenantId::new("fake").unwrap()
 }
 
-fn catalog_on(store: Arc<dyn ObjectStore>) -> Catalog {
-    catalog_with(&CatalogConfig::default(), store)
+fn new_catalog(store: Arc<dyn ObjectStore>) -> Catalog {
+    catalog_with_config(&CatalogConfig::default(), store)
 }
 
-fn catalog_with(config: &CatalogConfig, store: Arc<dyn ObjectStore>) -> Catalog {
+fn catalog_with_config(config: &CatalogConfig, store: Arc<dyn ObjectStore>) -> Catalog {
     Catalog::new(config, store, "tables", &Registry::new()).unwrap()
 }
 
-/// A store in memory with faults (none drawn unless configured) and counters.
-struct Rig {
+/// An in-memory store with fault injection (disabled by default), retries and request counters.
+struct Fixture {
     memory: Arc<InMemory>,
     store: Arc<dyn ObjectStore>,
     faults: FaultHandle,
     metrics: StoreMetrics,
 }
 
-fn rig(config: FaultConfig) -> Rig {
+fn fixture(config: FaultConfig) -> Fixture {
     let memory = Arc::new(InMemory::new());
-    let core: Arc<dyn ObjectStore> = memory.clone();
-    let faulty = FaultStore::new(core, config);
+    let inner: Arc<dyn ObjectStore> = memory.clone();
+    let faulty = FaultStore::new(inner, config);
     let (faults, metrics) = (faulty.handle(), StoreMetrics::unregistered());
-    let policy = RetryPolicy { pause_min: Duration::from_millis(1), ..Default::default() };
+    let policy = RetryPolicy { min_backoff: Duration::from_millis(1), ..Default::default() };
     let store = Arc::new(RetryStore::new(InstrumentedStore::new(faulty, metrics.clone()), policy));
-    Rig { memory, store, faults, metrics }
+    Fixture { memory, store, faults, metrics }
 }
 
 fn block(name: &str) -> NewBlock {

@@ -2,30 +2,30 @@
 
 use std::ops::ControlFlow;
 
-use skald_model::{Digest, EntryHash, FieldReaders, TenantId};
+use skald_model::{Digest, EntryHash, FieldReaderFactory, TenantId};
 
 use super::catalog::Catalog;
 use super::entry::BlockEntry;
 use super::error::{Error, Result};
 use crate::block::{
-    self, BlockMeta, BlockSummary, CountIndex, FieldCheck, Row, ScanBuffers, plan_all, scan_pages,
+    self, BlockMeta, BlockSummary, CountIndex, FieldVerifier, Row, ScanBuffers, plan_all, scan_pages,
 };
 
-/// Compressed bytes that are read at a time.
-const PART_BYTES: u64 = 8 << 20;
+/// Compressed bytes read per request.
+const READ_CHUNK_BYTES: u64 = 8 << 20;
 
-/// How much of a block is verified. Each level includes the previous ones.
+/// How thoroughly a block is verified. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug)]
-pub enum Depth {
+pub enum VerifyDepth {
     /// The file size, and the footer with its indexes.
     Footer,
-    /// Every byte, by the file's checksum. A block without one is decoded instead.
+    /// Every byte, using the file's CRC-32. A block without one is decoded instead.
     Checksum,
     /// Every row against the digest, and the field columns against the lines.
-    Rows(FieldReaders),
+    Rows(FieldReaderFactory),
 }
 
-/// Separates the reason why a block is corrupt from a failure of the store.
+/// Moves the reason of an [`Error::Unreadable`] into the inner result, and propagates all other errors.
 pub(super) fn split_corruption<T>(result: Result<T>) -> Result<std::result::Result<T, String>> {
     match result {
         Err(Error::Unreadable { reason, .. }) => Ok(Err(reason)),
@@ -34,7 +34,7 @@ pub(super) fn split_corruption<T>(result: Result<T>) -> Result<std::result::Resu
 }
 
 impl Catalog {
-    /// Reads the footer and the indexes of a block, bypassing caches. The inner error describes a fault of the block.
+    /// Reads the footer and indexes of a block, bypassing caches. The inner error indicates a corrupt block.
     ///
     /// # Errors
     /// Fails if the store fails, or the file is missing or truncated.
@@ -43,7 +43,7 @@ impl Catalog {
         tenant: &TenantId,
         block: &BlockEntry,
     ) -> Result<block::Result<BlockMeta>> {
-        self.read_stored_end(tenant, &block.path, block.size(), block.summary.tail_offset).await
+        self.read_block_meta_uncached(tenant, &block.path, block.size(), block.summary.tail_offset).await
     }
 
     /// Verifies a block, bypassing caches, and returns its footer.
@@ -54,25 +54,25 @@ impl Catalog {
         &self,
         tenant: &TenantId,
         block: &BlockEntry,
-        depth: Depth,
+        depth: VerifyDepth,
     ) -> Result<BlockMeta> {
         let (path, summary) = (&block.path, &block.summary);
         let corrupt = |reason: String| Error::unreadable(tenant, path, reason);
         let size =
             self.file_size(tenant, path).await?.ok_or_else(|| corrupt("the file is missing".into()))?;
         if size != block.size() {
-            return Err(corrupt(format!("the file has {size} bytes, the table says {}", block.size())));
+            return Err(corrupt(format!("invalid file size: expected {} bytes, got {size}", block.size())));
         }
         let meta = self.open_block(tenant, block).await?.map_err(|e| corrupt(e.to_string()))?;
         let found = BlockSummary::from_footer(&meta).map_err(|e| corrupt(e.to_string()))?;
-        if let Some(property) = first_difference(&found, summary) {
+        if let Some(property) = first_mismatch(&found, summary) {
             return Err(corrupt(format!("the file and the Delta log disagree on {property}")));
         }
-        self.pushes(tenant, block).await?;
+        self.read_push_list(tenant, block).await?;
         let readers = match depth {
-            Depth::Footer => return Ok(meta),
-            Depth::Checksum => None,
-            Depth::Rows(readers) => Some(readers),
+            VerifyDepth::Footer => return Ok(meta),
+            VerifyDepth::Checksum => None,
+            VerifyDepth::Rows(readers) => Some(readers),
         };
         match summary.crc32 {
             Some(expected) if expected != self.checksum(tenant, block).await? => {
@@ -89,17 +89,19 @@ impl Catalog {
 
     async fn checksum(&self, tenant: &TenantId, block: &BlockEntry) -> Result<u32> {
         let mut crc = crc32fast::Hasher::new();
-        for start in (0..block.size()).step_by(PART_BYTES as usize) {
+        for start in (0..block.size()).step_by(READ_CHUNK_BYTES as usize) {
             crc.update(
-                &self.read_range(tenant, &block.path, start..block.size().min(start + PART_BYTES)).await?,
+                &self
+                    .read_range(tenant, &block.path, start..block.size().min(start + READ_CHUNK_BYTES))
+                    .await?,
             );
         }
         Ok(crc.finalize())
     }
 
-    /// Verifies the indexes that opening a block does not read.
+    /// Verifies the indexes that [`Self::open_block`] does not read.
     async fn verify_sections(&self, tenant: &TenantId, block: &BlockEntry, meta: &BlockMeta) -> Result<()> {
-        let with_id_filter = |pieces: &_, size| BlockMeta::parse_for_copies(pieces, size, u64::MAX);
+        let with_id_filter = |fetched: &_, size| BlockMeta::parse_for_copy(fetched, size, u64::MAX);
         self.read_footer(tenant, &block.path, block.size(), with_id_filter).await?;
         if meta.counts_bytes() > 0 {
             let range = meta.tail_offset() - meta.counts_bytes()..meta.tail_offset();
@@ -109,9 +111,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Reads only the parts of a footer that [`Catalog::scan_rows`] needs, so that corrupt indexes do not matter.
+    /// Reads only the footer sections that [`Catalog::scan_rows`] needs, so that corrupt indexes do not
+    /// prevent a scan.
     pub(super) async fn open_for_scan(&self, tenant: &TenantId, path: &str, size: u64) -> Result<BlockMeta> {
-        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_without_filters).await?.0)
+        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_minimal).await?.0)
     }
 
     /// Visits every row and verifies the digest in the footer. With `readers` it also compares field columns with the lines.
@@ -120,14 +123,14 @@ impl Catalog {
         tenant: &TenantId,
         path: &str,
         meta: &BlockMeta,
-        readers: Option<FieldReaders>,
+        readers: Option<FieldReaderFactory>,
         mut visit: impl FnMut(&Row<'_>, EntryHash),
     ) -> Result<()> {
         let corrupt = |e: block::Error| Error::unreadable(tenant, path, e);
         let plan = plan_all(meta).map_err(corrupt)?;
         let (mut buffers, mut digest) = (Box::new(ScanBuffers::new()), Digest::default());
-        let mut fields = readers.map(|readers| Box::new(FieldCheck::new(readers)));
-        for part in plan.parts(meta, PART_BYTES) {
+        let mut fields = readers.map(|readers| Box::new(FieldVerifier::new(readers)));
+        for part in plan.parts(meta, READ_CHUNK_BYTES) {
             let mut ranges = plan.part_ranges(meta, &part);
             if fields.is_some() {
                 ranges.extend(plan.part_field_ranges(meta, &part).map_err(corrupt)?);
@@ -135,11 +138,11 @@ impl Catalog {
             let fetched = self.fetch(tenant, path, &ranges).await?;
             let mut compared = Ok(());
             let scanned = scan_pages(meta, &plan, &part, &fetched, &mut buffers, |row| {
-                let hash = EntryHash::of(row.timestamp, row.line, row.metadata);
+                let hash = EntryHash::new(row.timestamp, row.line, row.metadata);
                 digest.add(hash);
                 visit(&row, hash);
                 if let Some(fields) = &mut fields {
-                    compared = fields.row(meta, &fetched, row.row, row.line);
+                    compared = fields.verify_row(meta, &fetched, row.row, row.line);
                 }
                 if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
@@ -152,20 +155,21 @@ impl Catalog {
     }
 }
 
-/// Names the first property that queries rely on and that differs between a file and the Delta log.
-fn first_difference(file: &BlockSummary, log: &BlockSummary) -> Option<&'static str> {
-    // A long list of values may be omitted on either side.
+/// Compares the properties that queries rely on between a file and its Delta log entry. Returns the name of
+/// the first that differs.
+fn first_mismatch(file: &BlockSummary, log: &BlockSummary) -> Option<&'static str> {
+    // Either side may omit the values of a high-cardinality label.
     let mut values = file.label_values.values().zip(log.label_values.values());
     let same_values = values.all(|(a, b)| a.is_none() || b.is_none() || a == b);
     let offsets = |s: &BlockSummary| (s.tail_offset, s.counts_bytes, s.id_head_bytes, s.id_slices_bytes);
     let properties = [
         ("the number of rows", file.rows == log.rows),
-        ("the bytes of lines", file.raw_bytes == log.raw_bytes),
+        ("the uncompressed size", file.raw_bytes == log.raw_bytes),
         ("the number of streams", file.streams == log.streams),
         ("the time range", (file.min_ts, file.max_ts) == (log.min_ts, log.max_ts)),
         ("the digest", file.digest == log.digest),
         ("the labels", file.label_values.keys().eq(log.label_values.keys()) && same_values),
-        ("the offsets of indexes", offsets(file) == offsets(log)),
+        ("the index offsets", offsets(file) == offsets(log)),
     ];
     properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)
 }

@@ -1,4 +1,4 @@
-// Sends lines with the OpenTelemetry SDK: OTLP over HTTP in JSON. Arguments: the server's address, the number of lines.
+// Sends lines with the OpenTelemetry SDK as OTLP/HTTP JSON. Arguments: base URL, line count.
 import { SeverityNumber } from '@opentelemetry/api-logs'
 import { OTLPLogExporter } from '@opentelemetry/exporter-logs-otlp-http'
 import { resourceFromAttributes } from '@opentelemetry/resources'

@@ -1,4 +1,4 @@
-// Sends lines with pino-loki, with structured metadata. Arguments: the server's address, the number of lines.
+// Sends lines with structured metadata through pino-loki. Arguments: base URL, line count.
 import pino from 'pino'
 import { pinoLoki } from 'pino-loki'
 

@@ -1,5 +1,5 @@
-// Sends lines with winston-loki, as protobuf in snappy or with "json" as JSON.
-// Arguments: the server's address, the number of lines, the encoding.
+// Sends lines with winston-loki as Snappy-compressed protobuf, or as JSON if the encoding is "json".
+// Arguments: base URL, line count, encoding.
 import winston from 'winston'
 import LokiTransport from 'winston-loki'
 

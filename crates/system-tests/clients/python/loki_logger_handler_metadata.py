@@ -1,4 +1,4 @@
-"""Sends lines with loki-logger-handler, in gzip and with structured metadata. Arguments: address, number of lines."""
+"""Sends gzipped lines with structured metadata through loki-logger-handler. Arguments: base URL, line count."""
 
 import logging
 import sys

@@ -1,4 +1,4 @@
-"""Sends lines with the OpenTelemetry SDK: OTLP over HTTP, protobuf in gzip. Arguments: address, number of lines."""
+"""Sends lines with the OpenTelemetry SDK as gzipped OTLP/HTTP protobuf. Arguments: base URL, line count."""
 
 import logging
 import sys

@@ -1,4 +1,4 @@
-"""Sends lines with python-logging-loki. Arguments: the server's address, the number of lines."""
+"""Sends lines with python-logging-loki. Arguments: base URL, line count."""
 
 import logging
 import sys

@@ -1,4 +1,4 @@
-//! Alertmanager and Prometheus as processes, and a receiver for what Alertmanager tells people.
+//! Alertmanager and Prometheus child processes, and a webhook that records Alertmanager's notifications.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,11 +11,11 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 use skald_harness::server::free_port;
 
-use super::file;
+use super::path_string;
 
-const ALERTMANAGERS: [&str; 2] = ["prometheus-alertmanager", "alertmanager"];
+const ALERTMANAGER_BINARIES: [&str; 2] = ["prometheus-alertmanager", "alertmanager"];
 
-/// The receivers of a ruler. They end when this is dropped.
+/// The services that the ruler sends alerts and samples to. The processes are killed on drop.
 pub(super) struct Receivers {
     /// The address of Alertmanager.
     pub(super) alertmanager: String,
@@ -25,33 +25,33 @@ pub(super) struct Receivers {
     notifications: Arc<Mutex<Vec<Value>>>,
 }
 
-/// Returns the name of a program that is not installed.
-pub(super) fn missing() -> Option<&'static str> {
-    let runs = |program: &str| {
+/// Returns the name of a required binary that is not installed, if any.
+pub(super) fn missing_binary() -> Option<&'static str> {
+    let is_installed = |program: &str| {
         let mut command = Command::new(program);
         command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
-    if !ALERTMANAGERS.into_iter().any(runs) {
+    if !ALERTMANAGER_BINARIES.into_iter().any(is_installed) {
         return Some("Alertmanager");
     }
-    (!runs("prometheus")).then_some("Prometheus")
+    (!is_installed("prometheus")).then_some("Prometheus")
 }
 
 impl Receivers {
     /// Starts the receivers with their data in `directory`.
     pub(super) fn start(directory: &Path) -> Result<Self> {
         let notifications = Arc::new(Mutex::new(vec![]));
-        let listener = TcpListener::bind("127.0.0.1:0").context("no port for notifications")?;
-        let webhook = listener.local_addr().context("no port for notifications")?;
+        let listener = TcpListener::bind("127.0.0.1:0").context("failed to bind the webhook port")?;
+        let webhook = listener.local_addr().context("failed to get the webhook address")?;
         let received = notifications.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let received = received.clone();
-                std::thread::spawn(move || receive(stream, &received));
+                std::thread::spawn(move || serve_webhook(stream, &received));
             }
         });
         let write = |name: &str, text: &str| std::fs::write(directory.join(name), text);
-        // Alerts are told of soon, and not again as long as nothing changes.
+        // Notify quickly, and do not repeat a notification while the alert is unchanged.
         let routes = format!(
             "route: {{receiver: test, group_by: [alertname], group_wait: 1s, group_interval: 1s, repeat_interval: 1h}}\n\
              receivers: [{{name: test, webhook_configs: [{{url: 'http://{webhook}/'}}]}}]\n"
@@ -65,30 +65,31 @@ impl Receivers {
             notifications,
         };
         let alertmanager = [
-            format!("--config.file={}", file(directory, "alertmanager.yaml")),
-            format!("--storage.path={}", file(directory, "alertmanager")),
+            format!("--config.file={}", path_string(directory, "alertmanager.yaml")),
+            format!("--storage.path={}", path_string(directory, "alertmanager")),
             format!("--web.listen-address={}", receivers.alertmanager),
             "--cluster.listen-address=".to_owned(),
         ];
         let prometheus = [
-            format!("--config.file={}", file(directory, "prometheus.yaml")),
-            format!("--storage.tsdb.path={}", file(directory, "prometheus")),
+            format!("--config.file={}", path_string(directory, "prometheus.yaml")),
+            format!("--storage.tsdb.path={}", path_string(directory, "prometheus")),
             format!("--web.listen-address={}", receivers.prometheus),
             "--web.enable-remote-write-receiver".to_owned(),
         ];
-        receivers.spawn(&ALERTMANAGERS, &alertmanager, directory)?;
+        receivers.spawn(&ALERTMANAGER_BINARIES, &alertmanager, directory)?;
         receivers.spawn(&["prometheus"], &prometheus, directory)?;
         Ok(receivers)
     }
 
-    /// Returns what Alertmanager has told until now.
+    /// Returns the notifications received so far.
     pub(super) fn notifications(&self) -> Vec<Value> {
-        self.notifications.lock().expect("no thread panics with it").clone()
+        self.notifications.lock().expect("lock poisoned").clone()
     }
 
-    /// Starts the first of some programs that there is.
+    /// Starts the first of `programs` that is installed.
     fn spawn(&mut self, programs: &[&str], arguments: &[String], directory: &Path) -> Result<()> {
-        let log = File::create(directory.join(format!("{}.log", programs[0]))).context("no log file")?;
+        let log = File::create(directory.join(format!("{}.log", programs[0])))
+            .context("failed to create the log file")?;
         let start = |program: &&str| {
             let log = log.try_clone().ok()?;
             let mut command = Command::new(program);
@@ -109,13 +110,13 @@ impl Drop for Receivers {
     }
 }
 
-/// Takes the requests of one connection.
-fn receive(stream: TcpStream, received: &Mutex<Vec<Value>>) {
-    let Ok(mut answers) = stream.try_clone() else { return };
-    let mut requests = BufReader::new(stream);
+/// Records the notifications posted on one webhook connection.
+fn serve_webhook(stream: TcpStream, received: &Mutex<Vec<Value>>) {
+    let Ok(mut writer) = stream.try_clone() else { return };
+    let mut reader = BufReader::new(stream);
     loop {
         let (mut line, mut length) = (String::new(), 0);
-        while requests.read_line(&mut line).is_ok_and(|read| read > 2) {
+        while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
             if let Some((name, value)) = line.split_once(':')
                 && name.eq_ignore_ascii_case("content-length")
             {
@@ -124,13 +125,13 @@ fn receive(stream: TcpStream, received: &Mutex<Vec<Value>>) {
             line.clear();
         }
         let mut body = vec![0; length];
-        if length == 0 || requests.read_exact(&mut body).is_err() {
+        if length == 0 || reader.read_exact(&mut body).is_err() {
             return;
         }
         if let Ok(notification) = serde_json::from_slice(&body) {
-            received.lock().expect("no thread panics with it").push(notification);
+            received.lock().expect("lock poisoned").push(notification);
         }
-        if answers.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").is_err() {
+        if writer.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").is_err() {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Queries that ask for more than anybody should get.
+//! Resource exhaustion attacks through expensive queries.
 
 use std::io::{Read as _, Write as _};
 use std::thread;
@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use super::Attack;
-use super::target::{ATTACKER, Target, expect_refusal};
+use super::target::{ATTACKER, Target, expect_rejection};
 
-/// The attacks of this module.
 pub(super) const ATTACKS: &[Attack] = &[
     Attack { name: "template-recursion", config: "", run: template_recursion },
     Attack { name: "template-growth", config: "", run: template_growth },
@@ -20,20 +19,20 @@ pub(super) const ATTACKS: &[Attack] = &[
     Attack { name: "expression-time", config: "", run: expression_time },
     Attack { name: "nested-values", config: "", run: nested_values },
     Attack { name: "long-labels", config: "", run: long_labels },
-    Attack { name: "long-answers", config: "", run: long_answers },
+    Attack { name: "large-responses", config: "", run: large_responses },
 ];
 
-/// A template that calls itself inside of 90 nested conditions.
+/// A template that calls itself inside 90 nested conditions.
 fn template_recursion(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
     let nested = format!("{}{{{{template \"a\"}}}}{}", "{{if 1}}".repeat(90), "{{end}}".repeat(90));
     let template = format!("{{{{define \"a\"}}}}{nested}{{{{end}}}}{{{{template \"a\"}}}}");
-    expect_refusal(&target.query(&format!("{{app=\"x\"}} | line_format `{template}`"))?, "template")?;
+    expect_rejection(&target.query(&format!("{{app=\"x\"}} | line_format `{template}`"))?, "template")?;
     let metric = format!("count_over_time({{app=\"x\"}} | label_format a=`{template}` [1h])");
-    expect_refusal(&target.query(&metric)?, "template")
+    expect_rejection(&target.query(&metric)?, "template")
 }
 
-/// Functions whose results are much longer than their arguments.
+/// Template functions whose output is much larger than their input.
 fn template_growth(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
     for template in [
@@ -42,36 +41,37 @@ fn template_growth(target: &Target) -> Result<()> {
         r#"{{ $x := "xy" }}{{ range 99 }}{{ $x = print $x $x }}{{ end }}"#,
         r#"{{ regexReplaceAll "." (repeat 999999 "x") "$0$0$0$0$0$0$0$0" }}"#,
     ] {
-        let answer = target.query(&format!("{{app=\"x\"}} | line_format `{template}`"))?;
-        expect_refusal(&answer, "querier.query_entry_bytes").context(template)?;
+        let response = target.query(&format!("{{app=\"x\"}} | line_format `{template}`"))?;
+        expect_rejection(&response, "querier.query_entry_bytes").context(template)?;
     }
     let doubling = ["label_format l=`{{.l}}{{.l}}x`"; 40].join(" | ");
-    expect_refusal(&target.query(&format!("{{app=\"x\"}} | {doubling}"))?, "querier.query_entry_bytes")
+    expect_rejection(&target.query(&format!("{{app=\"x\"}} | {doubling}"))?, "querier.query_entry_bytes")
 }
 
-/// Loops that end, but not soon.
+/// A template loop that terminates, but only after far too many steps.
 fn template_steps(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
     let loops = "{{ $s := repeat 1000000 `x` }}{{ range 300000 }}{{ $y := contains `y` $s }}{{ end }}";
     let query = format!("{{app=\"x\"}} | line_format {loops:?}");
-    expect_refusal(&target.query(&query)?, "querier.query_entry_steps")
+    expect_rejection(&target.query(&query)?, "querier.query_entry_steps")
 }
 
-/// Asks several times at once, and does not care for the answers.
-fn ask_at_once(target: &Target, times: usize, query: &str) -> Result<()> {
+/// Sends `count` copies of a query concurrently. Fails only on a server error other than a timeout.
+fn query_concurrently(target: &Target, count: usize, query: &str) -> Result<()> {
     thread::scope(|scope| {
-        let asked: Vec<_> = (0..times)
+        let threads: Vec<_> = (0..count)
             .map(|_| scope.spawn(|| target.post_query("/loki/api/v1/query_range", "query", query)))
             .collect();
-        asked.into_iter().try_for_each(|asked| match asked.join().expect("the thread does not panic")? {
-            answer if answer.status < 500 || answer.status == 504 => Ok(()),
-            answer => bail!("status {}: {}", answer.status, answer.text()),
+        threads.into_iter().try_for_each(|thread| match thread.join().expect("thread panicked")? {
+            response if response.status < 500 || response.status == 504 => Ok(()),
+            response => bail!("status {}: {}", response.status, response.text()),
         })
     })
 }
 
-/// Asks several times at once and hangs up soon. Then the work must end, so that the next query is answered.
-fn hang_up(target: &Target, query: &str) -> Result<()> {
+/// Sends concurrent queries and disconnects. The server must cancel them, so that the next query is served
+/// promptly.
+fn expect_cancellation(target: &Target, query: &str) -> Result<()> {
     let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let connections = (0..8).map(|_| {
         let mut connection = target.connect()?;
@@ -80,30 +80,30 @@ fn hang_up(target: &Target, query: &str) -> Result<()> {
             "GET /loki/api/v1/query_range?since=1h&query={escaped} HTTP/1.1\r\nHost: localhost\r\nX-Scope-OrgID: \
              {ATTACKER}\r\n\r\n"
         )
-        .context("failed to ask")?;
+.context("failed to send the query")?;
         Ok(connection)
     });
     let connections = connections.collect::<Result<Vec<_>>>()?;
     thread::sleep(Duration::from_secs(2));
     drop(connections);
     let start = Instant::now();
-    let answer = target.query(r#"{app="x"} |= "line""#)?;
-    if answer.status != 200 || start.elapsed() > Duration::from_secs(5) {
-        bail!("status {} after {:.1?}: {}", answer.status, start.elapsed(), answer.text());
+    let response = target.query(r#"{app="x"} |= "line""#)?;
+    if response.status != 200 || start.elapsed() > Duration::from_secs(5) {
+        bail!("status {} after {:.1?}: {}", response.status, start.elapsed(), response.text());
     }
     Ok(())
 }
 
-/// Templates that may take all the time that a query has.
+/// Templates that could run until the query timeout.
 fn template_time(target: &Target) -> Result<()> {
     target.push(&["a line"; 3000])?;
     let template = "{{ range 900000 }}{{ end }}";
-    hang_up(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
+    expect_cancellation(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
     let template = "{{ $s := repeat 100000 `x` }}{{ range 600 }}{{ $y := lower $s }}{{ end }}";
-    hang_up(target, &format!("count_over_time({{app=\"x\"}} | label_format a={template:?} [1h])"))
+    expect_cancellation(target, &format!("count_over_time({{app=\"x\"}} | label_format a={template:?} [1h])"))
 }
 
-/// A live tail with such a template.
+/// A live tail with a slow template.
 fn template_tail(target: &Target) -> Result<()> {
     let mut connection = target.connect()?;
     let template = "%7B%7B%20range%20900000%20%7D%7D%7B%7B%20end%20%7D%7D";
@@ -113,23 +113,23 @@ fn template_tail(target: &Target) -> Result<()> {
          X-Scope-OrgID: {ATTACKER}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     )
-    .context("failed to ask for a tail")?;
-    let mut begin = [0; 12];
-    connection.read_exact(&mut begin).context("no answer to a tail")?;
-    if &begin != b"HTTP/1.1 101" {
-        bail!("a tail got {}", String::from_utf8_lossy(&begin));
+.context("failed to send the tail request")?;
+    let mut status_line = [0; 12];
+    connection.read_exact(&mut status_line).context("failed to read the tail response")?;
+    if &status_line != b"HTTP/1.1 101" {
+        bail!("tail request returned {}", String::from_utf8_lossy(&status_line));
     }
     (0..5).try_for_each(|_| target.push(&["a line"; 500]))
 }
 
-/// Regular expressions, each of which is small enough, in every place that takes one.
+/// Many regexes, each within the size limit on its own, in every position that accepts a regex.
 fn expressions(target: &Target) -> Result<()> {
     target.push(&["a line"])?;
-    let all = |one: &dyn Fn(usize) -> String| (0..1000).map(one).collect::<Vec<_>>();
-    let filters = all(&|_| r#"|~ "\\pL{200}""#.to_owned()).join(" ");
-    let matchers = all(&|n| format!(r#"l{n}!~"\\pL{{200}}""#)).join(", ");
-    let labels = all(&|n| format!(r#"| l{n}!~"\\pL{{200}}""#)).join(" ");
-    let groups = all(&|n| format!("(?P<g{n}>.)")).join("");
+    let generate = |item: &dyn Fn(usize) -> String| (0..1000).map(item).collect::<Vec<_>>();
+    let filters = generate(&|_| r#"|~ "\\pL{200}""#.to_owned()).join(" ");
+    let matchers = generate(&|n| format!(r#"l{n}!~"\\pL{{200}}""#)).join(", ");
+    let labels = generate(&|n| format!(r#"| l{n}!~"\\pL{{200}}""#)).join(" ");
+    let groups = generate(&|n| format!("(?P<g{n}>.)")).join("");
     for query in [
         format!(r#"{{app="x"}} {filters}"#),
         format!(r#"{{app="x", {matchers}}}"#),
@@ -138,8 +138,8 @@ fn expressions(target: &Target) -> Result<()> {
         format!(r#"{{app="x"}} | regexp "{groups}{groups}{groups}{groups}""#),
     ] {
         let reason = if query.contains("regexp") { "" } else { "querier.query_expression_bytes" };
-        ask_at_once(target, 4, &query)?;
-        expect_refusal(&target.post_query("/loki/api/v1/query_range", "query", &query)?, reason)?;
+        query_concurrently(target, 4, &query)?;
+        expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &query)?, reason)?;
     }
     let selector = format!(r#"{{app="x", {matchers}}}"#);
     for (path, name) in [
@@ -148,27 +148,27 @@ fn expressions(target: &Target) -> Result<()> {
         ("/loki/api/v1/patterns", "query"),
         ("/loki/api/v1/detected_fields", "query"),
     ] {
-        let answer = target.post_query(path, name, &selector)?;
-        expect_refusal(&answer, "querier.query_expression_bytes").context(path)?;
+        let response = target.post_query(path, name, &selector)?;
+        expect_rejection(&response, "querier.query_expression_bytes").context(path)?;
     }
     Ok(())
 }
 
-/// Expressions of which each search begins anew for each letter, or goes through thousands of states for each.
+/// ReDoS: regexes that rescan the input for every character, or visit thousands of states per character.
 fn expression_time(target: &Target) -> Result<()> {
     target.push(&["a line"; 20])?;
     let template = "{{ count `.*[^A-Z]|[A-Z]` (repeat 1000000 `A`) }}";
-    hang_up(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
+    expect_cancellation(target, &format!("{{app=\"x\"}} | line_format {template:?} |= `z`"))?;
 
     let letter = |n: u32| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 30) as u8);
     let long: String = (0..200_000).map(letter).collect();
     target.push(&[&long])?;
     let large = "[^y]{0,1000}".repeat(8);
-    hang_up(target, &format!("{{app=\"x\"}} |~ `{large}z$`"))?;
-    hang_up(target, &format!("{{app=\"x\"}} | regexp `(?P<all>{}z$)`", "[^y]{0,1000}".repeat(4)))
+    expect_cancellation(target, &format!("{{app=\"x\"}} |~ `{large}z$`"))?;
+    expect_cancellation(target, &format!("{{app=\"x\"}} | regexp `(?P<all>{}z$)`", "[^y]{0,1000}".repeat(4)))
 }
 
-/// Lines that nest, and queries that follow them.
+/// Deeply nested JSON lines, JSON paths and query expressions.
 fn nested_values(target: &Target) -> Result<()> {
     let deep = format!("{}1{}", r#"{"a":"#.repeat(20_000), "}".repeat(20_000));
     let key = "long".repeat(500);
@@ -180,7 +180,7 @@ fn nested_values(target: &Target) -> Result<()> {
     );
     target.push(&[&deep, &long])?;
     let path = ["a"; 10_000].join(".");
-    expect_refusal(
+    expect_rejection(
         &target.post_query(
             "/loki/api/v1/query_range",
             "query",
@@ -189,13 +189,13 @@ fn nested_values(target: &Target) -> Result<()> {
         "",
     )?;
     let operators = format!("{}vector(1){}", "(1 + ".repeat(10_000), ")".repeat(10_000));
-    expect_refusal(&target.post_query("/loki/api/v1/query_range", "query", &operators)?, "nested")?;
+    expect_rejection(&target.post_query("/loki/api/v1/query_range", "query", &operators)?, "nested")?;
     let replaced = format!(
         "{}count_over_time({{app=\"x\"}}[1h]){}",
         "label_replace(".repeat(60),
         r#", "app", "$1$1", "app", "(.*)")"#.repeat(60)
     );
-    expect_refusal(&target.query(&replaced)?, "label_replace")?;
+    expect_rejection(&target.query(&replaced)?, "label_replace")?;
     for query in [r#"{app="x"} | json"#, r#"count_over_time({app="x"} | json [1h])"#] {
         target.query(query)?;
     }
@@ -203,21 +203,21 @@ fn nested_values(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Labels that a query makes, long ones for each line.
+/// A query that generates a distinct 500 KB label value for each line.
 fn long_labels(target: &Target) -> Result<()> {
     let lines: Vec<String> = (0..2000).map(|n| format!("line {n}")).collect();
     target.push(&lines.iter().map(String::as_str).collect::<Vec<_>>())?;
     let query = r#"count_over_time({app="x"} | label_format l="{{ __line__ }}{{ repeat 500000 `x` }}" [1h])"#;
-    expect_refusal(&target.query(query)?, "querier.query_memory")
+    expect_rejection(&target.query(query)?, "querier.query_memory")
 }
 
-/// Lines that a query makes much longer than they are.
-fn long_answers(target: &Target) -> Result<()> {
+/// A query that expands each line to 500 KB.
+fn large_responses(target: &Target) -> Result<()> {
     target.push(&["a line"; 2000])?;
     let query = r#"{app="x"} | line_format "{{ repeat 500000 `x` }}""#;
     let parameters = [("query", query), ("since", "1h"), ("limit", "2000")];
-    let ask = || target.client().get_as(ATTACKER, "/loki/api/v1/query_range", &parameters);
-    expect_refusal(&ask()?, "querier.query_memory")?;
+    let send = || target.client().get_as(ATTACKER, "/loki/api/v1/query_range", &parameters);
+    expect_rejection(&send()?, "querier.query_memory")?;
     target.client().flush()?;
-    expect_refusal(&ask()?, "querier.query_memory")
+    expect_rejection(&send()?, "querier.query_memory")
 }

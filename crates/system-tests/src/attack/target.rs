@@ -1,4 +1,4 @@
-//! The server as an attacker sees it.
+//! The attacker's client for the server under test.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use skald_harness::clock;
-use skald_harness::server::{Answer, Client, Setup};
+use skald_harness::server::{Client, Response, Setup};
 
-/// The tenant of the attacker.
+/// The attacker's tenant ID.
 pub(super) const ATTACKER: &str = "attacker";
 
-/// A server that is attacked.
+/// The server under attack.
 #[derive(Debug)]
 pub(super) struct Target {
     client: Client,
@@ -31,47 +31,47 @@ impl Target {
         }
     }
 
-    /// Returns a client for other calls than those below.
+    /// Returns the underlying HTTP client.
     pub(super) fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Opens a connection, for requests that no client would send.
+    /// Opens a raw TCP connection, for requests that a normal client cannot send.
     pub(super) fn connect(&self) -> Result<TcpStream> {
         let stream =
-            TcpStream::connect((self.address.0.as_str(), self.address.1)).context("no connection")?;
+            TcpStream::connect((self.address.0.as_str(), self.address.1)).context("failed to connect")?;
         stream.set_read_timeout(Some(Duration::from_secs(60))).context("failed to set a timeout")?;
         Ok(stream)
     }
 
-    /// Returns a further server with another configuration, not started yet. Nobody watches it.
-    pub(super) fn further(&self, config: &str) -> Result<Setup> {
+    /// Prepares a second, unmonitored server with a different configuration. Does not start it.
+    pub(super) fn secondary_setup(&self, config: &str) -> Result<Setup> {
         Setup::new(&self.setup.binary, &self.setup.directory.join("further"), config)
     }
 
-    /// Returns the address of its gossip, for attacks whose configuration makes it a member.
+    /// Returns the gossip address. It is bound only if the attack's configuration enables gossip.
     pub(super) fn gossip(&self) -> SocketAddr {
         self.gossip
     }
 
-    /// Sends a request as it stands, without a body, and returns the status. `head` has the method, the path and the headers
-    /// except `Connection`.
-    pub(super) fn send(&self, head: &str) -> Result<Answer> {
+    /// Sends a request without a body. `headers` contains the request line and all headers except
+    /// `Connection`.
+    pub(super) fn send_raw(&self, headers: &str) -> Result<Response> {
         let mut stream = self.connect()?;
-        let request = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end().replace('\n', "\r\n"));
+        let request = format!("{}\r\nConnection: close\r\n\r\n", headers.trim_end().replace('\n', "\r\n"));
         stream.write_all(request.as_bytes()).context("failed to send")?;
         let mut text = String::new();
-        stream.read_to_string(&mut text).context("no complete answer")?;
+        stream.read_to_string(&mut text).context("failed to read the response")?;
         let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
         let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        Ok(Answer {
-            status: status.context("an answer without a status")?,
+        Ok(Response {
+            status: status.context("response has no status code")?,
             body: body.into(),
-            ..Answer::default()
+            ..Response::default()
         })
     }
 
-    /// Pushes entries of the stream `{app="x"}`, one second apart, the last of them now.
+    /// Pushes entries to the stream `{app="x"}`, one second apart and ending just before now.
     pub(super) fn push(&self, lines: &[&str]) -> Result<()> {
         let start = clock::now() - lines.len() as i64 * 1_000_000_000;
         let values: Vec<_> = lines
@@ -82,32 +82,32 @@ impl Target {
             })
             .collect();
         let body = serde_json::json!({"streams": [{"stream": {"app": "x"}, "values": values}]}).to_string();
-        let answer =
+        let response =
             self.client.post_as(ATTACKER, "/loki/api/v1/push", "application/json", body.as_bytes())?;
-        match answer.status {
+        match response.status {
             204 => Ok(()),
-            status => bail!("a normal push got status {status}: {}", answer.text()),
+            status => bail!("valid push returned status {status}: {}", response.text()),
         }
     }
 
-    /// Asks by a form, which has room for long queries.
-    pub(super) fn post_query(&self, path: &str, name: &str, query: &str) -> Result<Answer> {
+    /// Sends a query as a form-encoded POST, which allows longer queries than a URL.
+    pub(super) fn post_query(&self, path: &str, name: &str, query: &str) -> Result<Response> {
         let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let body = format!("{name}={escaped}&since=1h");
         self.client.post_as(ATTACKER, path, "application/x-www-form-urlencoded", body.as_bytes())
     }
 
-    /// Asks a query over the last hour.
-    pub(super) fn query(&self, query: &str) -> Result<Answer> {
+    /// Runs a range query over the last hour.
+    pub(super) fn query(&self, query: &str) -> Result<Response> {
         self.client.get_as(ATTACKER, "/loki/api/v1/query_range", &[("query", query), ("since", "1h")])
     }
 }
 
-/// Fails unless the answer is a refusal (4xx) that contains `reason`: the limit that was met.
-pub(super) fn expect_refusal(answer: &Answer, reason: &str) -> Result<()> {
-    let text = answer.text();
-    if !(400..500).contains(&answer.status) || !text.contains(reason) {
-        bail!("status {} instead of a refusal that names {reason:?}: {text}", answer.status);
+/// Fails unless the response is a 4xx whose body contains `reason`, usually the name of the exceeded limit.
+pub(super) fn expect_rejection(response: &Response, reason: &str) -> Result<()> {
+    let text = response.text();
+    if !(400..500).contains(&response.status) || !text.contains(reason) {
+        bail!("expected a 4xx that mentions {reason:?}, got status {}: {text}", response.status);
     }
     Ok(())
 }

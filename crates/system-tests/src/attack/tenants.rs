@@ -1,26 +1,26 @@
-//! Attacks by pushes of many tenants, which exist only as a header, and by entries that come again after a delete.
+//! Pushes under many throwaway tenant IDs, and re-pushes of deleted entries.
 
 use anyhow::{Context as _, Result, bail};
 use skald_harness::clock;
-use skald_harness::server::Answer;
+use skald_harness::server::Response;
 
 use super::Attack;
 use super::target::{ATTACKER, Target};
 
 pub(super) const ATTACKS: &[Attack] = &[
-    Attack { name: "pushed-again-after-a-delete", config: "", run: push_again },
+    Attack { name: "repush-after-delete", config: "", run: repush_after_delete },
     Attack { name: "tenants-by-header", config: "", run: many_tenants },
 ];
 
-/// The media type of requests without a body.
+/// The content type used for requests without a body.
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Number of tenants that push one entry each.
 const TENANTS: usize = 1000;
 
 /// Pushes an entry, deletes it, and pushes it again, with no query in between.
-fn push_again(target: &Target) -> Result<()> {
-    let body = entry(clock::now() - 30_000_000_000);
+fn repush_after_delete(target: &Target) -> Result<()> {
+    let body = push_body(clock::now() - 30_000_000_000);
     let push = || target.client().post_as(ATTACKER, "/loki/api/v1/push", "application/json", body.as_bytes());
     let query = "/loki/api/v1/delete?query=%7Bapp%3D%22x%22%7D&start=1000000000";
     expect_204("the first push", &push()?)?;
@@ -30,10 +30,10 @@ fn push_again(target: &Target) -> Result<()> {
         if is_flushed {
             expect_204("a flush", &target.client().post("/flush", FORM, &[])?)?;
         }
-        let answer = target.query(r#"{app="x"}"#)?.json()?;
-        let streams = answer["data"]["result"].as_array().context("no streams")?;
+        let response = target.query(r#"{app="x"}"#)?.json()?;
+        let streams = response["data"]["result"].as_array().context("no streams")?;
         if streams.len() != 1 {
-            bail!("the entry that came after the delete request is not there (flushed: {is_flushed})");
+            bail!("entry pushed after the delete request is missing (flushed: {is_flushed})");
         }
     }
     Ok(())
@@ -41,25 +41,25 @@ fn push_again(target: &Target) -> Result<()> {
 
 /// Pushes an entry for each of many tenants, and flushes all of them.
 fn many_tenants(target: &Target) -> Result<()> {
-    let body = entry(clock::now());
-    for number in 0..TENANTS {
-        let tenant = format!("nobody-{number}");
-        let answer =
+    let body = push_body(clock::now());
+    for i in 0..TENANTS {
+        let tenant = format!("nobody-{i}");
+        let response =
             target.client().post_as(&tenant, "/loki/api/v1/push", "application/json", body.as_bytes())?;
-        expect_204("a push", &answer)?;
+        expect_204("a push", &response)?;
     }
     expect_204("a flush", &target.client().post("/flush", FORM, &[])?)
 }
 
-fn entry(timestamp: i64) -> String {
+fn push_body(timestamp: i64) -> String {
     let stream = serde_json::json!({"stream": {"app": "x"}, "values": [[timestamp.to_string(), "a line"]]});
     serde_json::json!({ "streams": [stream] }).to_string()
 }
 
-/// Fails unless a request was accepted.
-pub(super) fn expect_204(what: &str, answer: &Answer) -> Result<()> {
-    match answer.status {
+/// Fails unless the response status is 204.
+pub(super) fn expect_204(operation: &str, response: &Response) -> Result<()> {
+    match response.status {
         204 => Ok(()),
-        status => bail!("{what} got status {status}: {}", answer.text()),
+        status => bail!("{operation} returned status {status}: {}", response.text()),
     }
 }

@@ -1,31 +1,31 @@
-//! The archive that gets entries when they expire. It lies in a directory, even if the tables lie in a bucket.
+//! The archive that receives expired entries. It is always a local directory, even if the tables are in S3.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use skald_harness::server::Setup;
 
-/// The tables of the archive, and a configuration that names them as its own.
+/// The archive directory, and a configuration that uses it as primary storage.
 pub(super) struct Archive {
-    place: PathBuf,
+    path: PathBuf,
     setup: Setup,
 }
 
 impl Archive {
-    /// Prepares an archive in the directory of the run.
+    /// Prepares an archive under the test's `directory`.
     pub(super) fn new(binary: &Path, directory: &Path) -> Result<Self> {
-        let place = directory.join("archive");
+        let path = directory.join("archive");
         let config =
-            format!("common: {{storage: {{filesystem: {{chunks_directory: {}}}}}}}\n", place.display());
-        Ok(Self { setup: Setup::new(binary, &directory.join("archivist"), &config)?, place })
+            format!("common: {{storage: {{filesystem: {{chunks_directory: {}}}}}}}\n", path.display());
+        Ok(Self { setup: Setup::new(binary, &directory.join("archivist"), &config)?, path })
     }
 
-    pub(super) fn place(&self) -> &Path {
-        &self.place
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
-    /// Returns the configuration for commands that work on the archive's tables.
-    pub(super) fn tool(&self) -> &Setup {
+    /// Returns the setup for running `skald` subcommands against the archive's tables.
+    pub(super) fn cli_setup(&self) -> &Setup {
         &self.setup
     }
 }

@@ -1,5 +1,7 @@
-//! Disturbs the cluster: one member at a time, because a quorum of two of three allows no more. The next
-//! disturbance may come before the cluster has recovered completely.
+//! Fault injection for the cluster test.
+//!
+//! Only one member is affected at a time, which is all that a quorum of two out of three tolerates. The next
+//! fault may start before the cluster has fully recovered.
 
 use std::thread::sleep;
 use std::time::Instant;
@@ -8,169 +10,173 @@ use anyhow::Result;
 use skald_harness::cluster::members::{Member, Members};
 use skald_harness::random::Random;
 
-/// A way to disturb the cluster.
 #[derive(Clone, Copy, Debug)]
-enum Disturbance {
-    /// `kill -9` of an ingester, which is started again after a while.
+enum Fault {
+    /// Sends SIGKILL to an ingester and restarts it later.
     KillIngester,
-    /// An ingester is paused and goes on later. The others take it for dead; it does not know that.
-    FreezeIngester,
-    /// SIGTERM of an ingester, which is started again: one step of a rolling restart.
+    /// Suspends an ingester and resumes it later. Its peers may declare it dead without its knowledge.
+    PauseIngester,
+    /// Sends SIGTERM to an ingester and restarts it, as one step of a rolling restart.
     RestartIngester,
-    /// One more ingester joins, or leaves again.
+    /// Starts the additional ingester, or stops it if it is running.
     Scale,
     KillQuerier,
-    FreezeQuerier,
-    KillDoor,
+    PauseQuerier,
+    KillGateway,
     KillCompactor,
-    /// An ingester is cut off from another member, or from all, for a while.
-    CutIngester,
-    /// The disk with the write-ahead log of an ingester is full for a while.
+    /// Temporarily partitions an ingester from one other member, or from all of them.
+    PartitionIngester,
+    /// Temporarily fills an ingester's WAL disk.
     FillDisk,
 }
 
-const DISTURBANCES: [(Disturbance, u64); 10] = [
-    (Disturbance::KillIngester, 30),
-    (Disturbance::FreezeIngester, 15),
-    (Disturbance::RestartIngester, 15),
-    (Disturbance::Scale, 15),
-    (Disturbance::KillQuerier, 10),
-    (Disturbance::FreezeQuerier, 5),
-    (Disturbance::KillDoor, 10),
-    (Disturbance::KillCompactor, 10),
-    (Disturbance::CutIngester, 30),
-    (Disturbance::FillDisk, 20),
+const FAULT_WEIGHTS: [(Fault, u64); 10] = [
+    (Fault::KillIngester, 30),
+    (Fault::PauseIngester, 15),
+    (Fault::RestartIngester, 15),
+    (Fault::Scale, 15),
+    (Fault::KillQuerier, 10),
+    (Fault::PauseQuerier, 5),
+    (Fault::KillGateway, 10),
+    (Fault::KillCompactor, 10),
+    (Fault::PartitionIngester, 30),
+    (Fault::FillDisk, 20),
 ];
 
-fn choose(members: &Members, random: &mut Random) -> Disturbance {
-    let possible = |disturbance: &Disturbance| match disturbance {
-        Disturbance::CutIngester => members.network.is_some(),
-        Disturbance::FillDisk => members.ingesters.iter().all(|m| m.disk.is_some()),
+fn choose(members: &Members, random: &mut Random) -> Fault {
+    let is_supported = |fault: &Fault| match fault {
+        Fault::PartitionIngester => members.network.is_some(),
+        Fault::FillDisk => members.ingesters.iter().all(|m| m.disk.is_some()),
         _ => true,
     };
-    let candidates = || DISTURBANCES.iter().filter(|(disturbance, _)| possible(disturbance));
-    let mut number = random.within(0..candidates().map(|(_, weight)| weight).sum());
-    for (disturbance, weight) in candidates() {
-        if number < *weight {
-            return *disturbance;
+    let candidates = || FAULT_WEIGHTS.iter().filter(|(fault, _)| is_supported(fault));
+    let mut roll = random.within(0..candidates().map(|(_, weight)| weight).sum());
+    for (fault, weight) in candidates() {
+        if roll < *weight {
+            return *fault;
         }
-        number -= weight;
+        roll -= weight;
     }
-    Disturbance::KillIngester
+    Fault::KillIngester
 }
 
-/// Disturbs the cluster again and again until `deadline`.
+/// Injects random faults until `deadline`.
 pub(super) fn run(members: &mut Members, seed: u64, deadline: Instant) -> Result<()> {
     let mut random = Random::new(seed, 0xc4a05);
-    let begun = Instant::now();
+    let start = Instant::now();
     while Instant::now() < deadline {
         sleep(random.millis(500..4000));
-        let disturbance = choose(members, &mut random);
-        let name = disturb(members, disturbance, &mut random)?;
-        println!("cluster-test: {:5.1} s {disturbance:?} {name}", begun.elapsed().as_secs_f64());
+        let fault = choose(members, &mut random);
+        let description = inject(members, fault, &mut random)?;
+        println!("cluster-test: {:5.1} s {fault:?} {description}", start.elapsed().as_secs_f64());
     }
     Ok(())
 }
 
-fn disturb(members: &mut Members, disturbance: Disturbance, random: &mut Random) -> Result<String> {
-    let steady = members.steady;
-    let any = |of: &mut [Member], random: &mut Random| random.within(0..of.len() as u64) as usize;
-    match disturbance {
-        Disturbance::KillIngester => {
-            let member = any(&mut members.ingesters[..steady], random);
-            kill_and_restart(&mut members.ingesters[member], random)
+fn inject(members: &mut Members, fault: Fault, random: &mut Random) -> Result<String> {
+    let steady = members.permanent_ingesters;
+    let pick =
+        |candidates: &mut [Member], random: &mut Random| random.within(0..candidates.len() as u64) as usize;
+    match fault {
+        Fault::KillIngester => {
+            let index = pick(&mut members.ingesters[..steady], random);
+            kill_and_restart(&mut members.ingesters[index], random)
         }
-        Disturbance::FreezeIngester => {
-            let member = any(&mut members.ingesters[..steady], random);
-            freeze_and_wake(&mut members.ingesters[member], random)
+        Fault::PauseIngester => {
+            let index = pick(&mut members.ingesters[..steady], random);
+            pause_and_resume(&mut members.ingesters[index], random)
         }
-        Disturbance::RestartIngester => {
-            let number = any(&mut members.ingesters[..steady], random);
-            let member = &mut members.ingesters[number];
+        Fault::RestartIngester => {
+            let index = pick(&mut members.ingesters[..steady], random);
+            let member = &mut members.ingesters[index];
             member.stop()?;
             sleep(random.millis(0..2000));
             member.spawn()?;
             member.wait_ready()?;
             Ok(member.name.clone())
         }
-        Disturbance::Scale => {
+        Fault::Scale => {
             let member = &mut members.ingesters[steady];
             if member.is_running()? {
                 member.stop()?;
-                return Ok(format!("{} goes", member.name));
+                return Ok(format!("{} left", member.name));
             }
             member.spawn()?;
             member.wait_ready()?;
-            Ok(format!("{} comes", member.name))
+            Ok(format!("{} joined", member.name))
         }
-        Disturbance::KillQuerier => {
-            let member = any(&mut members.queriers, random);
-            kill_and_restart(&mut members.queriers[member], random)
+        Fault::KillQuerier => {
+            let index = pick(&mut members.queriers, random);
+            kill_and_restart(&mut members.queriers[index], random)
         }
-        Disturbance::FreezeQuerier => {
-            let member = any(&mut members.queriers, random);
-            freeze_and_wake(&mut members.queriers[member], random)
+        Fault::PauseQuerier => {
+            let index = pick(&mut members.queriers, random);
+            pause_and_resume(&mut members.queriers[index], random)
         }
-        Disturbance::KillDoor => {
-            let member = any(&mut members.doors, random);
-            kill_and_restart(&mut members.doors[member], random)
+        Fault::KillGateway => {
+            let index = pick(&mut members.endpoints, random);
+            kill_and_restart(&mut members.endpoints[index], random)
         }
-        Disturbance::KillCompactor => {
-            let member = any(&mut members.compactors, random);
-            kill_and_restart(&mut members.compactors[member], random)
+        Fault::KillCompactor => {
+            let index = pick(&mut members.compactors, random);
+            kill_and_restart(&mut members.compactors[index], random)
         }
-        Disturbance::CutIngester => cut_and_join(members, random),
-        Disturbance::FillDisk => {
-            let member = any(&mut members.ingesters[..steady], random);
-            fill_and_clear(&members.ingesters[member], random)
+        Fault::PartitionIngester => partition_and_heal(members, random),
+        Fault::FillDisk => {
+            let index = pick(&mut members.ingesters[..steady], random);
+            fill_and_clear(&members.ingesters[index], random)
         }
     }
 }
 
-fn cut_and_join(members: &Members, random: &mut Random) -> Result<String> {
-    let Some(network) = &members.network else { return Ok("nobody".to_owned()) };
-    let member = &members.ingesters[random.within(0..members.steady as u64) as usize];
-    let everybody =
-        members.doors.iter().chain(&members.queriers).chain(&members.compactors).chain(&members.ingesters);
-    let mut others: Vec<&Member> = everybody.filter(|m| m.number != member.number).collect();
+fn partition_and_heal(members: &Members, random: &mut Random) -> Result<String> {
+    let Some(network) = &members.network else { return Ok("skipped".to_owned()) };
+    let member = &members.ingesters[random.within(0..members.permanent_ingesters as u64) as usize];
+    let all_members = members
+        .endpoints
+        .iter()
+        .chain(&members.queriers)
+        .chain(&members.compactors)
+        .chain(&members.ingesters);
+    let mut others: Vec<&Member> = all_members.filter(|m| m.index != member.index).collect();
     if random.percent(60) {
         others = vec![others[random.within(0..others.len() as u64) as usize]];
     }
     for other in &others {
-        network.cut(member.number, other.number)?;
+        network.partition(member.index, other.index)?;
     }
-    let absent = if random.percent(50) { random.millis(500..3000) } else { random.millis(6000..15_000) };
-    sleep(absent);
+    let duration = if random.percent(50) { random.millis(500..3000) } else { random.millis(6000..15_000) };
+    sleep(duration);
     for other in &others {
-        network.join(member.number, other.number)?;
+        network.reconnect(member.index, other.index)?;
     }
-    let from = if others.len() == 1 { others[0].name.as_str() } else { "everybody" };
-    Ok(format!("{} from {from} (for {absent:?})", member.name))
+    let from = if others.len() == 1 { others[0].name.as_str() } else { "all members" };
+    Ok(format!("{} from {from} (for {duration:?})", member.name))
 }
 
 fn fill_and_clear(member: &Member, random: &mut Random) -> Result<String> {
-    let Some(disk) = &member.disk else { return Ok("nobody".to_owned()) };
+    let Some(disk) = &member.disk else { return Ok("skipped".to_owned()) };
     disk.fill()?;
-    let absent = random.millis(1000..12_000);
-    sleep(absent);
+    let duration = random.millis(1000..12_000);
+    sleep(duration);
     disk.clear()?;
-    Ok(format!("{} (full for {absent:?})", member.name))
+    Ok(format!("{} (full for {duration:?})", member.name))
 }
 
 fn kill_and_restart(member: &mut Member, random: &mut Random) -> Result<String> {
     member.kill()?;
-    // Sometimes back before anybody has noticed, sometimes long after others have taken over.
-    let absent = if random.percent(50) { random.millis(0..1500) } else { random.millis(4000..15_000) };
-    sleep(absent);
+    // Restart either before the failure is detected, or long after peers have taken over.
+    let duration = if random.percent(50) { random.millis(0..1500) } else { random.millis(4000..15_000) };
+    sleep(duration);
     member.spawn()?;
     member.wait_ready()?;
-    Ok(format!("{} (away for {absent:?})", member.name))
+    Ok(format!("{} (down for {duration:?})", member.name))
 }
 
-fn freeze_and_wake(member: &mut Member, random: &mut Random) -> Result<String> {
-    member.freeze()?;
-    let absent = if random.percent(50) { random.millis(500..3000) } else { random.millis(6000..15_000) };
-    sleep(absent);
-    member.wake()?;
-    Ok(format!("{} (frozen for {absent:?})", member.name))
+fn pause_and_resume(member: &mut Member, random: &mut Random) -> Result<String> {
+    member.pause()?;
+    let duration = if random.percent(50) { random.millis(500..3000) } else { random.millis(6000..15_000) };
+    sleep(duration);
+    member.resume()?;
+    Ok(format!("{} (paused for {duration:?})", member.name))
 }

@@ -1,5 +1,8 @@
-//! A thread that pushes entries, deletes them, and pushes to the same streams again: a new entry, or one of those that were
-//! deleted. As soon as a delete request is accepted, no query may show the deleted entries. The later ones must be there.
+//! A thread that tests delete requests.
+//!
+//! Each round pushes entries, deletes them, and then pushes one more entry to the same stream: either a new
+//! one or a copy of a deleted one. Once the delete request is accepted, no query may return the deleted
+//! entries. The entry pushed afterwards must be returned.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -14,155 +17,156 @@ use skald_harness::server::Client;
 use super::Shared;
 use super::pusher::{push_with_retries, with_retries};
 
-/// Number of entries in a round that are deleted.
-const DELETED: u64 = 20;
-/// Longest time until all delete requests are processed, after all members are back. A request is processed only
-/// when flushes that did not know it have had the time to end.
-const CARRIED_OUT: Duration = Duration::from_secs(120);
+const DELETED_PER_ROUND: u64 = 20;
+/// Maximum time for all delete requests to be processed after the cluster has recovered. A request is
+/// processed only after all flushes that started without it have had time to finish.
+const PROCESSING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The state of a round.
+/// The progress of one round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum RoundState {
-    /// The entries that will be deleted are being pushed.
+    /// The entries to be deleted are being pushed.
     #[default]
-    Begun,
+    Started,
     /// The delete request was accepted.
     Deleted,
-    /// The later entry may have been sent.
-    LaterSent,
-    /// The later entry was acknowledged.
-    Later,
+    /// The push that follows the delete request may have been sent.
+    RepushSent,
+    /// The push that follows the delete request was acknowledged.
+    RepushAcknowledged,
 }
 
-/// The states of all rounds.
+/// The state of each round, indexed by round number.
 #[derive(Debug, Default)]
 pub(super) struct DeleteRounds(Mutex<Vec<RoundState>>);
 
 impl DeleteRounds {
-    fn set(&self, number: usize, round: RoundState) {
-        let mut rounds = self.0.lock().expect("no thread panics with the rounds locked");
-        let count = rounds.len().max(number + 1);
-        rounds.resize(count, RoundState::Begun);
-        rounds[number] = round;
+    fn set(&self, round: usize, state: RoundState) {
+        let mut rounds = self.0.lock().expect("lock poisoned");
+        let count = rounds.len().max(round + 1);
+        rounds.resize(count, RoundState::Started);
+        rounds[round] = state;
     }
 
-    fn get(&self, number: usize) -> RoundState {
-        self.0.lock().expect("no thread panics with the rounds locked")[number]
+    fn get(&self, round: usize) -> RoundState {
+        self.0.lock().expect("lock poisoned")[round]
     }
 
-    /// Returns the number of rounds.
     pub(super) fn len(&self) -> usize {
-        self.0.lock().expect("no thread panics with the rounds locked").len()
+        self.0.lock().expect("lock poisoned").len()
     }
 
-    /// Returns the fewest and the most entries that may be left at the end.
-    pub(super) fn left(&self) -> (u64, u64) {
-        let rounds = self.0.lock().expect("no thread panics with the rounds locked");
+    /// Returns the minimum and maximum number of entries that may remain at the end.
+    pub(super) fn remaining_bounds(&self) -> (u64, u64) {
+        let rounds = self.0.lock().expect("lock poisoned");
         let count = |at_least: RoundState| rounds.iter().filter(|r| **r >= at_least).count() as u64;
-        (count(RoundState::Later), count(RoundState::LaterSent))
+        (count(RoundState::RepushAcknowledged), count(RoundState::RepushSent))
     }
 }
 
-/// Runs one round after the other until the test ends.
+/// Runs rounds until the test ends.
 pub(super) fn run(shared: &Shared) {
     let mut random = Random::new(shared.seed, 0xde1e7e);
-    let mut number = 0;
-    while !shared.stopped() {
-        if let Err(error) = round(shared, number, &mut random) {
-            return shared.add_finding(format!("round {number} of deletes: {error:#}"));
+    let mut round = 0;
+    while !shared.is_stopped() {
+        if let Err(error) = run_round(shared, round, &mut random) {
+            return shared.add_finding(format!("delete round {round}: {error:#}"));
         }
-        number += 1;
+        round += 1;
         sleep(random.millis(100..1500));
     }
 }
 
-fn round(shared: &Shared, number: usize, random: &mut Random) -> Result<()> {
-    shared.rounds.set(number, RoundState::Begun);
-    push(shared, number, 0..DELETED)?;
-    let selector = selector(number);
-    // Half of them name lines, so that blocks have to be rewritten row by row.
+fn run_round(shared: &Shared, round: usize, random: &mut Random) -> Result<()> {
+    shared.delete_rounds.set(round, RoundState::Started);
+    push(shared, round, 0..DELETED_PER_ROUND)?;
+    let selector = selector(round);
+    // Half of the requests have a line filter, which forces row-level block rewrites.
     let query = if random.percent(50) { selector } else { format!("{selector} |= \"of round\"") };
-    // Until now, when it is accepted.
+    // Without `end`, the range extends to the time when the request is accepted.
     let start = (shared.start / 1_000_000_000).to_string();
     let parameters = [("query", query.as_str()), ("start", &start)];
-    with_retries(shared, "a delete request", |door| {
-        let answer = door.post_with("/loki/api/v1/delete", &parameters)?;
-        if answer.status == 204 { Ok(()) } else { bail!("status {}: {}", answer.status, answer.text()) }
+    with_retries(shared, "a delete request", |gateway| {
+        let response = gateway.post_params("/loki/api/v1/delete", &parameters)?;
+        if response.status == 204 { Ok(()) } else { bail!("status {}: {}", response.status, response.text()) }
     })?;
-    shared.rounds.set(number, RoundState::Deleted);
-    shared.rounds.set(number, RoundState::LaterSent);
-    let later = if random.percent(50) { 0 } else { DELETED };
-    push(shared, number, later..later + 1)?;
-    shared.rounds.set(number, RoundState::Later);
+    shared.delete_rounds.set(round, RoundState::Deleted);
+    shared.delete_rounds.set(round, RoundState::RepushSent);
+    let repushed = if random.percent(50) { 0 } else { DELETED_PER_ROUND };
+    push(shared, round, repushed..repushed + 1)?;
+    shared.delete_rounds.set(round, RoundState::RepushAcknowledged);
     Ok(())
 }
 
-fn selector(number: usize) -> String {
-    format!("{{job=\"deleted\", round=\"{number}\"}}")
+fn selector(round: usize) -> String {
+    format!("{{job=\"deleted\", round=\"{round}\"}}")
 }
 
-fn push(shared: &Shared, number: usize, entries: std::ops::Range<u64>) -> Result<()> {
-    let labels = vec![("job".into(), "deleted".into()), ("round".into(), number.to_string())];
+fn push(shared: &Shared, round: usize, entries: std::ops::Range<u64>) -> Result<()> {
+    let labels = vec![("job".into(), "deleted".into()), ("round".into(), round.to_string())];
     let entry = |n: u64| Entry {
         timestamp: shared.start + n as i64 * 1_000_000,
-        line: format!("entry {n} of round {number} in run {}", shared.seed),
+        line: format!("entry {n} of round {round} in run {}", shared.seed),
         metadata: Vec::new(),
     };
     push_with_retries(shared, &[Stream { labels, entries: entries.map(entry).collect() }])
 }
 
-/// Counts the entries of a round. Returns a finding if the number is wrong, and an error if the query was not
-/// answered.
-pub(super) fn count(shared: &Shared, door: &Client, number: usize) -> Result<Option<String>> {
-    let before = shared.rounds.get(number);
+/// Counts the entries of a round. Returns a finding if the count is wrong, and an error if the query failed.
+pub(super) fn count(shared: &Shared, gateway: &Client, round: usize) -> Result<Option<String>> {
+    let before = shared.delete_rounds.get(round);
     let end = shared.start / 1_000_000_000 + 3600;
-    let query = format!("sum(count_over_time({}[3602s]))", selector(number));
+    let query = format!("sum(count_over_time({}[3602s]))", selector(round));
     let parameters = [("query", query.as_str()), ("time", &end.to_string())];
-    let answer = super::checker::ok(door.get("/loki/api/v1/query", &parameters)?)?.json()?;
-    let after = shared.rounds.get(number);
-    let counted = answer["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
+    let response = super::checker::expect_200(gateway.get("/loki/api/v1/query", &parameters)?)?.json()?;
+    let after = shared.delete_rounds.get(round);
+    let counted = response["data"]["result"][0]["value"][1].as_str().unwrap_or("0");
     let counted: u64 = counted.parse().with_context(|| format!("{counted} is not a number"))?;
-    let least = u64::from(before == RoundState::Later);
-    let most = match before {
+    let min = u64::from(before == RoundState::RepushAcknowledged);
+    let max = match before {
         // The request may be accepted at any moment.
-        RoundState::Begun => DELETED + u64::from(after >= RoundState::LaterSent),
-        _ => u64::from(after >= RoundState::LaterSent),
+        RoundState::Started => DELETED_PER_ROUND + u64::from(after >= RoundState::RepushSent),
+        _ => u64::from(after >= RoundState::RepushSent),
     };
-    Ok((!(least..=most).contains(&counted)).then(|| {
-        format!("{query} is {counted}, {least} to {most} are right ({before:?} before, {after:?} after)")
+    Ok((!(min..=max).contains(&counted)).then(|| {
+        format!("{query}: expected {min} to {max}, got {counted} ({before:?} before, {after:?} after)")
     }))
 }
 
-/// Runs after all members are back: counts the entries of all rounds, and waits until all delete requests are
-/// processed.
+/// Runs after the cluster has recovered. Verifies all rounds, waits until all delete requests are processed,
+/// and verifies them again.
 pub(super) fn finish(shared: &Shared) -> Result<()> {
-    for number in 0..shared.rounds.len() {
-        let found = count(shared, &shared.doors[0], number).context("counting what is deleted")?;
+    for round in 0..shared.delete_rounds.len() {
+        let found = count(shared, &shared.gateways[0], round)
+            .context("failed to count entries before delete processing")?;
         found.into_iter().for_each(|finding| shared.add_finding(finding));
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
-        let answer = shared.doors[0].get("/loki/api/v1/delete", &[])?.json()?;
-        let requests = answer.as_array().context("no list of delete requests")?;
-        let open = requests.iter().filter(|r| r["status"] != "processed").count();
-        if open == 0 {
+        let response = shared.gateways[0].get("/loki/api/v1/delete", &[])?.json()?;
+        let requests = response.as_array().context("expected a list of delete requests")?;
+        let pending = requests.iter().filter(|r| r["status"] != "processed").count();
+        if pending == 0 {
             println!(
-                "cluster-test: {} delete requests carried out within {:.0} s",
+                "cluster-test: {} delete requests processed within {:.0} s",
                 requests.len(),
-                begun.elapsed().as_secs_f64()
+                start.elapsed().as_secs_f64()
             );
             break;
         }
-        if begun.elapsed() > CARRIED_OUT {
-            shared.add_finding(format!("{open} delete requests are not carried out after {CARRIED_OUT:?}"));
+        if start.elapsed() > PROCESSING_TIMEOUT {
+            shared.add_finding(format!(
+                "{pending} delete requests are still pending after {PROCESSING_TIMEOUT:?}"
+            ));
             break;
         }
         sleep(Duration::from_millis(500));
     }
-    for number in 0..shared.rounds.len() {
-        let found = count(shared, &shared.doors[0], number).context("counting what is left")?;
+    for round in 0..shared.delete_rounds.len() {
+        let found = count(shared, &shared.gateways[0], round)
+            .context("failed to count entries after delete processing")?;
         found.into_iter().for_each(|finding| shared.add_finding(finding));
     }
-    shared.answered.fetch_add(2 * shared.rounds.len() as u64, Ordering::Relaxed);
+    shared.queries_succeeded.fetch_add(2 * shared.delete_rounds.len() as u64, Ordering::Relaxed);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A thread that pushes numbered entries and repeats each push until it is acknowledged.
+//! A thread that pushes numbered entries and retries each push until it is acknowledged.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
@@ -12,20 +12,19 @@ use skald_harness::server::Client;
 
 use super::Shared;
 
-/// Number of streams of a pusher.
-pub(super) const STREAMS: usize = 3;
-/// Longest time until a push is acknowledged, while one member at a time is down.
+pub(super) const STREAMS_PER_PUSHER: usize = 3;
+/// Maximum time until a push is acknowledged, given that at most one member is down at a time.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The progress of a pusher. Its entry `n` belongs to its stream `n % STREAMS`.
+/// The progress of one pusher. Entry `n` belongs to stream `n % STREAMS_PER_PUSHER`.
 #[derive(Debug, Default)]
 pub(super) struct PusherProgress {
     /// Number of entries that were sent at least once.
     sent: AtomicU64,
-    /// Number of entries that were acknowledged. These are always the first ones.
+    /// Number of acknowledged entries. They always form a prefix of the sent entries.
     acknowledged: AtomicU64,
-    pub(super) repeats: AtomicU64,
-    pub(super) longest_wait_ms: AtomicU64,
+    pub(super) retries: AtomicU64,
+    pub(super) max_latency_ms: AtomicU64,
 }
 
 impl PusherProgress {
@@ -43,22 +42,21 @@ pub(super) fn selector(pusher: usize) -> String {
     format!("{{job=\"cluster\", pusher=\"{pusher}\"}}")
 }
 
-/// Returns entry `number` of a pusher. Its time depends only on the start of the run.
+/// Returns entry `number` of a pusher. Timestamps are 1 ms apart, starting at `start`.
 pub(super) fn entry(start: i64, seed: u64, pusher: usize, number: u64) -> Entry {
     let line = format!("entry {number} of pusher {pusher} in run {seed}");
     Entry { timestamp: start + number as i64 * 1_000_000, line, metadata: Vec::new() }
 }
 
-/// Pushes until the test ends. It always finishes a push before it begins the next one, so at most one push is
-/// sent and not acknowledged.
+/// Pushes until the test ends. Pushes are sequential, so at most one is unacknowledged at any time.
 pub(super) fn run(shared: &Shared, pusher: usize) {
     let mut random = Random::new(shared.seed, 0xc105 + pusher as u64);
-    let pushed = &shared.pushed[pusher];
-    let mut client = Pusher::new(&shared.doors, Random::new(random.next(), 0), 20..200);
-    while !shared.stopped() {
-        let first = pushed.sent();
+    let progress = &shared.pushers[pusher];
+    let mut client = Pusher::new(&shared.gateways, Random::new(random.next(), 0), 20..200);
+    while !shared.is_stopped() {
+        let first = progress.sent();
         let count = random.within(1..60);
-        let streams: Vec<Stream> = (0..STREAMS as u64)
+        let streams: Vec<Stream> = (0..STREAMS_PER_PUSHER as u64)
             .map(|stream| Stream {
                 labels: vec![
                     ("job".into(), "cluster".into()),
@@ -66,31 +64,31 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
                     ("stream".into(), stream.to_string()),
                 ],
                 entries: (first..first + count)
-                    .filter(|n| n % STREAMS as u64 == stream)
+                    .filter(|n| n % STREAMS_PER_PUSHER as u64 == stream)
                     .map(|n| entry(shared.start, shared.seed, pusher, n))
                     .collect(),
             })
             .filter(|s| !s.entries.is_empty())
             .collect();
-        pushed.sent.store(first + count, Ordering::SeqCst);
-        let begun = Instant::now();
+        progress.sent.store(first + count, Ordering::SeqCst);
+        let start = Instant::now();
         let retry = |failure| {
-            pushed.repeats.fetch_add(1, Ordering::Relaxed);
+            progress.retries.fetch_add(1, Ordering::Relaxed);
             retry_until_timeout(&failure)
         };
         if let Err(error) = client.push(&streams, retry) {
             return shared.add_finding(format!("{error:#}"));
         }
-        let waited = begun.elapsed().as_millis() as u64;
-        pushed.longest_wait_ms.fetch_max(waited, Ordering::Relaxed);
-        pushed.acknowledged.store(first + count, Ordering::SeqCst);
+        let latency_ms = start.elapsed().as_millis() as u64;
+        progress.max_latency_ms.fetch_max(latency_ms, Ordering::Relaxed);
+        progress.acknowledged.store(first + count, Ordering::SeqCst);
         sleep(random.millis(5..80));
     }
 }
 
-/// Pushes, and tries one door after the other until the push is acknowledged. Gives up after [`RETRY_TIMEOUT`].
+/// Pushes `streams`, retrying across the gateways until acknowledged. Times out after [`RETRY_TIMEOUT`].
 pub(super) fn push_with_retries(shared: &Shared, streams: &[Stream]) -> Result<()> {
-    let mut client = Pusher::new(&shared.doors, Random::new(shared.seed, 0), 100..101);
+    let mut client = Pusher::new(&shared.gateways, Random::new(shared.seed, 0), 100..101);
     client.push(streams, |failure| retry_until_timeout(&failure)).map(drop)
 }
 
@@ -103,19 +101,19 @@ fn retry_until_timeout(failure: &Failure) -> Result<bool> {
     Ok(true)
 }
 
-/// Tries something at one door after the other until it succeeds. Gives up after [`RETRY_TIMEOUT`].
+/// Calls `attempt` on the gateways in round-robin order until it succeeds. Times out after [`RETRY_TIMEOUT`].
 pub(super) fn with_retries(
     shared: &Shared,
-    what: &str,
+    operation: &str,
     mut attempt: impl FnMut(&Client) -> Result<()>,
 ) -> Result<()> {
-    let begun = Instant::now();
-    for door in shared.doors.iter().cycle() {
-        match attempt(door) {
+    let start = Instant::now();
+    for gateway in shared.gateways.iter().cycle() {
+        match attempt(gateway) {
             Ok(()) => return Ok(()),
-            Err(error) if begun.elapsed() > RETRY_TIMEOUT => {
+            Err(error) if start.elapsed() > RETRY_TIMEOUT => {
                 return Err(error)
-                    .with_context(|| format!("{what} was not accepted for {:?}", begun.elapsed()));
+                    .with_context(|| format!("{operation} was not accepted for {:?}", start.elapsed()));
             }
             Err(_) => sleep(Duration::from_millis(100)),
         }

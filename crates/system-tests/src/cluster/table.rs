@@ -1,5 +1,5 @@
-//! Checks the table when nobody writes any more: compactors must finish their work and leave the table in good
-//! order.
+//! Verifies the table after writes have stopped: compaction, retention and vacuum must converge and leave a
+//! valid table.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -11,46 +11,51 @@ use skald_harness::server::Setup;
 use super::Shared;
 use super::archive::Archive;
 
-/// Longest time until compactors have nothing left to do. Blocks with lists of pushes wait half a minute before
-/// they are merged, and old files wait for `retention_delete_delay` after that.
-const REST: Duration = Duration::from_secs(120);
+/// Maximum time for the compactors to finish all work. Blocks that carry push lists are merged after 30
+/// seconds at the earliest, and the replaced files are then kept for `retention_delete_delay`.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until the table has no expired entries, and neither table nor archive has files that it does not need.
-/// Only compactors run meanwhile.
-pub(super) fn come_to_rest(members: &Members, archive: &Archive, shared: &Shared) -> Result<()> {
-    let begun = Instant::now();
+/// Waits until the table has no expired entries, and neither the table nor the archive has orphan files. Only
+/// the compactors are running at this point.
+pub(super) fn await_convergence(members: &Members, archive: &Archive, shared: &Shared) -> Result<()> {
+    let start = Instant::now();
     loop {
-        let checked = members.tool().command(&["table", "check"])?;
-        let archived = archive.tool().command(&["table", "check"])?;
-        let plan = members.tool().command(&["retention", "plan"])?;
-        if orphans(&checked)? == 0 && orphans(&archived)? == 0 && plan.contains("nothing would go") {
-            println!("cluster-test: nothing is left over after {:.0} s", begun.elapsed().as_secs_f64());
+        let table_report = members.cli_setup().run_command(&["table", "check"])?;
+        let archive_report = archive.cli_setup().run_command(&["table", "check"])?;
+        let plan = members.cli_setup().run_command(&["retention", "plan"])?;
+        if orphan_count(&table_report)? == 0
+            && orphan_count(&archive_report)? == 0
+            && plan.contains("nothing to remove")
+        {
+            println!("cluster-test: compactors converged after {:.0} s", start.elapsed().as_secs_f64());
             return Ok(());
         }
-        if begun.elapsed() > REST {
-            shared.add_finding(format!("something is left over after {REST:?}:\n{checked}{archived}{plan}"));
+        if start.elapsed() > CONVERGENCE_TIMEOUT {
+            shared.add_finding(format!(
+"compactors did not converge within {CONVERGENCE_TIMEOUT:?}:\n{table_report}{archive_report}{plan}"
+));
             return Ok(());
         }
         sleep(Duration::from_millis(500));
     }
 }
 
-/// Reads from the output of `skald table check` how many files the table does not need.
-fn orphans(checked: &str) -> Result<u64> {
-    match checked.lines().find(|line| line.contains("that the table does not name")) {
+/// Parses the number of orphan files from the output of `skald table check`.
+fn orphan_count(report: &str) -> Result<u64> {
+    match report.lines().find(|line| line.contains("that the table does not name")) {
         None => Ok(0),
         Some(line) => {
             let count = line.split(' ').next().and_then(|word| word.parse().ok());
-            count.with_context(|| format!("no number of files in: {line}"))
+            count.with_context(|| format!("failed to parse the file count in: {line}"))
         }
     }
 }
 
-/// Checks all rows. Prints the result, or reports an error as a finding.
-pub(super) fn check(what: &str, tool: &Setup, shared: &Shared) {
-    match tool.check_table() {
-        Ok(checked) => print!("cluster-test: {what}: {checked}"),
-        Err(error) => shared.add_finding(format!("{what}: {error:#}")),
+/// Runs `skald table check` on all rows. Prints its report, or records its error as a finding.
+pub(super) fn check(name: &str, setup: &Setup, shared: &Shared) {
+    match setup.check_table() {
+        Ok(report) => print!("cluster-test: {name}: {report}"),
+        Err(error) => shared.add_finding(format!("{name}: {error:#}")),
     }
 }
 
@@ -59,11 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_the_files_that_a_check_tells_of() {
+    fn parses_orphan_count() {
         let table = "table of tenant fake at version 7: 2 blocks, 9 rows, 800 bytes; 0 found wrong\n";
-        assert_eq!(orphans(table).unwrap(), 0);
+        assert_eq!(orphan_count(table).unwrap(), 0);
         let files =
             "12 files (345 bytes) that the table does not name and that vacuum will remove:\n  a.parquet\n";
-        assert_eq!(orphans(&format!("{table}{files}")).unwrap(), 12);
+        assert_eq!(orphan_count(&format!("{table}{files}")).unwrap(), 12);
     }
 }

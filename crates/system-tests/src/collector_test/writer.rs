@@ -1,4 +1,4 @@
-//! Writes log files as container runtimes and old daemons do.
+//! Writes and rotates log files in the ways that container runtimes and traditional daemons do.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -13,27 +13,28 @@ use flate2::write::GzEncoder;
 use skald_harness::clock;
 use skald_harness::random::Random;
 
-/// Rotated files that are kept. The collector is never away for so many rotations.
-const ROTATED_MAX: usize = 30;
+/// Number of rotated files to retain. The collector is never down for this many rotations.
+const MAX_ROTATED: usize = 30;
 
-/// The way in which a file is rotated.
+/// A log rotation strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rotation {
-    /// As a kubelet does: renamed with the time, the one before is compressed.
+    /// Like the kubelet: rename with a timestamp suffix, and compress the previously rotated file.
     Kubelet,
-    /// Renamed with a number that grows from rotation to rotation.
-    Numbers,
-    /// Renamed with a number. The writer goes on in the old file for a while, and there is none at the path.
-    Late,
-    /// Copied, and then emptied.
+    /// Rename with an increasing numeric suffix.
+    Numbered,
+    /// Rename with a numeric suffix, but keep writing to the renamed file for a while. The original path does
+    /// not exist meanwhile.
+    DelayedReopen,
+    /// Copy and then truncate, like logrotate's `copytruncate`.
     CopyTruncate,
 }
 
 /// A file with numbered lines.
 pub(super) struct LogFile {
-    /// The name without its end.
+    /// The file name without its extension.
     pub(super) name: String,
-    /// The number of lines that were written, which is also the number of the last one.
+    /// Number of lines written, which is also the number of the last line.
     pub(super) lines: u64,
     path: PathBuf,
     rotation: Rotation,
@@ -41,8 +42,8 @@ pub(super) struct LogFile {
     /// The rotated files, oldest first.
     rotated: Vec<PathBuf>,
     rotations: u64,
-    /// The number of lines that go into the renamed file, before there is a new one.
-    late_lines: Option<u64>,
+    /// Number of lines still to be written to the renamed file before the path is reopened.
+    lines_until_reopen: Option<u64>,
 }
 
 /// Writes lines until it is stopped.
@@ -50,34 +51,44 @@ pub(super) struct Writer {
     rate: u64,
     seed: u64,
     stop: AtomicBool,
-    /// The number of rotations of all files that were asked for.
-    rotations: AtomicU64,
+    /// Number of calls to [`Writer::rotate_all`].
+    requested_rotations: AtomicU64,
 }
 
 impl LogFile {
-    /// Creates files of each kind.
-    pub(super) fn all(folder: &Path) -> Result<Vec<Self>> {
+    /// Creates files that cover all rotation strategies.
+    pub(super) fn create_all(directory: &Path) -> Result<Vec<Self>> {
         let kinds = [
             ("pod-1", Rotation::Kubelet),
             ("pod-2", Rotation::Kubelet),
             ("pod-3", Rotation::CopyTruncate),
-            ("plain-1", Rotation::Numbers),
+            ("plain-1", Rotation::Numbered),
             ("plain-2", Rotation::CopyTruncate),
-            ("plain-3", Rotation::Late),
+            ("plain-3", Rotation::DelayedReopen),
         ];
         let file = |(name, rotation): (&str, Rotation)| {
-            let path = folder.join(format!("{name}.log"));
+            let path = directory.join(format!("{name}.log"));
             let file = open(&path)?;
             let name = name.into();
-            Ok(Self { name, lines: 0, path, rotation, file, rotated: vec![], rotations: 0, late_lines: None })
+            Ok(Self {
+                name,
+                lines: 0,
+                path,
+                rotation,
+                file,
+                rotated: vec![],
+                rotations: 0,
+                lines_until_reopen: None,
+            })
         };
         kinds.into_iter().map(file).collect()
     }
 
-    /// Writes the next line: perhaps in pieces, and perhaps its end comes later than its beginning.
+    /// Writes the next line. Some lines are split into partial CRI records, and some are written in two steps
+    /// with a delay.
     fn write(&mut self, random: &mut Random) -> Result<()> {
-        match &mut self.late_lines {
-            Some(0) => (self.file, self.late_lines) = (open(&self.path)?, None),
+        match &mut self.lines_until_reopen {
+            Some(0) => (self.file, self.lines_until_reopen) = (open(&self.path)?, None),
             Some(lines) => *lines -= 1,
             None => {}
         }
@@ -88,20 +99,20 @@ impl LogFile {
             (false, _) => format!("{text}\n"),
             (true, false) => format!("{} stdout F {text}\n", rfc3339(clock::now())),
             (true, true) => {
-                let (begin, end) = (rfc3339(clock::now()), rfc3339(clock::now()));
-                format!("{begin} stdout P {first}\n{end} stdout F {second}\n")
+                let (start, end) = (rfc3339(clock::now()), rfc3339(clock::now()));
+                format!("{start} stdout P {first}\n{end} stdout F {second}\n")
             }
         };
-        let torn = if random.percent(2) { line.len() / 3 } else { 0 };
-        self.file.write_all(&line.as_bytes()[..torn]).context("failed to write a line")?;
-        if torn > 0 {
+        let split_at = if random.percent(2) { line.len() / 3 } else { 0 };
+        self.file.write_all(&line.as_bytes()[..split_at]).context("failed to write a line")?;
+        if split_at > 0 {
             sleep(random.millis(0..300));
         }
-        self.file.write_all(&line.as_bytes()[torn..]).context("failed to write a line")
+        self.file.write_all(&line.as_bytes()[split_at..]).context("failed to write a line")
     }
 
     fn rotate(&mut self) -> Result<()> {
-        if self.late_lines.is_some() {
+        if self.lines_until_reopen.is_some() {
             return Ok(());
         }
         self.rotations += 1;
@@ -109,7 +120,7 @@ impl LogFile {
             Rotation::Kubelet => {
                 format!("{}.{}", self.path.display(), rfc3339(clock::now()).replace(':', ""))
             }
-            Rotation::Numbers | Rotation::Late | Rotation::CopyTruncate => {
+            Rotation::Numbered | Rotation::DelayedReopen | Rotation::CopyTruncate => {
                 format!("{}-{:010}", self.path.display(), self.rotations)
             }
         };
@@ -121,17 +132,17 @@ impl LogFile {
         } else {
             fs::rename(&self.path, &old).with_context(failed)?;
             match self.rotation {
-                Rotation::Late => self.late_lines = Some(self.rotations * 37 % 200),
+                Rotation::DelayedReopen => self.lines_until_reopen = Some(self.rotations * 37 % 200),
                 _ => self.file = open(&self.path)?,
             }
         }
         if self.rotation == Rotation::Kubelet
-            && let Some(before) = self.rotated.last_mut()
+            && let Some(previous) = self.rotated.last_mut()
         {
-            *before = compress(before)?;
+            *previous = compress(previous)?;
         }
         self.rotated.push(old);
-        if self.rotated.len() > ROTATED_MAX {
+        if self.rotated.len() > MAX_ROTATED {
             fs::remove_file(self.rotated.remove(0)).context("failed to remove an old file")?;
         }
         Ok(())
@@ -140,12 +151,12 @@ impl LogFile {
 
 impl Writer {
     pub(super) fn new(rate: u64, seed: u64) -> Self {
-        Self { rate, seed, stop: AtomicBool::new(false), rotations: AtomicU64::new(0) }
+        Self { rate, seed, stop: AtomicBool::new(false), requested_rotations: AtomicU64::new(0) }
     }
 
-    /// Asks for a rotation of all files.
+    /// Requests a rotation of all files.
     pub(super) fn rotate_all(&self) {
-        self.rotations.fetch_add(1, Ordering::Relaxed);
+        self.requested_rotations.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn stop(&self) {
@@ -155,15 +166,15 @@ impl Writer {
     /// Writes lines until [`Writer::stop`] is called.
     pub(super) fn run(&self, files: &mut [LogFile]) -> Result<()> {
         let mut random = Random::new(self.seed, 2);
-        let (begin, mut written, mut rotations) = (Instant::now(), 0, 0);
+        let (start, mut written, mut rotations) = (Instant::now(), 0, 0);
         while !self.stop.load(Ordering::Relaxed) {
-            let asked = self.rotations.load(Ordering::Relaxed);
-            if asked != rotations {
-                rotations = asked;
+            let requested = self.requested_rotations.load(Ordering::Relaxed);
+            if requested != rotations {
+                rotations = requested;
                 files.iter_mut().try_for_each(LogFile::rotate)?;
             }
-            let wanted = (begin.elapsed().as_secs_f64() * self.rate as f64) as u64;
-            while written < wanted {
+            let due = (start.elapsed().as_secs_f64() * self.rate as f64) as u64;
+            while written < due {
                 let file = random.within(0..files.len() as u64) as usize;
                 files[file].write(&mut random)?;
                 // On average a file is rotated every ten seconds.
@@ -183,22 +194,22 @@ fn open(path: &Path) -> Result<File> {
     file.with_context(|| format!("failed to open {}", path.display()))
 }
 
-/// Compresses a file as a kubelet does: the whole one has its name from the first moment.
+/// Compresses a file like the kubelet: the `.gz` file appears atomically, by a rename.
 fn compress(path: &Path) -> Result<PathBuf> {
     let failed = || format!("failed to compress {}", path.display());
-    let mut zip = GzEncoder::new(vec![], Compression::fast());
-    zip.write_all(&fs::read(path).with_context(failed)?).with_context(failed)?;
-    let (new, packed) = (format!("{}.tmp", path.display()), format!("{}.gz", path.display()));
-    fs::write(&new, zip.finish().with_context(failed)?).with_context(failed)?;
-    fs::rename(&new, &packed).with_context(failed)?;
+    let mut encoder = GzEncoder::new(vec![], Compression::fast());
+    encoder.write_all(&fs::read(path).with_context(failed)?).with_context(failed)?;
+    let (temporary, compressed) = (format!("{}.tmp", path.display()), format!("{}.gz", path.display()));
+    fs::write(&temporary, encoder.finish().with_context(failed)?).with_context(failed)?;
+    fs::rename(&temporary, &compressed).with_context(failed)?;
     fs::remove_file(path).with_context(failed)?;
-    Ok(packed.into())
+    Ok(compressed.into())
 }
 
-/// Returns a time in nanoseconds as container runtimes write it.
+/// Formats a Unix timestamp in nanoseconds as RFC 3339, as container runtimes do.
 fn rfc3339(nanos: i64) -> String {
     let (seconds, nanos) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-    let (mut days, of_day) = (seconds / 86_400, seconds % 86_400);
+    let (mut days, second_of_day) = (seconds / 86_400, seconds % 86_400);
     let mut year = 1970;
     let is_leap = |year: i64| year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     while days >= 365 + i64::from(is_leap(year)) {
@@ -214,7 +225,7 @@ fn rfc3339(nanos: i64) -> String {
         days -= length;
         month += 1;
     }
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+    let (hour, minute, second) = (second_of_day / 3600, second_of_day / 60 % 60, second_of_day % 60);
     format!("{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z", days + 1)
 }
 
@@ -223,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_as_container_runtimes_do() {
+    fn formats_rfc3339_with_nanoseconds() {
         assert_eq!(rfc3339(951_782_400_000_000_001), "2000-02-29T00:00:00.000000001Z");
         assert_eq!(rfc3339(1_735_689_599_000_000_000), "2024-12-31T23:59:59.000000000Z");
     }

@@ -1,24 +1,24 @@
-//! Reads everything back and compares it with the ledger.
+//! Reads entries back and verifies them against the ledger.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use skald_harness::answer;
 use skald_harness::push::Entry;
 use skald_harness::random::Random;
+use skald_harness::response;
 use skald_harness::server::Client;
 
 use super::ledger::State;
 use super::pusher::Shared;
 use super::workload::{STREAMS_PER_PUSHER, Workload};
 
-/// Most entries in an answer; Loki's default limit. If a range of time has more, it is divided.
-const LIMIT: usize = 5000;
-/// Number of entries for which the first range of time is chosen.
-const PIECE: usize = 3000;
+/// Maximum number of entries per query, which is Loki's default. A time range with more entries is split.
+const QUERY_LIMIT: usize = 5000;
+/// Target number of entries per time range before any splitting.
+const ENTRIES_PER_RANGE: usize = 3000;
 
-/// Counts how often each entry was found, and collects entries that are wrong.
+/// Counts how often each entry was found, and collects violations.
 pub(crate) struct FoundEntries {
     workload: Workload,
     counts: Vec<BTreeMap<usize, u32>>,
@@ -26,15 +26,14 @@ pub(crate) struct FoundEntries {
 }
 
 impl FoundEntries {
-    /// Starts without entries.
     pub(crate) fn new(workload: Workload) -> Self {
         Self { workload, counts: vec![BTreeMap::new(); workload.streams()], violations: Vec::new() }
     }
 
-    /// Counts an entry. Its labels, time, line and metadata must be those that were sent.
+    /// Records an entry. Its labels, timestamp, line and metadata must equal those that were sent.
     pub(crate) fn add(&mut self, labels: &Value, entry: &Entry) {
-        let known = self.workload.identify(&entry.line).filter(|&(stream, _)| stream < self.counts.len());
-        let Some((stream, number)) = known else {
+        let id = self.workload.parse_id(&entry.line).filter(|&(stream, _)| stream < self.counts.len());
+        let Some((stream, number)) = id else {
             self.violations.push(format!("never sent: {labels} {entry:?}"));
             return;
         };
@@ -45,30 +44,32 @@ impl FoundEntries {
             .map(|(name, value)| (name, Value::String(value)))
             .collect();
         if *labels != expected_labels {
-            self.violations.push(format!("entry {stream}-{number} lies in stream {labels}"));
+            self.violations.push(format!("entry {stream}-{number} is in the wrong stream: {labels}"));
         }
         let expected = self.workload.entry(stream, number);
         if *entry != expected {
             self.violations
-                .push(format!("entry {stream}-{number} changed: {entry:?} instead of {expected:?}"));
+                .push(format!("entry {stream}-{number} was modified: expected {expected:?}, got {entry:?}"));
         }
         *self.counts[stream].entry(number).or_default() += 1;
     }
 
-    /// Returns the number of different entries.
+    /// Returns the number of distinct entries.
     pub(crate) fn len(&self) -> usize {
         self.counts.iter().map(BTreeMap::len).sum()
     }
 
-    /// Returns everything that is wrong: entries from number `since` on that are missing although `before`, the
-    /// states before the query, has them as acknowledged; entries that are not in `after`, the states after it;
-    /// and, if `once`, entries that were found more than once.
+    /// Returns all violations, given the ledger snapshots from `before` and `after` the queries:
+    ///
+    /// - missing entries, from number `since` onward, that are acknowledged in `before`;
+    /// - found entries that are not in `after`, and so were never sent;
+    /// - duplicates, if `exactly_once` is set.
     pub(crate) fn violations(
         mut self,
         before: &[Vec<State>],
         after: &[Vec<State>],
         since: &[usize],
-        once: bool,
+        exactly_once: bool,
     ) -> Vec<String> {
         for (stream, counts) in self.counts.iter().enumerate() {
             let acknowledged = before[stream].iter().enumerate().skip(since[stream]);
@@ -86,7 +87,7 @@ impl FoundEntries {
                 if *number >= after[stream].len() {
                     self.violations.push(format!("entry {stream}-{number} was never sent"));
                 }
-                if once && *count > 1 {
+                if exactly_once && *count > 1 {
                     self.violations.push(format!("entry {stream}-{number} found {count} times"));
                 }
             }
@@ -95,9 +96,11 @@ impl FoundEntries {
     }
 }
 
-/// Reads each stream back from entry number `since` on. Returns everything that is wrong, and the number of
-/// entries. Pushes may go on meanwhile: entries that were acknowledged before must be there, and those that are
-/// sent meanwhile may be.
+/// Reads back each stream, starting at its entry number in `since`. Returns the violations and the number of
+/// entries read.
+///
+/// Pushes may run concurrently. Entries acknowledged before the call are required, and later ones are
+/// optional.
 pub(crate) fn read_back(
     shared: &Shared,
     since: &[usize],
@@ -107,41 +110,49 @@ pub(crate) fn read_back(
     let before = shared.ledger.snapshot();
     let mut found = FoundEntries::new(*workload);
     let direction = if random.percent(50) { "forward" } else { "backward" };
-    for (first_of_pusher, operator) in [(true, "=~"), (false, "!~")] {
-        // Streams at midnight and streams of the last hour: two ranges of time.
+    for (crosses_midnight, operator) in [(true, "=~"), (false, "!~")] {
+        // The streams that cross midnight and the streams of the last hour have separate time ranges.
         let streams =
-            (0..workload.streams()).filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == first_of_pusher);
+            (0..workload.streams()).filter(|s| s.is_multiple_of(STREAMS_PER_PUSHER) == crosses_midnight);
         let (mut low, mut high, mut expected) = (i64::MAX, i64::MIN, 0);
         for stream in streams {
-            low = low.min(workload.range(stream, since[stream]).0);
-            high = high.max(workload.range(stream, before[stream].len() + 100_000).1);
+            low = low.min(workload.time_bounds(stream, since[stream]).0);
+            high = high.max(workload.time_bounds(stream, before[stream].len() + 100_000).1);
             expected += before[stream].len() - since[stream].min(before[stream].len());
         }
-        // Beyond what was sent before, there is little: one piece.
-        let end = (0..workload.streams()).map(|s| workload.range(s, before[s].len()).1).max().unwrap_or(high);
+        // Few entries are newer than the snapshot, so one final range covers them all.
+        let end =
+            (0..workload.streams()).map(|s| workload.time_bounds(s, before[s].len()).1).max().unwrap_or(high);
         let end = end.clamp(low, high);
-        let pieces = (expected / PIECE) as i64 + 1;
-        let cut = |piece: i64| low + (end - low) / pieces * piece;
-        let selector = midnight(workload, operator);
-        for piece in 0..pieces {
-            read_range(&shared.client, &selector, cut(piece), cut(piece + 1), direction, &mut found)?;
+        let range_count = (expected / ENTRIES_PER_RANGE) as i64 + 1;
+        let boundary = |index: i64| low + (end - low) / range_count * index;
+        let selector = midnight_selector(workload, operator);
+        for index in 0..range_count {
+            read_range(
+                &shared.client,
+                &selector,
+                boundary(index),
+                boundary(index + 1),
+                direction,
+                &mut found,
+            )?;
         }
-        read_range(&shared.client, &selector, cut(pieces), high, direction, &mut found)?;
+        read_range(&shared.client, &selector, boundary(range_count), high, direction, &mut found)?;
     }
-    let mut violations = needles(shared, &before, random)?;
+    let mut violations = check_line_filters(shared, &before, random)?;
     let after = shared.ledger.snapshot();
     let count = found.len();
     violations.extend(found.violations(&before, &after, since, true));
     Ok((violations, count))
 }
 
-fn midnight(workload: &Workload, operator: &str) -> String {
+fn midnight_selector(workload: &Workload, operator: &str) -> String {
     let streams: Vec<String> =
         (0..workload.pushers).map(|pusher| (pusher * STREAMS_PER_PUSHER).to_string()).collect();
     format!("{{job=\"crash-test\",stream{operator}\"{}\"}}", streams.join("|"))
 }
 
-/// Reads a range of time. If an answer reaches the limit, it reads the two halves instead.
+/// Reads a time range, and bisects it if the response reaches the limit.
 fn read_range(
     client: &Client,
     query: &str,
@@ -150,9 +161,9 @@ fn read_range(
     direction: &str,
     found: &mut FoundEntries,
 ) -> Result<()> {
-    let answer = ask(client, query, low, high, direction)?;
-    let entries = answer::entries(&answer)?;
-    if entries.len() < LIMIT || high - low <= 1 {
+    let response = query_range(client, query, low, high, direction)?;
+    let entries = response::entries(&response)?;
+    if entries.len() < QUERY_LIMIT || high - low <= 1 {
         for (labels, entry) in &entries {
             if !(low..high).contains(&entry.timestamp) {
                 found.violations.push(format!("outside of [{low}, {high}): {entry:?}"));
@@ -166,8 +177,8 @@ fn read_range(
     read_range(client, query, middle, high, direction, found)
 }
 
-fn ask(client: &Client, query: &str, low: i64, high: i64, direction: &str) -> Result<Value> {
-    let (low, high, limit) = (low.to_string(), high.to_string(), LIMIT.to_string());
+fn query_range(client: &Client, query: &str, low: i64, high: i64, direction: &str) -> Result<Value> {
+    let (low, high, limit) = (low.to_string(), high.to_string(), QUERY_LIMIT.to_string());
     let parameters =
         [("query", query), ("start", &low), ("end", &high), ("limit", &limit), ("direction", direction)];
     client
@@ -176,8 +187,12 @@ fn ask(client: &Client, query: &str, low: i64, high: i64, direction: &str) -> Re
         .with_context(|| format!("{query} [{low}, {high})"))
 }
 
-/// Searches for some acknowledged entries with a line filter. Each must be found once.
-fn needles(shared: &Shared, acknowledged: &[Vec<State>], random: &mut Random) -> Result<Vec<String>> {
+/// Looks up some random entries with a line filter. An acknowledged entry must be found exactly once.
+fn check_line_filters(
+    shared: &Shared,
+    acknowledged: &[Vec<State>],
+    random: &mut Random,
+) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for _ in 0..5 {
         let stream = random.within(0..shared.workload.streams() as u64) as usize;
@@ -186,10 +201,10 @@ fn needles(shared: &Shared, acknowledged: &[Vec<State>], random: &mut Random) ->
         else {
             continue;
         };
-        let (low, high) = shared.workload.range(stream, number);
+        let (low, high) = shared.workload.time_bounds(stream, number);
         let query = format!("{{job=\"crash-test\"}} |= \"id={stream}-{number} \"");
-        let answer = ask(&shared.client, &query, low, high, "backward")?;
-        let count = answer::entries(&answer)?.len();
+        let response = query_range(&shared.client, &query, low, high, "backward")?;
+        let count = response::entries(&response)?.len();
         if count > 1 || (count == 0 && states[number] == State::Acknowledged) {
             violations.push(format!("{query}: found {count} times"));
         }
@@ -205,19 +220,19 @@ mod tests {
 
     const WORKLOAD: Workload = Workload { seed: 1, start: 1_790_000_000_000_000_000, pushers: 1 };
 
-    fn check(sent: &[State], found: &[usize], change: impl Fn(&mut Entry)) -> Vec<String> {
-        let mut all = FoundEntries::new(WORKLOAD);
+    fn check(sent: &[State], found: &[usize], mutate: impl Fn(&mut Entry)) -> Vec<String> {
+        let mut entries = FoundEntries::new(WORKLOAD);
         for &number in found {
             let mut entry = WORKLOAD.entry(1, number);
-            change(&mut entry);
-            all.add(&json!({"job": "crash-test", "pusher": "0", "stream": "1"}), &entry);
+            mutate(&mut entry);
+            entries.add(&json!({"job": "crash-test", "pusher": "0", "stream": "1"}), &entry);
         }
         let states: Vec<Vec<State>> = vec![vec![], sent.to_vec(), vec![], vec![]];
-        all.violations(&states, &states, &[0; 4], true)
+        entries.violations(&states, &states, &[0; 4], true)
     }
 
     #[test]
-    fn acknowledged_entries_must_be_there_and_others_may() {
+    fn requires_only_acknowledged_entries() {
         use State::{Acknowledged, Sent};
         assert!(check(&[Acknowledged, Sent, Acknowledged], &[0, 2], |_| ()).is_empty());
         assert!(check(&[Acknowledged, Sent, Acknowledged], &[0, 1, 2], |_| ()).is_empty());
@@ -225,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn doubled_invented_and_changed_entries_are_found() {
+    fn detects_duplicate_unsent_and_modified_entries() {
         let sent = [State::Acknowledged; 2];
         assert_eq!(check(&sent, &[0, 1, 1], |_| ()).len(), 1);
         assert_eq!(check(&sent, &[0, 1, 2], |_| ()).len(), 1);

@@ -1,45 +1,43 @@
-//! Remembers which entries were sent and which were acknowledged.
+//! The test oracle: records which entries were sent and which were acknowledged.
 
 use std::sync::Mutex;
 
-/// The state of an entry.
+/// The delivery state of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Sent at least once, never acknowledged: it may be there or not.
+    /// Sent but not acknowledged. The entry may or may not be stored.
     Sent,
-    /// Acknowledged at least once: it must be there.
+    /// Acknowledged. The entry must be stored.
     Acknowledged,
 }
 
-/// The state of every entry: per stream, by number.
+/// The state of every entry, indexed by stream and entry number.
 #[derive(Debug)]
 pub(crate) struct Ledger(Vec<Mutex<Vec<State>>>);
 
 impl Ledger {
-    /// Makes a ledger for `streams` streams without entries.
+    /// Creates an empty ledger for `streams` streams.
     pub(crate) fn new(streams: usize) -> Self {
         Self((0..streams).map(|_| Mutex::default()).collect())
     }
 
-    /// Notes that the next `count` entries of a stream are about to be sent; returns the number of the first.
-    pub(crate) fn send(&self, stream: usize, count: usize) -> usize {
-        let mut states = self.0[stream].lock().expect("no thread panics with the ledger locked");
+    /// Records that the next `count` entries of a stream are about to be sent. Returns the number of the
+    /// first.
+    pub(crate) fn record_sent(&self, stream: usize, count: usize) -> usize {
+        let mut states = self.0[stream].lock().expect("lock poisoned");
         let first = states.len();
         states.resize(first + count, State::Sent);
         first
     }
 
-    /// Notes that entries were acknowledged.
-    pub(crate) fn acknowledge(&self, stream: usize, first: usize, count: usize) {
-        let mut states = self.0[stream].lock().expect("no thread panics with the ledger locked");
+    pub(crate) fn record_acknowledged(&self, stream: usize, first: usize, count: usize) {
+        let mut states = self.0[stream].lock().expect("lock poisoned");
         states[first..first + count].fill(State::Acknowledged);
     }
 
     /// Returns a copy of all states.
     pub(crate) fn snapshot(&self) -> Vec<Vec<State>> {
-        let states = |stream: &Mutex<Vec<State>>| {
-            stream.lock().expect("no thread panics with the ledger locked").clone()
-        };
+        let states = |stream: &Mutex<Vec<State>>| stream.lock().expect("lock poisoned").clone();
         self.0.iter().map(states).collect()
     }
 }

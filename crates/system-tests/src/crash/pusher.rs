@@ -1,4 +1,4 @@
-//! A thread that pushes entries, repeats some pushes, and gives up others.
+//! A thread that pushes entries. It retries some failed pushes and abandons others.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,96 +13,89 @@ use skald_harness::server::Client;
 use super::ledger::Ledger;
 use super::workload::{STREAMS_PER_PUSHER, Workload};
 
-/// The state that all pushers share.
+/// State shared by all pusher threads.
 pub(crate) struct Shared {
-    /// The entries to push.
     pub(crate) workload: Workload,
-    /// The states of all entries.
     pub(crate) ledger: Ledger,
-    /// The server.
     pub(crate) client: Client,
-    /// True while entries are read back.
+    /// Set while entries are being read back.
     pub(crate) checking: AtomicBool,
-    /// True when pushers must end.
+    /// Signals the pushers to stop.
     pub(crate) stop: AtomicBool,
-    /// Pushes that were acknowledged.
+    /// Number of acknowledged pushes.
     pub(crate) pushes: AtomicU64,
-    /// Pushes that were sent again.
-    pub(crate) repeats: AtomicU64,
-    /// Answers that no client can do anything about; each is a fault of the server.
-    pub(crate) refusals: Mutex<Vec<String>>,
+    /// Number of pushes that were sent again.
+    pub(crate) retries: AtomicU64,
+    /// Non-retryable error responses. Each one indicates a server bug.
+    pub(crate) rejections: Mutex<Vec<String>>,
 }
 
-/// Entries of one push, as the ledger names them: `(stream, first, count)`.
-type Parts = Vec<(usize, usize, usize)>;
+/// The ledger ranges of one push, as `(stream, first, count)`.
+type EntryRanges = Vec<(usize, usize, usize)>;
 
-/// Pushes until the run ends. Sizes, encodings and patience depend only on the seed and on `pusher`.
+/// Pushes until the run ends. Sizes, encodings and retry decisions depend only on the seed and on `pusher`.
 pub(crate) fn run(shared: &Shared, pusher: usize) {
     let mut random = Random::new(shared.workload.seed, 0x9054 + pusher as u64);
     let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 5..100);
     while !shared.stop.load(Ordering::Relaxed) {
-        let (parts, streams) = next_push(shared, pusher, &mut random);
-        if let Err(error) = deliver(shared, &mut client, &parts, &streams, &mut random) {
-            shared
-                .refusals
-                .lock()
-                .expect("no thread panics with the refusals locked")
-                .push(format!("{error:#}"));
+        let (ranges, streams) = next_push(shared, pusher, &mut random);
+        if let Err(error) = deliver(shared, &mut client, &ranges, &streams, &mut random) {
+            shared.rejections.lock().expect("lock poisoned").push(format!("{error:#}"));
         }
         sleep(random.millis(5..60));
         while shared.checking.load(Ordering::Relaxed)
             && random.percent(80)
             && !shared.stop.load(Ordering::Relaxed)
         {
-            // Some pushes go on while entries are read back, but not so many that reading never ends.
+            // Throttle pushes during a read-back, so that it can finish.
             sleep(random.millis(5..60));
         }
     }
 }
 
-fn next_push(shared: &Shared, pusher: usize, random: &mut Random) -> (Parts, Vec<Stream>) {
-    let mut parts = Parts::new();
+fn next_push(shared: &Shared, pusher: usize, random: &mut Random) -> (EntryRanges, Vec<Stream>) {
+    let mut ranges = EntryRanges::new();
     for stream in pusher * STREAMS_PER_PUSHER..(pusher + 1) * STREAMS_PER_PUSHER {
         if random.percent(60) {
             let count = random.within(1..8) as usize;
-            parts.push((stream, shared.ledger.send(stream, count), count));
+            ranges.push((stream, shared.ledger.record_sent(stream, count), count));
         }
     }
-    let streams: Vec<Stream> = parts
+    let streams: Vec<Stream> = ranges
         .iter()
         .map(|&(stream, first, count)| Stream {
             labels: shared.workload.labels(stream),
             entries: (first..first + count).map(|number| shared.workload.entry(stream, number)).collect(),
         })
         .collect();
-    (parts, streams)
+    (ranges, streams)
 }
 
-/// Sends a push until it is acknowledged, or gives up.
+/// Sends a push until it is acknowledged or abandoned.
 fn deliver(
     shared: &Shared,
     client: &mut Pusher,
-    parts: &Parts,
+    ranges: &EntryRanges,
     streams: &[Stream],
     random: &mut Random,
 ) -> Result<()> {
-    let gives_up = random.percent(25);
-    let sends_twice = random.percent(3);
+    let abandon_on_failure = random.percent(25);
+    let send_duplicate = random.percent(3);
     let retry = |_| {
-        let retries = !gives_up && !shared.stop.load(Ordering::Relaxed);
-        shared.repeats.fetch_add(retries.into(), Ordering::Relaxed);
-        Ok(retries)
+        let should_retry = !abandon_on_failure && !shared.stop.load(Ordering::Relaxed);
+        shared.retries.fetch_add(should_retry.into(), Ordering::Relaxed);
+        Ok(should_retry)
     };
-    if parts.is_empty() || client.push(streams, retry)?.is_none() {
+    if ranges.is_empty() || client.push(streams, retry)?.is_none() {
         return Ok(());
     }
-    for &(stream, first, count) in parts {
-        shared.ledger.acknowledge(stream, first, count);
+    for &(stream, first, count) in ranges {
+        shared.ledger.record_acknowledged(stream, first, count);
     }
     shared.pushes.fetch_add(1, Ordering::Relaxed);
-    if sends_twice {
-        // A client whose acknowledgement was lost does this; it must change nothing.
-        shared.repeats.fetch_add(1, Ordering::Relaxed);
+    if send_duplicate {
+        // Simulates a client that lost the acknowledgement. The duplicate push must be idempotent.
+        shared.retries.fetch_add(1, Ordering::Relaxed);
         client.push(streams, |_| Ok(false))?;
     }
     Ok(())

@@ -1,9 +1,8 @@
-//! The entries that are pushed. Each can be computed from its number, so any answer can be checked.
+//! Deterministic workload. Each entry can be recomputed from its number, so any query result can be verified.
 
 use skald_harness::push::{Entry, Pairs};
 use skald_harness::random::{Random, mix};
 
-/// Streams per pusher.
 pub(crate) const STREAMS_PER_PUSHER: usize = 4;
 
 const WORDS: [&str; 8] = ["order ", "paid\\t", "user-", "failed: ", "€ ", "GET /", "0af7", "\\\"quoted\\\" "];
@@ -11,18 +10,17 @@ const WORDS: [&str; 8] = ["order ", "paid\\t", "user-", "failed: ", "€ ", "GET
 const MILLISECOND: i64 = 1_000_000;
 /// Time between two entries of a stream.
 const STEP: i64 = 20 * MILLISECOND;
-/// A late entry is at most this many entries older than its place in the order.
-const LATE_ENTRIES_MAX: usize = 30;
+/// Maximum number of steps by which an out-of-order entry is late.
+const MAX_LATE_ENTRIES: usize = 30;
 const DAY: i64 = 24 * 3600 * 1000 * MILLISECOND;
 
-/// The entries of a run: a pure function of seed and start.
+/// The entries of a run, as a pure function of the seed and the start time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Workload {
-    /// The seed.
     pub(crate) seed: u64,
     /// The start of the run, in nanoseconds since the Unix epoch.
     pub(crate) start: i64,
-    /// Threads that push.
+    /// Number of pusher threads.
     pub(crate) pushers: usize,
 }
 
@@ -42,10 +40,11 @@ impl Workload {
         ]
     }
 
-    /// Returns entry `number` of a stream. Its line begins with both numbers, so all lines differ.
+    /// Returns entry `number` of a stream. Its line starts with the stream and entry numbers, so all lines
+    /// are unique.
     pub(crate) fn entry(&self, stream: usize, number: usize) -> Entry {
         let mut random = Random::new(self.seed, mix((stream as u64) << 32 | number as u64));
-        // One in a thousand is a long line, as stack traces are.
+        // One line in a thousand is as long as a stack trace.
         let words = if random.within(0..1000) == 0 { 2_000 } else { random.within(1..30) };
         let metadata = match random.within(0..4) {
             0 => vec![
@@ -64,34 +63,34 @@ impl Workload {
         Entry { timestamp: self.timestamp(stream, number), line, metadata }
     }
 
-    /// Returns two times: one that is not after any entry from `number` on, and one that is after every entry up
-    /// to `number`.
-    pub(crate) fn range(&self, stream: usize, number: usize) -> (i64, i64) {
-        let base = self.base(stream);
-        let low = number.saturating_sub(LATE_ENTRIES_MAX + 1) as i64;
+    /// Returns an inclusive lower bound for the timestamps of the entries `number..`, and an exclusive upper
+    /// bound for those of `..=number`.
+    pub(crate) fn time_bounds(&self, stream: usize, number: usize) -> (i64, i64) {
+        let base = self.base_timestamp(stream);
+        let low = number.saturating_sub(MAX_LATE_ENTRIES + 1) as i64;
         (base + low * STEP, base + (number as i64 + 1) * STEP)
     }
 
-    /// Returns the time of an entry. Times grow with the number, but every fifth entry has the time of the one
-    /// before, and every seventh is late.
+    /// Returns an entry's timestamp. Timestamps increase with the number, except that every fifth entry ties
+    /// with its predecessor and every seventh is late.
     fn timestamp(&self, stream: usize, number: usize) -> i64 {
-        let base = self.base(stream);
+        let base = self.base_timestamp(stream);
         let tied = number - usize::from(number % 5 == 4);
-        let late = if number % 7 == 6 { LATE_ENTRIES_MAX as i64 * STEP } else { 0 };
+        let late = if number % 7 == 6 { MAX_LATE_ENTRIES as i64 * STEP } else { 0 };
         base + tied as i64 * STEP - late.min(tied as i64 * STEP)
     }
 
-    /// Returns the time of the first entry. The first stream of each pusher crosses midnight; the others begin
-    /// half an hour before the run.
-    fn base(&self, stream: usize) -> i64 {
+    /// Returns the timestamp of a stream's first entry. Each pusher's first stream crosses midnight; the
+    /// others start half an hour before the run.
+    fn base_timestamp(&self, stream: usize) -> i64 {
         match stream % STREAMS_PER_PUSHER {
             0 => self.start / DAY * DAY - 10_000 * MILLISECOND,
             _ => self.start - 30 * 60_000 * MILLISECOND,
         }
     }
 
-    /// Reads stream and number from a line.
-    pub(crate) fn identify(&self, line: &str) -> Option<(usize, usize)> {
+    /// Parses the stream and entry numbers from a line.
+    pub(crate) fn parse_id(&self, line: &str) -> Option<(usize, usize)> {
         let (stream, number) = line.strip_prefix("id=")?.split_once(' ')?.0.split_once('-')?;
         Some((stream.parse().ok()?, number.parse().ok()?))
     }
@@ -104,32 +103,32 @@ mod tests {
     const WORKLOAD: Workload = Workload { seed: 3, start: 1_790_000_000_000_000_000, pushers: 2 };
 
     #[test]
-    fn entries_are_told_from_their_lines() {
+    fn parses_id_from_line() {
         for stream in 0..WORKLOAD.streams() {
             for number in 0..50 {
                 let entry = WORKLOAD.entry(stream, number);
-                assert_eq!(WORKLOAD.identify(&entry.line), Some((stream, number)));
+                assert_eq!(WORKLOAD.parse_id(&entry.line), Some((stream, number)));
                 assert_eq!(entry, WORKLOAD.entry(stream, number));
             }
         }
-        assert_eq!(WORKLOAD.identify("id=1 x"), None);
-        assert_eq!(WORKLOAD.identify("something else"), None);
+        assert_eq!(WORKLOAD.parse_id("id=1 x"), None);
+        assert_eq!(WORKLOAD.parse_id("something else"), None);
     }
 
     #[test]
-    fn timestamps_stay_inside_the_range_and_some_are_equal_and_some_late() {
+    fn timestamps_are_bounded_with_ties_and_late_entries() {
         let timestamps: Vec<i64> = (0..1000).map(|number| WORKLOAD.entry(1, number).timestamp).collect();
-        let (low, high) = (WORKLOAD.range(1, 0).0, WORKLOAD.range(1, 999).1);
+        let (low, high) = (WORKLOAD.time_bounds(1, 0).0, WORKLOAD.time_bounds(1, 999).1);
         assert!(timestamps.iter().all(|timestamp| (low..high).contains(timestamp)));
-        let low = WORKLOAD.range(1, 500).0;
+        let low = WORKLOAD.time_bounds(1, 500).0;
         assert!(timestamps[500..].iter().all(|timestamp| *timestamp >= low));
-        assert!(timestamps[..=500].iter().all(|timestamp| *timestamp < WORKLOAD.range(1, 500).1));
+        assert!(timestamps[..=500].iter().all(|timestamp| *timestamp < WORKLOAD.time_bounds(1, 500).1));
         assert!(timestamps.windows(2).any(|pair| pair[0] == pair[1]));
         assert!(timestamps.windows(2).any(|pair| pair[0] > pair[1]));
     }
 
     #[test]
-    fn the_first_stream_crosses_midnight() {
+    fn first_stream_crosses_midnight() {
         let day = |number| WORKLOAD.entry(0, number).timestamp / DAY;
         assert_ne!(day(0), day(2000));
     }

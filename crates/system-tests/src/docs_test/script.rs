@@ -12,10 +12,10 @@ use skald_harness::workspace;
 
 use super::document::{Action, Block};
 
-/// Longest time for all commands of a document.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Maximum time for all commands of a document.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The beginning of every script. The shell stops at the first command that fails, and then ends its servers.
+/// The start of every script. The shell exits at the first failing command and then stops its servers.
 const PREAMBLE: &str = r#"set -euo pipefail
 end_servers() {
     local running; running=$(jobs -p)
@@ -31,38 +31,40 @@ PATH=$PWD/target/release:$PATH
 /// The result of a block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It succeeded, with this output.
+    /// The block succeeded. Contains its stdout.
     Passed(String),
-    /// It failed, with this output and these errors.
+    /// The block failed. Contains its stdout followed by its stderr.
     Failed(String),
-    /// It did not run: its condition does not hold, the document says so, or a block before it failed.
+    /// The block did not run: its condition failed, a directive excludes it, or an earlier block failed.
     NotRun,
 }
 
-/// Runs the blocks until one fails. Returns one outcome for each.
+/// Runs the blocks until one fails. Returns one outcome per block.
 pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
-    let directory =
-        tempfile::Builder::new().prefix("skald-docs-").tempdir().context("no temporary directory")?;
+    let directory = tempfile::Builder::new()
+        .prefix("skald-docs-")
+        .tempdir()
+        .context("failed to create a temporary directory")?;
     let sandbox = Sandbox { home: directory.path().join("home"), port: free_port()? };
     std::fs::create_dir_all(sandbox.home.join("target/release")).context("failed to create a directory")?;
     std::os::unix::fs::symlink(binary, sandbox.home.join("target/release/skald"))
         .context("failed to link the binary")?;
-    // Without this option, curl succeeds whatever status a server answers with.
+    // Without `fail`, curl exits successfully on HTTP errors.
     std::fs::write(directory.path().join(".curlrc"), "fail\n").context("failed to write .curlrc")?;
 
     let mut script = PREAMBLE.to_owned();
-    for (number, block) in blocks.iter().enumerate() {
-        std::fs::write(directory.path().join(format!("{number}")), sandbox.translate(block))
+    for (index, block) in blocks.iter().enumerate() {
+        std::fs::write(directory.path().join(format!("{index}")), sandbox.rewrite(block))
             .context("failed to write a block")?;
-        script.push_str(&step(number, &block.action));
+        script.push_str(&step(index, &block.action));
     }
-    sandbox.shell(directory.path(), &script)?;
+    sandbox.run_shell(directory.path(), &script)?;
 
     let read = |name: String| {
         std::fs::read(directory.path().join(name)).map(|b| String::from_utf8_lossy(&b).into_owned())
     };
-    let outcome = |number| match (read(format!("{number}.out")), read(format!("{number}.err"))) {
-        (Ok(output), _) if directory.path().join(format!("{number}.passed")).exists() => {
+    let outcome = |index| match (read(format!("{index}.out")), read(format!("{index}.err"))) {
+        (Ok(output), _) if directory.path().join(format!("{index}.passed")).exists() => {
             Outcome::Passed(output)
         }
         (Ok(output), errors) => Outcome::Failed(output + &errors.unwrap_or_default()),
@@ -71,20 +73,20 @@ pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
     Ok((0..blocks.len()).map(outcome).collect())
 }
 
-/// Returns the part of the script that runs a block, which lies in the file `../NUMBER`.
-fn step(number: usize, action: &Action) -> String {
-    let run = |command: &str, end: &str| {
-        format!("{command} >../{number}.out 2>../{number}.err{end}\ntouch ../{number}.passed\n")
+/// Returns the script fragment that runs the block stored in the file `../{index}`.
+fn step(index: usize, action: &Action) -> String {
+    let run = |command: &str, suffix: &str| {
+        format!("{command} >../{index}.out 2>../{index}.err{suffix}\ntouch ../{index}.passed\n")
     };
-    let in_shell = format!(". ../{number} </dev/null");
+    let in_shell = format!(". ../{index} </dev/null");
     match action {
         Action::Run { program, condition } => {
-            let command = program.map_or(in_shell, |program| format!("{program} <../{number}"));
+            let command = program.map_or(in_shell, |program| format!("{program} <../{index}"));
             let condition = condition.as_deref().unwrap_or("true");
             format!("if {condition} >/dev/null 2>&1; then\n{}fi\n", run(&command, ""))
         }
         Action::Serve => format!("end_servers\n{}", run(&in_shell, " &\nwait_until_ready")),
-        Action::Write(name) => format!("cp ../{number} '{name}'\n"),
+        Action::Write(name) => format!("cp ../{index} '{name}'\n"),
         Action::Skip => String::new(),
     }
 }
@@ -96,7 +98,7 @@ struct Sandbox {
 }
 
 impl Sandbox {
-    fn translate(&self, block: &Block) -> String {
+    fn rewrite(&self, block: &Block) -> String {
         let address = format!("127.0.0.1:{}", self.port);
         let data = self.home.join("var").display().to_string();
         let text = block
@@ -106,11 +108,11 @@ impl Sandbox {
             .replace("0.0.0.0:3100", &address)
             .replace("/var/lib/skald", &data)
             .replace("cargo run --release --", "target/release/skald");
-        // `exec` replaces the shell by the server, so that the signal that ends the shell reaches the server.
+        // `exec` replaces the subshell with the server, so that the server receives the termination signal.
         if block.action == Action::Serve { format!("exec {text}") } else { text }
     }
 
-    fn shell(&self, directory: &Path, script: &str) -> Result<()> {
+    fn run_shell(&self, directory: &Path, script: &str) -> Result<()> {
         let mut shell = Command::new("bash")
             .args(["-c", script])
             .current_dir(&self.home)
@@ -123,9 +125,9 @@ impl Sandbox {
             .context("failed to start bash")?;
         let start = Instant::now();
         while shell.try_wait().context("failed to wait for the shell")?.is_none() {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 workspace::run(Command::new("kill").args(["-KILL", "--", &format!("-{}", shell.id())]))?;
-                bail!("the commands of the document did not end within {PATIENCE:?}");
+                bail!("the document's commands timed out after {TIMEOUT:?}");
             }
             sleep(Duration::from_millis(20));
         }
@@ -135,15 +137,15 @@ impl Sandbox {
 
 #[cfg(test)]
 mod tests {
-    use super::super::document::blocks;
+    use super::super::document::parse_blocks;
     use super::*;
 
     fn outcomes(document: &str) -> Vec<Outcome> {
-        run(&blocks(document).unwrap(), Path::new("/bin/true")).unwrap()
+        run(&parse_blocks(document).unwrap(), Path::new("/bin/true")).unwrap()
     }
 
     #[test]
-    fn blocks_share_a_shell_that_stops_at_the_first_failure() {
+    fn shares_shell_and_stops_at_first_failure() {
         let document =
             "```sh\na=1\n```\n```sh\necho $a\n```\n```sh\necho b; false; echo c\n```\n```sh\necho d\n```\n";
         let passed = |text: &str| Outcome::Passed(text.to_owned());
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_decide_what_runs() {
+    fn applies_directives() {
         let document = "<!-- docs-test: file a.txt -->\n```yaml\na: 1\n```\n```sh\ncat a.txt\n```\n\
                         <!-- docs-test: if false -->\n```sh\nfalse\n```\n<!-- docs-test: skip no reason -->\n```sh\nfalse\n```\n";
         let expected =

@@ -1,5 +1,5 @@
-//! Makes compressed pushes that must be refused: what they have inside is no push, and often they are damaged, lie about their
-//! size, or are compressed more than once.
+//! Generates invalid compressed pushes. The payload is never a valid push, and the compressed stream is often
+//! corrupt, declares a wrong size, or is compressed more than once.
 
 use std::io::Write as _;
 
@@ -8,10 +8,10 @@ use skald_harness::random::Random;
 use super::pick;
 use super::request::Request;
 
-/// An encoding: its name in `Content-Encoding`, and how it is written.
+/// A `Content-Encoding` name and its compression function.
 type Encoding = (&'static str, fn(&[u8]) -> Vec<u8>);
 
-/// The routes with the encodings that they take. All of them want JSON.
+/// The push routes and the encodings that they accept. All of them accept JSON.
 const ROUTES: [(&str, &[Encoding]); 4] = [
     ("/loki/api/v1/push", &[("gzip", gzip), ("deflate", deflate)]),
     ("/api/prom/push", &[("gzip", gzip), ("deflate", deflate)]),
@@ -19,55 +19,55 @@ const ROUTES: [(&str, &[Encoding]); 4] = [
     ("/insert/jsonline", &[("gzip", gzip), ("deflate", deflate), ("zstd", zstd)]),
 ];
 
-/// The longest body before it is compressed, in bytes. The server of the test takes less.
-const INSIDE_MAX: u64 = 16 << 20;
+/// Maximum uncompressed payload size. It exceeds the test server's limit.
+const MAX_PAYLOAD_BYTES: u64 = 16 << 20;
 
-/// Makes a push.
+/// Generates an invalid compressed push.
 pub(super) fn generate(random: &mut Random) -> Request {
     let (path, encodings) = ROUTES[random.within(0..ROUTES.len() as u64) as usize];
     let (name, compress) = encodings[random.within(0..encodings.len() as u64) as usize];
-    // Mostly small, sometimes larger than allowed.
-    let most = INSIDE_MAX >> random.within(0..20);
-    let length = random.within(1..most.max(2)) as usize;
-    let inside = inside(random, length);
-    let mut body = compress(&inside);
+    // Mostly small, sometimes over the limit.
+    let max_length = MAX_PAYLOAD_BYTES >> random.within(0..20);
+    let length = random.within(1..max_length.max(2)) as usize;
+    let payload = invalid_payload(random, length);
+    let mut body = compress(&payload);
     for _ in 0..random.within(0..3) {
-        body = change(random, body, compress);
+        body = mutate(random, body, compress);
     }
     Request::new("compressed", "POST", path)
-        .with("Content-Type", "application/json")
-        .with("Content-Encoding", name)
+        .with_header("Content-Type", "application/json")
+        .with_header("Content-Encoding", name)
         .body(body)
 }
 
-/// Makes text that begins like a push or like nothing, and never ends like one.
-fn inside(random: &mut Random, length: usize) -> Vec<u8> {
-    let beginnings = ["x", "[", "{\"streams\":[", "{\"resourceLogs\":[", "{\"streams\":[{\"values\":["];
-    let pieces = ["x", "[", "{},", "[\"1\",\"\"],", "{\"a\":", "{\"stream\":{}},", "\"a\":\"b\","];
-    let mut text = pick(random, &beginnings).as_bytes().to_vec();
-    let piece = pick(random, &pieces).as_bytes();
-    text.extend(piece.iter().cycle().take(length));
+/// Generates a payload that may start like a push but is never complete.
+fn invalid_payload(random: &mut Random, length: usize) -> Vec<u8> {
+    let prefixes = ["x", "[", "{\"streams\":[", "{\"resourceLogs\":[", "{\"streams\":[{\"values\":["];
+    let fillers = ["x", "[", "{},", "[\"1\",\"\"],", "{\"a\":", "{\"stream\":{}},", "\"a\":\"b\","];
+    let mut text = pick(random, &prefixes).as_bytes().to_vec();
+    let filler = pick(random, &fillers).as_bytes();
+    text.extend(filler.iter().cycle().take(length));
     text
 }
 
-/// Damages a compressed body, or makes it lie.
-fn change(random: &mut Random, mut body: Vec<u8>, compress: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
-    let at = random.within(0..body.len().max(1) as u64) as usize;
+/// Applies one random mutation to a compressed body.
+fn mutate(random: &mut Random, mut body: Vec<u8>, compress: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
+    let offset = random.within(0..body.len().max(1) as u64) as usize;
     match random.within(0..6) {
-        0 => body.truncate(at),
+        0 => body.truncate(offset),
         1 => {
-            if let Some(byte) = body.get_mut(at) {
+            if let Some(byte) = body.get_mut(offset) {
                 *byte ^= 1 << random.within(0..8);
             }
         }
-        // The length at the end of gzip, and nothing in particular in the others.
+        // Overwrite the last four bytes, which in gzip hold the uncompressed size.
         2 => {
             let end = body.len().saturating_sub(4);
             body[end..].fill(random.next() as u8);
         }
-        // Another part behind, which says that there is little.
+        // Append a second member or frame that declares a tiny size.
         3 => body.extend(compress(b"x")),
-        // The head of a frame names the window or the size of the content, which the decoder may have to keep.
+        // Corrupt the frame header, whose window or content size determines the decoder's allocation.
         4 => {
             if let Some(byte) = body.get_mut(4 + random.within(0..6) as usize) {
                 *byte = random.next() as u8;
@@ -78,24 +78,24 @@ fn change(random: &mut Random, mut body: Vec<u8>, compress: fn(&[u8]) -> Vec<u8>
     body
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(bytes).expect("memory takes everything");
-    encoder.finish().expect("memory takes everything")
+    encoder.write_all(bytes).expect("writing to a Vec cannot fail");
+    encoder.finish().expect("writing to a Vec cannot fail")
 }
 
 fn deflate(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(bytes).expect("memory takes everything");
-    encoder.finish().expect("memory takes everything")
+    encoder.write_all(bytes).expect("writing to a Vec cannot fail");
+    encoder.finish().expect("writing to a Vec cannot fail")
 }
 
 fn zstd(bytes: &[u8]) -> Vec<u8> {
-    zstd::encode_all(bytes, 1).expect("memory takes everything")
+    zstd::encode_all(bytes, 1).expect("writing to a Vec cannot fail")
 }
 
 fn lz4(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
-    encoder.write_all(bytes).expect("memory takes everything");
-    encoder.finish().expect("memory takes everything")
+    encoder.write_all(bytes).expect("writing to a Vec cannot fail");
+    encoder.finish().expect("writing to a Vec cannot fail")
 }

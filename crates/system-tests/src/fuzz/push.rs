@@ -1,66 +1,69 @@
-//! Makes pushes that must be refused: their headers, encoding, structure or content are wrong.
+//! Generates pushes with invalid headers, encoding, structure or content.
 
 use serde_json::{Value, json};
 use skald_harness::clock::now;
-use skald_harness::push::{Entry, Stream, as_protobuf};
+use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::random::Random;
 
+use super::compressed::gzip;
 use super::pick;
 use super::request::Request;
 
-const PUSH: [&str; 2] = ["/loki/api/v1/push", "/api/prom/push"];
-const OTLP: &str = "/otlp/v1/logs";
+const PUSH_PATHS: [&str; 2] = ["/loki/api/v1/push", "/api/prom/push"];
+const OTLP_PATH: &str = "/otlp/v1/logs";
 
-/// Makes a malformed push.
+/// Generates a malformed push.
 pub(super) fn generate(random: &mut Random) -> Request {
     let request = match random.within(0..100) {
-        0..12 => headers(random),
-        12..30 => json_syntax(random),
-        30..50 => json_shape(random),
-        50..65 => content(random),
-        65..82 => protobuf(random),
-        82..92 => otlp(random),
+        0..12 => bad_headers(random),
+        12..30 => bad_json_syntax(random),
+        30..50 => bad_json_shape(random),
+        50..65 => bad_content(random),
+        65..82 => bad_protobuf(random),
+        82..92 => bad_otlp(random),
         _ => too_large(random),
     };
-    // How the body is cut into chunks must not matter.
+    // Chunked transfer encoding must not affect the result.
     Request { chunked: random.percent(20), ..request }
 }
 
 fn json_push(family: &'static str, body: impl Into<Vec<u8>>) -> Request {
-    Request::new(family, "POST", PUSH[0]).with("Content-Type", "application/json").body(body)
+    Request::new(family, "POST", PUSH_PATHS[0]).with_header("Content-Type", "application/json").body(body)
 }
 
-/// Makes a push that is right, to be changed.
-fn good() -> Value {
+/// Returns a valid push, as a base for mutations.
+fn valid_push() -> Value {
     json!({"streams": [{"stream": {"a": "b"}, "values": [[now().to_string(), "x", {"k": "v"}]]}]})
 }
 
-/// Makes a push whose headers do not fit its body.
-fn headers(random: &mut Random) -> Request {
-    let request = json_push("headers", good().to_string());
+/// Generates a push whose headers do not match its body.
+fn bad_headers(random: &mut Random) -> Request {
+    let request = json_push("headers", valid_push().to_string());
     match random.within(0..5) {
-        0 => request.without("Content-Type"),
+        0 => request.without_header("Content-Type"),
         1 => {
             let types =
                 ["/", "application/", "a/b/c", "application/json; x", "application json", ";", "\"\"", "*"];
-            request.with("Content-Type", pick(random, &types))
+            request.with_header("Content-Type", pick(random, &types))
         }
-        // Everything that is not JSON is taken for protobuf, which this is not.
-        2 => request
-            .with("Content-Type", pick(random, &["text/plain", "application/x-protobuf", "image/png", "x"])),
-        3 => request.with(
+        // Any content type other than JSON is decoded as protobuf, which this body is not.
+        2 => request.with_header(
+            "Content-Type",
+            pick(random, &["text/plain", "application/x-protobuf", "image/png", "x"]),
+        ),
+        3 => request.with_header(
             "Content-Encoding",
             pick(random, &["br", "zstd", "identity, x", "GZIP2", "é", "gzip, gzip"]),
         ),
-        _ => request.with("Content-Encoding", pick(random, &["gzip", "deflate"])),
+        _ => request.with_header("Content-Encoding", pick(random, &["gzip", "deflate"])),
     }
 }
 
-/// Makes a push whose body is not JSON.
-fn json_syntax(random: &mut Random) -> Request {
-    let text = good().to_string();
+/// Generates a push whose body is not valid JSON.
+fn bad_json_syntax(random: &mut Random) -> Request {
+    let text = valid_push().to_string();
     let body = match random.within(0..6) {
-        // A part of an object is never one. (What follows the object is ignored, as in Loki.)
+        // A truncated object is always invalid. (Trailing data after the object is ignored, as in Loki.)
         0 => text.as_bytes()[..random.within(0..text.len() as u64) as usize].to_vec(),
         1 => {
             format!("{}{text}", pick(random, &["}", "]", ",", "x", ":", "\"", "\0", "\u{feff}"])).into_bytes()
@@ -70,19 +73,19 @@ fn json_syntax(random: &mut Random) -> Request {
         4 => (0..random.within(1..300)).map(|_| random.next() as u8).chain([0x80]).collect(),
         _ => {
             let mut bytes = text.into_bytes();
-            // No control character may stand anywhere in JSON but white space between tokens.
-            let at = random.within(0..bytes.len() as u64) as usize;
-            bytes[at] = random.within(1..9) as u8;
+            // JSON forbids control characters everywhere, except for whitespace between tokens.
+            let offset = random.within(0..bytes.len() as u64) as usize;
+            bytes[offset] = random.within(1..9) as u8;
             bytes
         }
     };
     json_push("syntax", body)
 }
 
-/// Makes a push whose JSON has the wrong structure.
-fn json_shape(random: &mut Random) -> Request {
-    let time = now().to_string();
-    let other: Value = match random.within(0..6) {
+/// Generates a push whose JSON has the wrong structure.
+fn bad_json_shape(random: &mut Random) -> Request {
+    let timestamp = now().to_string();
+    let wrong_type: Value = match random.within(0..6) {
         0 => json!(7),
         1 => json!(-1.5e300),
         2 => json!("text"),
@@ -91,81 +94,90 @@ fn json_shape(random: &mut Random) -> Request {
         _ => json!({"a": {"b": {}}}),
     };
     let number = json!(random.next() as i64);
-    // Labels that are no strings become their text, and a line may be missing, as in Loki: these are not mistakes.
+    // As in Loki, non-string label values are converted to strings and the line is optional, so neither is
+    // tested.
     let body = match random.within(0..12) {
-        0 => json!({"streams": other}),
-        1 => json!({"streams": [[other]]}),
-        2 => json!({"streams": [{"stream": number, "values": [[time, "x"]]}]}),
-        3 => json!({"streams": [{"stream": [number], "values": [[time, "x"]]}]}),
+        0 => json!({"streams": wrong_type}),
+        1 => json!({"streams": [[wrong_type]]}),
+        2 => json!({"streams": [{"stream": number, "values": [[timestamp, "x"]]}]}),
+        3 => json!({"streams": [{"stream": [number], "values": [[timestamp, "x"]]}]}),
         4 => json!({"streams": [{"stream": {"a": "b"}, "values": number}]}),
         5 => json!({"streams": [{"stream": {"a": "b"}, "values": [number]}]}),
-        6 => json!({"streams": [{"stream": {"a": "b"}, "values": [{"ts": time, "line": "x"}]}]}),
+        6 => json!({"streams": [{"stream": {"a": "b"}, "values": [{"ts": timestamp, "line": "x"}]}]}),
         7 => json!({"streams": [{"stream": {"a": "b"}, "values": [[now(), "x"]]}]}),
-        8 => json!({"streams": [{"stream": {"a": "b"}, "values": [[time, number]]}]}),
-        9 => json!({"streams": [{"stream": {"a": "b"}, "values": [[time, "x", "metadata"]]}]}),
-        10 => json!({"streams": [{"stream": {"a": "b"}, "values": [[time, "x", {"k": number}]]}]}),
+        8 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, number]]}]}),
+        9 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, "x", "metadata"]]}]}),
+        10 => json!({"streams": [{"stream": {"a": "b"}, "values": [[timestamp, "x", {"k": number}]]}]}),
         _ => json!({"streams": []}),
     };
     json_push("shape", body.to_string())
 }
 
-/// Makes a push with the right structure, but with labels, times, lines or metadata that no limit allows.
-fn content(random: &mut Random) -> Request {
-    let one = |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
-    let good = json!({"a": "b"});
-    let time = now().to_string();
+/// Generates a well-formed push whose labels, timestamp, line or metadata fail validation.
+fn bad_content(random: &mut Random) -> Request {
+    let single_entry =
+        |labels: Value, entry: Value| json!({"streams": [{"stream": labels, "values": [entry]}]});
+    let labels = json!({"a": "b"});
+    let timestamp = now().to_string();
     let long = |length: usize| "x".repeat(length);
     let body = match random.within(0..10) {
         0 => {
             let names = ["1a", "a-b", "a b", "a.b", "", "ä", "{", "a=\"b\"", "a\u{0}"];
-            one(json!({pick(random, &names): "b"}), json!([time, "x"]))
+            single_entry(json!({pick(random, &names): "b"}), json!([timestamp, "x"]))
         }
-        1 => one(json!({long(1025): "b"}), json!([time, "x"])),
-        2 => one(json!({"a": long(2049)}), json!([time, "x"])),
+        1 => single_entry(json!({long(1025): "b"}), json!([timestamp, "x"])),
+        2 => single_entry(json!({"a": long(2049)}), json!([timestamp, "x"])),
         3 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(16..200)).map(|n| (format!("l{n}"), json!("x"))).collect();
-            one(Value::Object(many), json!([time, "x"]))
+            single_entry(Value::Object(many), json!([timestamp, "x"]))
         }
         4 => {
-            let times =
+            let timestamps =
                 ["", "x", "1.5", "1e3", "99999999999999999999", "-99999999999999999999", "0x10", " 1", "1 "];
-            one(good, json!([pick(random, &times), "x"]))
+            single_entry(labels, json!([pick(random, &timestamps), "x"]))
         }
-        5 => one(good, json!([random.within(0..now() as u64 - 30 * 86_400_000_000_000).to_string(), "x"])),
-        6 => one(good, json!([(now() + 3_600_000_000_000).to_string(), "x"])),
-        7 => one(good, json!([time, long(random.within(262_145..600_000) as usize)])),
+        5 => single_entry(
+            labels,
+            json!([random.within(0..now() as u64 - 30 * 86_400_000_000_000).to_string(), "x"]),
+        ),
+        6 => single_entry(labels, json!([(now() + 3_600_000_000_000).to_string(), "x"])),
+        7 => single_entry(labels, json!([timestamp, long(random.within(262_145..600_000) as usize)])),
         8 => {
             let many: serde_json::Map<_, _> =
                 (0..random.within(129..2000)).map(|n| (format!("m{n}"), json!("x"))).collect();
-            one(good, json!([time, "x", many]))
+            single_entry(labels, json!([timestamp, "x", many]))
         }
-        _ => one(good, json!([time, "x", {"m": long(random.within(65_537..200_000) as usize)}])),
+        _ => single_entry(
+            labels,
+            json!([timestamp, "x", {"m": long(random.within(65_537..200_000) as usize)}]),
+        ),
     };
     json_push("content", body.to_string())
 }
 
-/// Makes a push whose snappy or protobuf is damaged.
-fn protobuf(random: &mut Random) -> Request {
+/// Generates a push with a corrupt Snappy or protobuf encoding.
+fn bad_protobuf(random: &mut Random) -> Request {
     let entry =
         |line: &str| Entry { timestamp: now(), line: line.into(), metadata: vec![("k".into(), "v".into())] };
     let stream = Stream { labels: vec![("a".into(), "b".into())], entries: vec![entry("x"), entry("y")] };
-    let good = as_protobuf(&[stream]).expect("compression of a few bytes").bytes;
-    let plain = snap::raw::Decoder::new().decompress_vec(&good).expect("just compressed");
-    let snappy =
-        |bytes: &[u8]| snap::raw::Encoder::new().compress_vec(bytes).expect("compression of a few bytes");
+    let valid = encode_protobuf(&[stream]).expect("input is below Snappy's size limit").bytes;
+    let plain = snap::raw::Decoder::new().decompress_vec(&valid).expect("input was just compressed");
+    let snappy = |bytes: &[u8]| {
+        snap::raw::Encoder::new().compress_vec(bytes).expect("input is below Snappy's size limit")
+    };
     let body = match random.within(0..8) {
-        0 => good[..random.within(0..good.len() as u64) as usize].to_vec(),
-        // One message with a length: a part of it is never whole.
+        0 => valid[..random.within(0..valid.len() as u64) as usize].to_vec(),
+        // The body is a single length-delimited field, so any truncation is invalid.
         1 => snappy(&plain[..random.within(1..plain.len() as u64) as usize]),
-        // Announces more than there is, up to 4 GB.
-        2 => [&[0xff, 0xff, 0xff, 0xff, 0x0f][..], &good].concat(),
-        // The framed format of snappy, which nobody takes here.
-        3 => [&b"\xff\x06\x00\x00sNaPpY"[..], &good].concat(),
+        // Declares a decompressed length of 4 GB.
+        2 => [&[0xff, 0xff, 0xff, 0xff, 0x0f][..], &valid].concat(),
+        // Snappy's framing format, which the push API does not accept.
+        3 => [&b"\xff\x06\x00\x00sNaPpY"[..], &valid].concat(),
         4 => plain,
-        // Labels that are no labels.
+        // Invalid label strings.
         5 => {
-            let texts = [
+            let label_strings = [
                 "",
                 "{",
                 "}",
@@ -177,66 +189,68 @@ fn protobuf(random: &mut Random) -> Request {
                 "{1=\"b\"}",
                 "{a=~\"b\"}",
             ];
-            let text = pick(random, &texts);
+            let text = pick(random, &label_strings);
             let inner = [&[0x0a, text.len() as u8][..], text.as_bytes(), &[0x12, 0x00]].concat();
             snappy(&[&[0x0a, inner.len() as u8][..], &inner].concat())
         }
-        // Wrong types on the wire: 6 and 7 do not exist, and an end of a group has no beginning.
+        // Invalid tags: wire types 6 and 7, an unmatched end-group tag, and field number 0.
         6 => {
             snappy(&[pick(random, &[&[0x0e_u8, 1][..], &[0x0f, 1], &[0x0c], &[0x00, 0x00]]), b"abc"].concat())
         }
         _ => snappy(&[0xff; 300]),
     };
-    let kind =
+    let content_type =
         pick(random, &["application/x-protobuf", "application/x-protobuf; charset=utf-8", "text/plain"]);
-    Request::new("protobuf", "POST", pick(random, &PUSH)).with("Content-Type", kind).body(body)
+    Request::new("protobuf", "POST", pick(random, &PUSH_PATHS))
+        .with_header("Content-Type", content_type)
+        .body(body)
 }
 
-fn otlp(random: &mut Random) -> Request {
+fn bad_otlp(random: &mut Random) -> Request {
     let record = json!({"timeUnixNano": now().to_string(), "body": {"stringValue": "x"}});
-    let good = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}).to_string();
-    let request = Request::new("otlp", "POST", OTLP).with("Content-Type", "application/json");
+    let valid = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}).to_string();
+    let request = Request::new("otlp", "POST", OTLP_PATH).with_header("Content-Type", "application/json");
     match random.within(0..7) {
-        0 => request.body(&good.as_bytes()[..random.within(0..good.len() as u64) as usize]),
+        0 => request.body(&valid.as_bytes()[..random.within(0..valid.len() as u64) as usize]),
         1 => request.body(json!({"resourceLogs": 7}).to_string()),
         2 => request.body(json!({"resourceLogs": [{"scopeLogs": [{"logRecords": ["x"]}]}]}).to_string()),
-        3 => request
-            .with("Content-Type", "application/x-protobuf")
-            .body(vec![0xff; random.within(1..300) as usize]),
-        4 => request.with("Content-Type", pick(random, &["text/plain", "application/xml", "x/y"])).body(good),
-        5 => request.with("Content-Encoding", pick(random, &["gzip", "zstd", "lz4", "br"])).body(good),
+        3 => request.with_header("Content-Type", "application/x-protobuf").body(vec![
+            0xff;
+            random.within(1..300)
+                as usize
+        ]),
+        4 => request
+            .with_header("Content-Type", pick(random, &["text/plain", "application/xml", "x/y"]))
+            .body(valid),
+        5 => {
+            request.with_header("Content-Encoding", pick(random, &["gzip", "zstd", "lz4", "br"])).body(valid)
+        }
         _ => request.body(format!("{{\"resourceLogs\":{}", "[".repeat(random.within(1..50_000) as usize))),
     }
 }
 
-/// Makes a push whose body is too large, or becomes too large when it is decompressed.
+/// Generates a push whose body exceeds the size limit, before or after decompression.
 fn too_large(random: &mut Random) -> Request {
     let padding = |length: usize| format!("{{\"streams\":[],\"x\":\"{}\"}}", "x".repeat(length));
     match random.within(0..4) {
         0 => json_push("size", padding(random.within(1 << 20..3 << 20) as usize)),
         1 => {
-            let body =
-                snap::raw::Encoder::new().compress_vec(&vec![0x0a; 9 << 20]).expect("compression of zeros");
-            Request::new("size", "POST", pick(random, &PUSH))
-                .with("Content-Type", "application/x-protobuf")
+            let body = snap::raw::Encoder::new()
+                .compress_vec(&vec![0x0a; 9 << 20])
+                .expect("input is below Snappy's size limit");
+            Request::new("size", "POST", pick(random, &PUSH_PATHS))
+                .with_header("Content-Type", "application/x-protobuf")
                 .body(body)
         }
         2 => {
             let bomb = gzip(padding(9 << 20).as_bytes());
-            json_push("size", bomb).with("Content-Encoding", "gzip")
+            json_push("size", bomb).with_header("Content-Encoding", "gzip")
         }
-        // What cannot be unpacked to its end.
+        // A truncated gzip stream.
         _ => {
-            let zip = gzip(good().to_string().as_bytes());
-            let part = random.within(0..zip.len() as u64) as usize;
-            json_push("size", &zip[..part]).with("Content-Encoding", "gzip")
+            let compressed = gzip(valid_push().to_string().as_bytes());
+            let length = random.within(0..compressed.len() as u64) as usize;
+            json_push("size", &compressed[..length]).with_header("Content-Encoding", "gzip")
         }
     }
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    use std::io::Write as _;
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(bytes).expect("memory takes everything");
-    encoder.finish().expect("memory takes everything")
 }

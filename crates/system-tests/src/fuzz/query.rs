@@ -1,32 +1,32 @@
-//! Makes queries that must be refused: wrong texts, times, numbers and escapes, in the URL or in a form.
+//! Generates invalid query requests: bad LogQL, timestamps, numbers and percent-encoding, in the URL or in a
+//! form body.
 
 use skald_harness::random::Random;
 
 use super::pick;
 use super::request::Request;
 
-/// Names and values of parameters.
 type Parameters = Vec<(&'static str, String)>;
 
-/// Makes a malformed query.
+/// Generates a malformed query request.
 pub(super) fn generate(random: &mut Random) -> Request {
     match random.within(0..100) {
         0..45 => bad_query(random),
         45..80 => bad_parameter(random),
         80..90 => bad_escape(random),
-        _ => other(random),
+        _ => miscellaneous(random),
     }
 }
 
-/// Makes a GET with the parameters in the URL, or a POST with them in a form.
+/// Builds a GET with the parameters in the URL, or a POST with them in a form body.
 fn request(random: &mut Random, family: &'static str, path: &str, parameters: &Parameters) -> Request {
     let text: Vec<String> =
         parameters.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
     let text = text.join("&");
-    // A line of a request has a bound; a form has a larger one.
+    // The request line has a lower size limit than a form body.
     if text.len() > 16_000 || random.percent(30) {
         return Request::new(family, "POST", path)
-            .with("Content-Type", "application/x-www-form-urlencoded")
+            .with_header("Content-Type", "application/x-www-form-urlencoded")
             .body(text);
     }
     Request::new(family, "GET", format!("{path}?{text}"))
@@ -38,16 +38,17 @@ fn escape(text: &str) -> String {
     for byte in text.bytes() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'.' => out.push(byte as char),
-            _ => write!(out, "%{byte:02X}").expect("a string takes everything"),
+            _ => write!(out, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     out
 }
 
-/// Makes a request with a text that is not a query.
-fn no_query(random: &mut Random) -> String {
-    // Without templates, regular expressions of line filters and ip(): Loki looks at these when there are lines.
-    const TEXTS: &[&str] = &[
+/// Generates a string that is not valid LogQL.
+fn invalid_logql(random: &mut Random) -> String {
+    // Excludes invalid templates, line filter regexes and `ip()` patterns, which Loki reports only when there
+    // are lines to process.
+    const INVALID_QUERIES: &[&str] = &[
         "",
         " ",
         "{",
@@ -98,7 +99,7 @@ fn no_query(random: &mut Random) -> String {
     ];
     match random.within(0..10) {
         0 => {
-            // Nested as deep as the text may be long.
+            // Nest as deeply as the query length limit allows.
             let open = pick(
                 random,
                 &["(", "sum(", "-", "rate({a=\"b\"} | (", "vector(1) + (", "{a=\"b\"} | (((a=\"b\" or "],
@@ -111,17 +112,17 @@ fn no_query(random: &mut Random) -> String {
             .chain(['\u{0}'])
             .collect(),
         3 => {
-            // Never closed.
-            let inside = "é\\\"".repeat(random.within(0..50) as usize);
-            format!("{{a=\"b\"}} |= \"{inside}")
+            // An unterminated string.
+            let content = "é\\\"".repeat(random.within(0..50) as usize);
+            format!("{{a=\"b\"}} |= \"{content}")
         }
-        4 => format!("{}{{a=\"b\"", pick(random, TEXTS)),
-        _ => pick(random, TEXTS).to_owned(),
+        4 => format!("{}{{a=\"b\"", pick(random, INVALID_QUERIES)),
+        _ => pick(random, INVALID_QUERIES).to_owned(),
     }
 }
 
 fn bad_query(random: &mut Random) -> Request {
-    let text = no_query(random);
+    let text = invalid_logql(random);
     let endpoints = [
         ("/loki/api/v1/query_range", "query"),
         ("/loki/api/v1/query", "query"),
@@ -139,7 +140,7 @@ fn bad_query(random: &mut Random) -> Request {
         ("/loki/api/v1/tail", "query"),
     ];
     let (path, name) = endpoints[random.within(0..endpoints.len() as u64) as usize];
-    // Without a selector these tell of everything.
+    // The metadata endpoints accept an empty selector, which matches all streams.
     let optional = !path.contains("/query") && !path.contains("format_query");
     let text = if optional && text.trim().is_empty() { "{".to_owned() } else { text };
     request(random, "query", path, &vec![(name, text)])
@@ -172,12 +173,12 @@ fn bad_parameter(random: &mut Random) -> Request {
     );
     let instant: (&str, &[(&str, &[&str])]) =
         ("/loki/api/v1/query", &[("time", &time), ("limit", &number), ("direction", &["up", "sideways"])]);
-    let names: (&str, &[(&str, &[&str])]) =
+    let labels: (&str, &[(&str, &[&str])]) =
         ("/loki/api/v1/labels", &[("start", &time), ("end", &time), ("since", &["x", "-1h", "1.5h"])]);
-    let values = ("/loki/api/v1/label/a/values", names.1);
-    let series = ("/loki/api/v1/series", names.1);
-    let stats = ("/loki/api/v1/index/stats", &names.1[..2]);
-    let volume = ("/loki/api/v1/index/volume", &names.1[..2]);
+    let values = ("/loki/api/v1/label/a/values", labels.1);
+    let series = ("/loki/api/v1/series", labels.1);
+    let stats = ("/loki/api/v1/index/stats", &labels.1[..2]);
+    let volume = ("/loki/api/v1/index/volume", &labels.1[..2]);
     let tail: (&str, &[(&str, &[&str])]) = (
         "/loki/api/v1/tail",
         &[("delay_for", &["x", "-1", "6", "100"]), ("limit", &["x", "-1"]), ("start", &time)],
@@ -186,18 +187,18 @@ fn bad_parameter(random: &mut Random) -> Request {
         "/api/prom/query",
         &[("start", &time), ("end", &time), ("limit", &["x", "-1"]), ("direction", &["up"])],
     );
-    let among = [range, range, instant, names, values, series, stats, volume, tail, legacy];
-    let (path, parameters) = among[random.within(0..among.len() as u64) as usize];
-    let (name, wrong) = parameters[random.within(0..parameters.len() as u64) as usize];
-    let mut all: Parameters = vec![(name, pick(random, wrong).to_owned())];
+    let endpoints = [range, range, instant, labels, values, series, stats, volume, tail, legacy];
+    let (path, parameters) = endpoints[random.within(0..endpoints.len() as u64) as usize];
+    let (name, invalid) = parameters[random.within(0..parameters.len() as u64) as usize];
+    let mut chosen: Parameters = vec![(name, pick(random, invalid).to_owned())];
     match path {
-        "/loki/api/v1/query" => all.push(("query", "vector(1)".into())),
-        _ => all.push(("query", "{a=\"b\"}".into())),
+        "/loki/api/v1/query" => chosen.push(("query", "vector(1)".into())),
+        _ => chosen.push(("query", "{a=\"b\"}".into())),
     }
     if path == "/loki/api/v1/query_range" && random.percent(15) {
-        // Each of these is fine by itself.
-        all = vec![("query", "{a=\"b\"}".into())];
-        all.extend(match random.within(0..3) {
+        // Parameters that are valid individually but not in combination.
+        chosen = vec![("query", "{a=\"b\"}".into())];
+        chosen.extend(match random.within(0..3) {
             0 => vec![("start", "1700000001".to_owned()), ("end", "1700000000".to_owned())],
             1 => vec![
                 ("start", "1700000000".to_owned()),
@@ -207,27 +208,27 @@ fn bad_parameter(random: &mut Random) -> Request {
             _ => vec![("start", "1600000000".to_owned()), ("end", "1700000000".to_owned())],
         });
     }
-    request(random, "parameter", path, &all)
+    request(random, "parameter", path, &chosen)
 }
 
-/// Makes a request with invalid escapes.
+/// Generates a request with invalid percent-encoding.
 fn bad_escape(random: &mut Random) -> Request {
-    let wrong = pick(random, &["%", "%z", "%zz", "%2", "%u0041", "a;b=c", "%%", "%-1"]);
+    let invalid = pick(random, &["%", "%z", "%zz", "%2", "%u0041", "a;b=c", "%%", "%-1"]);
     let path = pick(random, &["/loki/api/v1/query_range", "/loki/api/v1/query", "/api/prom/query"]);
     if random.percent(50) {
-        return Request::new("escape", "GET", format!("{path}?query={wrong}"));
+        return Request::new("escape", "GET", format!("{path}?query={invalid}"));
     }
     Request::new("escape", "POST", path)
-        .with("Content-Type", "application/x-www-form-urlencoded")
-        .body(format!("query={wrong}"))
+        .with_header("Content-Type", "application/x-www-form-urlencoded")
+        .body(format!("query={invalid}"))
 }
 
-fn other(random: &mut Random) -> Request {
+fn miscellaneous(random: &mut Random) -> Request {
     match random.within(0..3) {
         0 => Request::new("other", "POST", "/log_level?log_level=loud"),
-        // A body that is no form: the query is missing.
+        // The body is not a form, so the query parameter is missing.
         1 => Request::new("other", "POST", pick(random, &["/loki/api/v1/query_range", "/loki/api/v1/query"]))
-            .with(
+            .with_header(
                 "Content-Type",
                 pick(random, &["application/json", "text/plain", "a/b/c", "multipart/form-data"]),
             )

@@ -1,4 +1,4 @@
-//! A malformed request, sent byte by byte as it was made.
+//! Malformed HTTP requests, written to a raw TCP socket so that no client library can normalize them.
 
 use std::fmt;
 use std::io::{ErrorKind, Read, Write};
@@ -10,47 +10,46 @@ use skald_harness::random::Random;
 
 use super::{TENANT, compressed, pick, push, query};
 
-/// Longest time to send a request and to read its answer.
+/// Timeout for sending a request and for reading its response.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The status that stands for a missing answer, if the request was broken off. (Some servers log 499 for this.)
-const BROKEN_OFF: u16 = 499;
+/// The pseudo status of a truncated request that got no response, as nginx logs it.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// A request as it goes over the wire.
+/// A raw HTTP request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
-    /// The kind of its mistake.
+    /// The category of its defect, for the report.
     pub(super) family: &'static str,
     pub(super) method: String,
     pub(super) target: String,
     pub(super) headers: Vec<(String, Vec<u8>)>,
     pub(super) body: Vec<u8>,
-    /// If true, the body has `Transfer-Encoding: chunked` instead of a length.
+    /// Send the body with `Transfer-Encoding: chunked` instead of `Content-Length`.
     pub(super) chunked: bool,
     /// A `Content-Length` to send instead of the real one.
-    pub(super) announced: Option<String>,
-    /// Bytes to send instead of request line and headers.
-    pub(super) head: Option<Vec<u8>>,
-    /// If true, the sender closes the connection after sending, so there may be no answer.
-    pub(super) breaks_off: bool,
-    /// If true, the answer must have a reason. Requests that are not HTTP get only a status.
-    pub(super) needs_reason: bool,
+    pub(super) content_length: Option<String>,
+    /// Bytes to send instead of the request line and headers.
+    pub(super) raw_headers: Option<Vec<u8>>,
+    /// Close the write half after sending. The server then need not respond.
+    pub(super) closes_early: bool,
+    /// Require an error message in the response body. Requests that are not valid HTTP get only a status.
+    pub(super) expects_message: bool,
 }
 
-/// The answer to a request.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: u16,
     pub(super) body: String,
 }
 
-/// Makes the request with this number.
+/// Generates the request with this number.
 pub(super) fn generate(seed: u64, number: u64) -> Request {
     let mut random = Random::new(seed, number);
     match random.within(0..100) {
-        0..8 => http(&mut random),
-        8..16 => route(&mut random),
-        16..22 => tenant(&mut random),
+        0..8 => bad_http(&mut random),
+        8..16 => bad_route(&mut random),
+        16..22 => bad_tenant(&mut random),
         22..52 => push::generate(&mut random),
         52..60 => compressed::generate(&mut random),
         _ => query::generate(&mut random),
@@ -59,17 +58,23 @@ pub(super) fn generate(seed: u64, number: u64) -> Request {
 
 impl Request {
     pub(super) fn new(family: &'static str, method: &str, target: impl Into<String>) -> Self {
-        Self { family, method: method.into(), target: target.into(), needs_reason: true, ..Self::default() }
-            .with("X-Scope-OrgID", TENANT)
+        Self {
+            family,
+            method: method.into(),
+            target: target.into(),
+            expects_message: true,
+            ..Self::default()
+        }
+        .with_header("X-Scope-OrgID", TENANT)
     }
 
-    pub(super) fn with(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
+    pub(super) fn with_header(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.headers.retain(|(n, _)| !n.eq_ignore_ascii_case(name));
         self.headers.push((name.into(), value.as_ref().to_vec()));
         self
     }
 
-    pub(super) fn without(mut self, name: &str) -> Self {
+    pub(super) fn without_header(mut self, name: &str) -> Self {
         self.headers.retain(|(n, _)| !n.eq_ignore_ascii_case(name));
         self
     }
@@ -79,52 +84,52 @@ impl Request {
         self
     }
 
-    fn head_bytes(&self) -> Vec<u8> {
-        if let Some(head) = &self.head {
-            return head.clone();
+    fn encode_headers(&self) -> Vec<u8> {
+        if let Some(raw) = &self.raw_headers {
+            return raw.clone();
         }
-        let mut head =
+        let mut bytes =
             format!("{} {} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n", self.method, self.target)
                 .into_bytes();
         for (name, value) in &self.headers {
-            head.extend_from_slice(name.as_bytes());
-            head.extend_from_slice(b": ");
-            head.extend_from_slice(value);
-            head.extend_from_slice(b"\r\n");
+            bytes.extend_from_slice(name.as_bytes());
+            bytes.extend_from_slice(b": ");
+            bytes.extend_from_slice(value);
+            bytes.extend_from_slice(b"\r\n");
         }
-        let length = match (&self.announced, self.chunked) {
+        let length = match (&self.content_length, self.chunked) {
             (Some(text), _) => format!("Content-Length: {text}\r\n"),
             (None, true) => "Transfer-Encoding: chunked\r\n".into(),
             (None, false) => format!("Content-Length: {}\r\n", self.body.len()),
         };
-        head.extend_from_slice(length.as_bytes());
-        head.extend_from_slice(b"\r\n");
-        head
+        bytes.extend_from_slice(length.as_bytes());
+        bytes.extend_from_slice(b"\r\n");
+        bytes
     }
 
-    /// Sends it to a port of this machine and reads the answer.
-    pub(super) fn send(&self, port: u16) -> Result<Answer> {
+    /// Sends the request to `port` on localhost and reads the response.
+    pub(super) fn send(&self, port: u16) -> Result<Response> {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).context("failed to connect")?;
         stream.set_read_timeout(Some(TIMEOUT)).context("failed to set a timeout")?;
         stream.set_write_timeout(Some(TIMEOUT)).context("failed to set a timeout")?;
-        // The server may answer and close before it has read everything, which is its right.
+        // The server may legitimately respond and close before it has read the whole request.
         let sent = self.write(&mut stream);
-        if self.breaks_off {
-            stream.shutdown(Shutdown::Write).context("failed to end the request")?;
+        if self.closes_early {
+            stream.shutdown(Shutdown::Write).context("failed to close the write half")?;
         }
         let mut bytes = Vec::new();
         let read = stream.read_to_end(&mut bytes);
         match (sent, read) {
-            _ if !bytes.is_empty() => parse(&bytes),
-            _ if self.breaks_off => Ok(Answer { status: BROKEN_OFF, body: String::new() }),
+            _ if !bytes.is_empty() => parse_response(&bytes),
+            _ if self.closes_early => Ok(Response { status: CLIENT_CLOSED_REQUEST, body: String::new() }),
             (Err(error), _) => Err(error).context("failed to send"),
-            (_, Err(error)) => Err(error).context("failed to read the answer"),
-            _ => anyhow::bail!("the server closed the connection without an answer"),
+            (_, Err(error)) => Err(error).context("failed to read the response"),
+            _ => anyhow::bail!("the server closed the connection without a response"),
         }
     }
 
     fn write(&self, stream: &mut TcpStream) -> std::io::Result<()> {
-        let mut bytes = self.head_bytes();
+        let mut bytes = self.encode_headers();
         if self.chunked {
             for chunk in self.body.chunks(1000) {
                 bytes.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
@@ -146,56 +151,62 @@ impl Request {
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let short = |bytes: &[u8], max: usize| -> String {
+        let truncate = |bytes: &[u8], max: usize| -> String {
             let text: String = String::from_utf8_lossy(bytes).chars().take(max).collect();
             text.escape_debug().to_string()
         };
-        write!(f, "{}", short(&self.head_bytes(), 600))?;
-        write!(f, " with {} bytes: {}", self.body.len(), short(&self.body, 300))
+        write!(f, "{}", truncate(&self.encode_headers(), 600))?;
+        write!(f, " with {} bytes: {}", self.body.len(), truncate(&self.body, 300))
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Answer> {
+fn parse_response(bytes: &[u8]) -> Result<Response> {
     let text = String::from_utf8_lossy(bytes);
-    let (head, body) = text.split_once("\r\n\r\n").context("the answer has no head")?;
-    let status =
-        head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("the answer has no status")?;
-    Ok(Answer { status, body: body.to_owned() })
+    let (headers, body) = text.split_once("\r\n\r\n").context("response headers are incomplete")?;
+    let status = headers
+        .split(' ')
+        .nth(1)
+        .and_then(|code| code.parse().ok())
+        .context("response has no status code")?;
+    Ok(Response { status, body: body.to_owned() })
 }
 
-/// Makes a request that is not valid HTTP or breaks off.
-fn http(random: &mut Random) -> Request {
+/// Generates a request that is invalid HTTP or is truncated.
+fn bad_http(random: &mut Random) -> Request {
     let mut request =
-        Request::new("http", "POST", "/loki/api/v1/push").with("Content-Type", "application/json");
-    request.needs_reason = false;
+        Request::new("http", "POST", "/loki/api/v1/push").with_header("Content-Type", "application/json");
+    request.expects_message = false;
     request.body = b"{\"streams\":[]}".to_vec();
     let line = |text: &str| Some(format!("{text}\r\nHost: x\r\n\r\n").into_bytes());
     match random.within(0..10) {
-        0 => request.head = line("GET"),
-        1 => request.head = line("GET /ready HTTP/9.9"),
-        2 => request.head = line("G\u{1}T /ready HTTP/1.1"),
-        3 => request.head = line("GET /a\u{7f}b HTTP/1.1"),
-        4 => request.head = Some((0..200).map(|_| random.next() as u8 | 0x80).chain(*b"\r\n\r\n").collect()),
-        5 => request = request.with("Bad Name", "x"),
-        6 => request = request.with("X-Bad", b"a\x00b"),
+        0 => request.raw_headers = line("GET"),
+        1 => request.raw_headers = line("GET /ready HTTP/9.9"),
+        2 => request.raw_headers = line("G\u{1}T /ready HTTP/1.1"),
+        3 => request.raw_headers = line("GET /a\u{7f}b HTTP/1.1"),
+        4 => {
+            request.raw_headers =
+                Some((0..200).map(|_| random.next() as u8 | 0x80).chain(*b"\r\n\r\n").collect())
+        }
+        5 => request = request.with_header("Bad Name", "x"),
+        6 => request = request.with_header("X-Bad", b"a\x00b"),
         7 => {
-            let wrong = ["-1", "abc", "99999999999999999999999", "1, 2", ""];
-            request.announced = Some(pick(random, &wrong).to_owned());
+            let invalid = ["-1", "abc", "99999999999999999999999", "1, 2", ""];
+            request.content_length = Some(pick(random, &invalid).to_owned());
         }
         8 => {
-            for number in 0..300 {
-                request = request.with(&format!("X-Many-{number}"), "x");
+            for i in 0..300 {
+                request = request.with_header(&format!("X-Many-{i}"), "x");
             }
         }
         _ => {
-            request.announced = Some((request.body.len() as u64 + random.within(1..1000)).to_string());
-            request.breaks_off = true;
+            request.content_length = Some((request.body.len() as u64 + random.within(1..1000)).to_string());
+            request.closes_early = true;
         }
     }
     request
 }
 
-/// Paths of the API, with the methods that they accept.
+/// The API paths and the methods that they accept.
 const ROUTES: [(&str, &[&str]); 19] = [
     ("/loki/api/v1/push", &["POST"]),
     ("/api/prom/push", &["POST"]),
@@ -218,8 +229,8 @@ const ROUTES: [(&str, &[&str]); 19] = [
     ("/flush", &["GET", "POST"]),
 ];
 
-/// Makes a request with a wrong path, or with a method that its path does not accept.
-fn route(random: &mut Random) -> Request {
+/// Generates a request with an unknown path or an unsupported method.
+fn bad_route(random: &mut Random) -> Request {
     if random.percent(50) {
         let (path, methods) = ROUTES[random.within(0..ROUTES.len() as u64) as usize];
         let others: Vec<&str> =
@@ -241,20 +252,23 @@ fn route(random: &mut Random) -> Request {
     Request::new("path", pick(random, &["GET", "POST", "PUT"]), path)
 }
 
-/// Makes a request with a missing or invalid tenant.
-fn tenant(random: &mut Random) -> Request {
+/// Generates a request with a missing or invalid tenant ID.
+fn bad_tenant(random: &mut Random) -> Request {
     let target = pick(random, &["/loki/api/v1/push", "/otlp/v1/logs", "/api/prom/push"]);
     let body = r#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}]}"#;
-    let request = Request::new("tenant", "POST", target).with("Content-Type", "application/json").body(body);
-    let read =
+    let request =
+        Request::new("tenant", "POST", target).with_header("Content-Type", "application/json").body(body);
+    let read_path =
         pick(random, &["/loki/api/v1/labels", "/loki/api/v1/series", "/loki/api/v1/query?query=vector(1)"]);
-    let request = if random.percent(40) { Request::new("tenant", "GET", read) } else { request };
+    let request = if random.percent(40) { Request::new("tenant", "GET", read_path) } else { request };
     let long = "x".repeat(random.within(151..5000) as usize);
     match random.within(0..4) {
-        0 => request.without("X-Scope-OrgID"),
-        1 => request.with("X-Scope-OrgID", long),
-        2 => request
-            .with("X-Scope-OrgID", pick(random, &["", ".", "..", "a/b", "a b", "../../etc", "a\\b", "%2e"])),
-        _ => request.with("X-Scope-OrgID", [b'a', random.within(0x80..0x100) as u8]),
+        0 => request.without_header("X-Scope-OrgID"),
+        1 => request.with_header("X-Scope-OrgID", long),
+        2 => request.with_header(
+            "X-Scope-OrgID",
+            pick(random, &["", ".", "..", "a/b", "a b", "../../etc", "a\\b", "%2e"]),
+        ),
+        _ => request.with_header("X-Scope-OrgID", [b'a', random.within(0x80..0x100) as u8]),
     }
 }

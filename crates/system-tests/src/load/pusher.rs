@@ -1,4 +1,4 @@
-//! A thread that sends one push after the other.
+//! A thread that sends pushes in a closed loop.
 
 use skald_harness::clock;
 use skald_harness::push::{Entry, Stream};
@@ -7,13 +7,13 @@ use skald_harness::random::{Random, mix};
 
 use super::{Latencies, Shared};
 
-/// Number of pushes of each pusher that are read back line by line.
-const SAMPLES_MAX: usize = 20;
+/// Maximum number of pushes per pusher that are verified line by line.
+const MAX_SAMPLES: usize = 20;
 
 /// One acknowledged push.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Batch {
-    /// The time of its first entry. Each further entry is a nanosecond later.
+    /// The timestamp of the first entry. Entries are 1 ns apart.
     pub(super) start: i64,
     /// Number of entries.
     pub(super) count: usize,
@@ -23,25 +23,25 @@ pub(super) struct Batch {
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedPushes {
     pub(super) entries: u64,
-    /// The bytes of the lines.
+    /// Total size of the lines.
     pub(super) bytes: u64,
-    /// A time after the last entry.
+    /// An exclusive upper bound for the timestamps.
     pub(super) end: i64,
     pub(super) latencies: Latencies,
     batches: Vec<Batch>,
 }
 
 impl Batch {
-    /// Returns its entries, the oldest first. They depend only on the seed, the pusher and their time.
+    /// Returns the entries, oldest first. They depend only on the seed, the pusher and their timestamps.
     pub(super) fn lines(&self, seed: u64, pusher: usize) -> Vec<(i64, String)> {
         (0..self.count as i64).map(|n| (self.start + n, line(seed, pusher, self.start + n))).collect()
     }
 }
 
 impl AcknowledgedPushes {
-    /// Returns some of the pushes, spread evenly from the first to the last.
+    /// Returns an evenly spaced sample of the pushes.
     pub(super) fn samples(&self) -> impl Iterator<Item = Batch> {
-        let step = self.batches.len().div_ceil(SAMPLES_MAX).max(1);
+        let step = self.batches.len().div_ceil(MAX_SAMPLES).max(1);
         self.batches.iter().copied().step_by(step)
     }
 }
@@ -51,8 +51,8 @@ pub(super) fn selector(pusher: usize) -> String {
     format!("{{job=\"load\", pusher=\"{pusher}\"}}")
 }
 
-fn line(seed: u64, pusher: usize, time: i64) -> String {
-    let id = mix(seed ^ mix(time as u64 ^ (pusher as u64) << 48));
+fn line(seed: u64, pusher: usize, timestamp: i64) -> String {
+    let id = mix(seed ^ mix(timestamp as u64 ^ (pusher as u64) << 48));
     let level = ["info", "info", "info", "warn", "error"][(id % 5) as usize];
     format!(
         "level={level} method=GET path=/api/v1/orders/{} status={} duration={}ms trace_id={id:016x}{:016x} msg=\"request done\"",
@@ -64,16 +64,16 @@ fn line(seed: u64, pusher: usize, time: i64) -> String {
 }
 
 /// Sends pushes until the run ends.
-pub(super) fn run(shared: &Shared, number: usize) -> AcknowledgedPushes {
-    let mut random = Random::new(shared.seed, number as u64);
+pub(super) fn run(shared: &Shared, pusher: usize) -> AcknowledgedPushes {
+    let mut random = Random::new(shared.seed, pusher as u64);
     let mut pushed = AcknowledgedPushes { end: shared.start, ..AcknowledgedPushes::default() };
-    // The backoff is far too short for a good client, which this is not.
+    // The backoff is deliberately far too short, to keep the server overloaded.
     let mut client = Pusher::new(std::slice::from_ref(&shared.client), Random::new(random.next(), 0), 1..50);
-    while !shared.stopped() {
+    while !shared.is_stopped() {
         let now = clock::now();
         let batch = Batch { start: now.max(pushed.end), count: random.within(10..3000) as usize };
         pushed.end = batch.start + batch.count as i64;
-        if let Err(error) = push(shared, number, batch, &mut pushed, &mut client) {
+        if let Err(error) = push(shared, pusher, batch, &mut pushed, &mut client) {
             shared.add_finding(format!("push: {error:#}"));
         }
     }
@@ -82,21 +82,21 @@ pub(super) fn run(shared: &Shared, number: usize) -> AcknowledgedPushes {
 
 fn push(
     shared: &Shared,
-    number: usize,
+    pusher: usize,
     batch: Batch,
     pushed: &mut AcknowledgedPushes,
     client: &mut Pusher,
 ) -> anyhow::Result<()> {
-    let lines = batch.lines(shared.seed, number);
+    let lines = batch.lines(shared.seed, pusher);
     let bytes: usize = lines.iter().map(|(_, line)| line.len()).sum();
     let entries =
         lines.into_iter().map(|(timestamp, line)| Entry { timestamp, line, metadata: Vec::new() }).collect();
-    let labels = vec![("job".into(), "load".into()), ("pusher".into(), number.to_string())];
+    let labels = vec![("job".into(), "load".into()), ("pusher".into(), pusher.to_string())];
     let streams = [Stream { labels, entries }];
     let latency = client.push(&streams, |failure| {
         anyhow::ensure!(failure.status == Some(429), failure.message);
-        pushed.latencies.refused += 1;
-        Ok(!shared.stopped())
+        pushed.latencies.rejected += 1;
+        Ok(!shared.is_stopped())
     })?;
     if let Some(latency) = latency {
         pushed.latencies.add(latency);

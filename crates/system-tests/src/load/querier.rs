@@ -1,4 +1,4 @@
-//! A thread that sends one query after the other.
+//! A thread that sends queries in a closed loop.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use super::{Latencies, Shared};
 use anyhow::Context as _;
 use skald_harness::random::Random;
 
-/// Queries from a search for one id to counts over everything.
+/// A query mix that ranges from a single ID lookup to aggregations over all streams.
 const QUERIES: [&str; 7] = [
     r#"{job="load"}"#,
     r#"{job="load"} |= "status=500""#,
@@ -19,10 +19,10 @@ const QUERIES: [&str; 7] = [
 ];
 
 /// Sends queries until the run ends.
-pub(super) fn run(shared: &Shared, number: usize) -> Latencies {
-    let mut random = Random::new(shared.seed, 0x9e00 + number as u64);
+pub(super) fn run(shared: &Shared, index: usize) -> Latencies {
+    let mut random = Random::new(shared.seed, 0x9e00 + index as u64);
     let mut latencies = Latencies::default();
-    while !shared.stopped() {
+    while !shared.is_stopped() {
         if let Err(error) = query(shared, &mut latencies, &mut random) {
             shared.add_finding(format!("query: {error:#}"));
         }
@@ -31,12 +31,12 @@ pub(super) fn run(shared: &Shared, number: usize) -> Latencies {
 }
 
 fn query(shared: &Shared, latencies: &mut Latencies, random: &mut Random) -> anyhow::Result<()> {
-    let query = match shared.only {
-        Some(number) => QUERIES.get(number).context("no query has this number")?,
+    let query = match shared.only_query {
+        Some(index) => QUERIES.get(index).context("--query is out of range")?,
         None => QUERIES[random.within(0..QUERIES.len() as u64) as usize],
     };
     let start = Instant::now();
-    let answer = match shared.only.map_or_else(|| random.within(0..10), |_| 9) {
+    let response = match shared.only_query.map_or_else(|| random.within(0..10), |_| 9) {
         0 => shared.client.get("/loki/api/v1/labels", &[])?,
         1 => shared.client.get("/loki/api/v1/series", &[("match[]", r#"{job="load"}"#)])?,
         _ => {
@@ -50,10 +50,10 @@ fn query(shared: &Shared, latencies: &mut Latencies, random: &mut Random) -> any
             shared.client.get("/loki/api/v1/query_range", &parameters)?
         }
     };
-    match answer.status {
+    match response.status {
         200 => latencies.add(start.elapsed()),
-        429 => latencies.refused += 1,
-        status => anyhow::bail!("{query}: status {status}: {}", answer.text()),
+        429 => latencies.rejected += 1,
+        status => anyhow::bail!("{query}: status {status}: {}", response.text()),
     }
     Ok(())
 }

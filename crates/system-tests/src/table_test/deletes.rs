@@ -1,5 +1,7 @@
-//! Deletes rows while other programs read the table. In each version of the table, a block must have either all
-//! rows that a delete request names or none of them, and every other row once.
+//! Verifies that deletes are atomic per block for concurrent external readers.
+//!
+//! In every table version, a block must contain either all or none of the rows that match a delete request,
+//! and every other row exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,150 +14,157 @@ use skald_harness::push::Entry;
 use skald_harness::python::{self, Reader, Row};
 use skald_harness::server::Client;
 
-use super::{NOON, PATIENCE, SECOND, data_set};
+use super::{COMPACTION_TIMEOUT, NOON, POLL_INTERVAL, SECOND, data_set};
 
-/// A delete request.
-struct Request {
+struct DeleteRequest {
     query: &'static str,
-    /// Returns true for the rows that the query selects.
-    names: fn(&Key) -> bool,
+    /// Returns `true` for the rows that the query matches.
+    matches: fn(&RowKey) -> bool,
 }
 
-/// Three requests: for some lines; for a text that no line has, so that only the tags of blocks change; and for a
-/// whole stream.
-const REQUESTS: [Request; 3] = [
-    Request {
+/// The first request matches some lines, the second matches none and so changes only block tags, and the
+/// third matches a whole stream.
+const REQUESTS: [DeleteRequest; 3] = [
+    DeleteRequest {
         query: "{app=~\"checkout|night\"} |= \"\\\"result\\\":\\\"timeout\\\"\"",
-        names: |row| !row.labels.contains("gateway") && row.line.contains("timeout"),
+        matches: |row| !row.labels.contains("gateway") && row.line.contains("timeout"),
     },
-    Request { query: "{app=\"gateway\"} |= \"51d0c0de9e3779b9\"", names: |_| false },
-    Request { query: "{app=\"gateway\"}", names: |row| row.labels.contains("gateway") },
+    DeleteRequest { query: "{app=\"gateway\"} |= \"51d0c0de9e3779b9\"", matches: |_| false },
+    DeleteRequest { query: "{app=\"gateway\"}", matches: |row| row.labels.contains("gateway") },
 ];
 
-/// The slices of compaction. After it, all rows of a slice are in one block, because there are so few.
-const SLICE: i64 = 2 * 3600 * SECOND;
+/// Length of a compaction slice, in nanoseconds. The data set is so small that each slice is compacted into
+/// one block.
+const SLICE_DURATION: i64 = 2 * 3600 * SECOND;
 
-/// A row.
+/// A row in comparable form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct RowKey {
     timestamp: i64,
     labels: String,
     line: String,
     metadata: Vec<(String, String)>,
 }
 
-impl Key {
+impl RowKey {
     fn new(labels: &serde_json::Value, entry: Entry) -> Self {
         let Entry { timestamp, line, metadata } = entry;
         Self { timestamp, labels: labels.to_string(), line, metadata }
     }
 
     fn slice(&self) -> i64 {
-        self.timestamp.div_euclid(SLICE)
+        self.timestamp.div_euclid(SLICE_DURATION)
     }
 }
 
 /// Returns the pushed entries as rows.
-fn pushed() -> BTreeSet<Key> {
+fn pushed() -> BTreeSet<RowKey> {
     let mut keys = BTreeSet::new();
     for stream in data_set() {
         let labels = stream.labels.into_iter().map(|(name, value)| (name, value.into())).collect();
         let labels = serde_json::Value::Object(labels);
-        keys.extend(stream.entries.into_iter().map(|entry| Key::new(&labels, entry)));
+        keys.extend(stream.entries.into_iter().map(|entry| RowKey::new(&labels, entry)));
     }
     keys
 }
 
-/// The rows that a reader may find: all of `pushed`, but for each block and request the named rows may be missing
-/// together.
+/// The rows that a reader may see: all of `pushed`, except that the rows matching one request within one
+/// block may be missing as a group.
 struct Expected {
-    pushed: BTreeSet<Key>,
-    /// Number of requests that were sent until now.
+    pushed: BTreeSet<RowKey>,
+    /// Number of requests sent so far.
     requests: usize,
 }
 
 impl Expected {
-    /// Returns the first request that names a row.
-    fn request(&self, row: &Key) -> Option<usize> {
-        REQUESTS[..self.requests].iter().position(|request| (request.names)(row))
+    /// Returns the index of the first sent request that matches `row`.
+    fn matching_request(&self, row: &RowKey) -> Option<usize> {
+        REQUESTS[..self.requests].iter().position(|request| (request.matches)(row))
     }
 
-    /// Returns the rows that stay after all requests.
-    fn left(&self) -> BTreeSet<Key> {
-        self.pushed.iter().filter(|row| self.request(row).is_none()).cloned().collect()
+    /// Returns the rows that remain once all sent requests are applied.
+    fn remaining(&self) -> BTreeSet<RowKey> {
+        self.pushed.iter().filter(|row| self.matching_request(row).is_none()).cloned().collect()
     }
 
-    /// Returns a message if the rows that a reader found are wrong.
-    fn fault(&self, rows: Vec<Row>) -> Option<String> {
+    /// Returns a description of the first violation in the rows that a reader returned.
+    fn violation(&self, rows: Vec<Row>) -> Option<String> {
         let count = rows.len();
-        let found: BTreeSet<Key> = rows.into_iter().map(|row| Key::new(&row.labels, row.entry)).collect();
+        let found: BTreeSet<RowKey> =
+            rows.into_iter().map(|row| RowKey::new(&row.labels, row.entry)).collect();
         if found.len() < count {
-            return Some(format!("{} of {count} rows are there twice", count - found.len()));
+            return Some(format!("{} of {count} rows are duplicates", count - found.len()));
         }
         if let Some(row) = found.difference(&self.pushed).next() {
             return Some(format!("a row was never pushed: {row:?}"));
         }
-        // By request and block: how many rows are there, and how many are not.
+        // The numbers of present and deleted rows, by request and block.
         let mut blocks: BTreeMap<(usize, i64), (usize, usize)> = BTreeMap::new();
         for row in &self.pushed {
-            let is_there = found.contains(row);
-            match self.request(row) {
-                None if is_there => {}
+            let is_present = found.contains(row);
+            match self.matching_request(row) {
+                None if is_present => {}
                 None => return Some(format!("a row is missing: {row:?}")),
                 Some(request) => {
-                    let (there, gone) = blocks.entry((request, row.slice())).or_default();
-                    *(if is_there { there } else { gone }) += 1;
+                    let (present, deleted) = blocks.entry((request, row.slice())).or_default();
+                    *(if is_present { present } else { deleted }) += 1;
                 }
             }
         }
-        let (block, (there, gone)) = blocks.into_iter().find(|(_, (there, gone))| *there > 0 && *gone > 0)?;
-        Some(format!("of request and slice {block:?} {there} rows are there and {gone} are not"))
+        let (block, (present, deleted)) =
+            blocks.into_iter().find(|(_, (present, deleted))| *present > 0 && *deleted > 0)?;
+        Some(format!(
+            "partial delete for (request, slice) {block:?}: {present} rows present, {deleted} deleted"
+        ))
     }
 }
 
-/// Sends the delete requests while all readers read. Returns true if none of them found anything wrong. The table
-/// must be compacted before.
+/// Sends the delete requests while all readers are reading. Returns `true` if there are no violations. The
+/// table must already be compacted.
 pub(super) fn run(client: &Client, table: &Path) -> Result<bool> {
     let mut passed = true;
     let mut expected = Expected { pushed: pushed(), requests: 0 };
-    for Request { query, .. } in REQUESTS {
+    for DeleteRequest { query, .. } in REQUESTS {
         expected.requests += 1;
-        let before = newest(table)?;
-        let (reads, faults) = read_meanwhile(table, &expected, || request(client, query, &expected.left()))?;
-        let last = newest(table)?;
-        println!("{} {reads} reads while {query} was deleted", verdict(&faults));
-        passed &= faults.is_empty();
-        passed &= look_at_versions(table, &expected, before..=last)?;
+        let before = latest_version(table)?;
+        let (reads, violations) =
+            read_concurrently(table, &expected, || delete_and_wait(client, query, &expected.remaining()))?;
+        let last = latest_version(table)?;
+        println!("{} {reads} reads while {query} was deleted", report(&violations));
+        passed &= violations.is_empty();
+        passed &= check_versions(table, &expected, before..=last)?;
     }
-    passed &= look_at_the_end(client, table, &expected)?;
+    passed &= check_final_state(client, table, &expected)?;
     Ok(passed)
 }
 
-fn verdict(faults: &[String]) -> &'static str {
-    faults.iter().for_each(|fault| println!("     {fault}"));
-    if faults.is_empty() { "ok  " } else { "FAIL" }
+/// Prints the violations and returns the status label for the report.
+fn report(violations: &[String]) -> &'static str {
+    violations.iter().for_each(|violation| println!("     {violation}"));
+    if violations.is_empty() { "ok  " } else { "FAIL" }
 }
 
-/// Lets all readers read while `act` runs, and once afterwards. Returns the number of reads and everything that
-/// was wrong.
-fn read_meanwhile(
+/// Runs all readers in a loop while `action` runs, and once more afterwards. Returns the number of reads and
+/// the violations.
+fn read_concurrently(
     table: &Path,
     expected: &Expected,
-    act: impl FnOnce() -> Result<()>,
+    action: impl FnOnce() -> Result<()>,
 ) -> Result<(usize, Vec<String>)> {
     let done = AtomicBool::new(false);
     let read = |reader: Reader| {
-        let (mut reads, mut faults) = (0, Vec::new());
+        let (mut reads, mut violations) = (0, Vec::new());
         loop {
             let is_last = done.load(Ordering::Relaxed);
             let Some(rows) = python::table_rows(reader, table, "true")? else { break };
             reads += 1;
-            faults.extend(expected.fault(rows).map(|fault| format!("{}: {fault}", reader.name())));
+            violations
+                .extend(expected.violation(rows).map(|violation| format!("{}: {violation}", reader.name())));
             if is_last {
                 break;
             }
         }
-        anyhow::Ok((reads, faults))
+        anyhow::Ok((reads, violations))
     };
     thread::scope(|scope| {
         let threads = Reader::ALL.map(|reader| {
@@ -164,62 +173,61 @@ fn read_meanwhile(
                 move || read(reader)
             })
         });
-        let outcome = act();
+        let outcome = action();
         done.store(true, Ordering::Relaxed);
-        let (mut reads, mut faults) = (0, Vec::new());
+        let (mut reads, mut violations) = (0, Vec::new());
         for thread in threads {
-            let (count, found) = thread.join().expect("readers do not panic")?;
+            let (count, found) = thread.join().expect("reader thread panicked")?;
             reads += count;
-            faults.extend(found);
+            violations.extend(found);
         }
-        outcome.map(|()| (reads, faults))
+        outcome.map(|()| (reads, violations))
     })
 }
 
-/// Sends a delete request and waits until the compactor has carried it out.
-fn request(client: &Client, query: &str, left: &BTreeSet<Key>) -> Result<()> {
+/// Sends a delete request and waits until the compactor has processed it.
+fn delete_and_wait(client: &Client, query: &str, remaining: &BTreeSet<RowKey>) -> Result<()> {
     let start = (NOON / SECOND - 24 * 3600).to_string();
     let parameters = [("query", query), ("start", start.as_str())];
-    let answer = client.post_with("/loki/api/v1/delete", &parameters)?;
-    if answer.status != 204 {
-        bail!("deleting {query}: status {}: {}", answer.status, answer.text());
+    let response = client.post_params("/loki/api/v1/delete", &parameters)?;
+    if response.status != 204 {
+        bail!("deleting {query}: status {}: {}", response.status, response.text());
     }
-    // From now on by LogQL, later by SQL.
-    let answer = super::ask(client, super::QUESTIONS[0].logql)?;
-    if answer.len() != left.len() {
-        bail!("{} entries are seen after {query} was deleted, {} are left", answer.len(), left.len());
+    // LogQL hides the rows immediately; SQL readers see the delete only after the rewrite.
+    let entries = super::run_logql(client, super::QUERIES[0].logql)?;
+    if entries.len() != remaining.len() {
+        bail!("expected {} entries after deleting {query}, got {}", remaining.len(), entries.len());
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         let status = client.get_json("/compactor/status")?;
         let requests = client.get_json("/loki/api/v1/delete")?;
-        let is_open = |request: &serde_json::Value| request["status"] != "processed";
-        let is_done = requests.as_array().is_some_and(|all| !all.iter().any(is_open));
-        if is_done && status["tables"][0]["rows"].as_u64() == Some(left.len() as u64) {
+        let is_pending = |request: &serde_json::Value| request["status"] != "processed";
+        let is_done = requests.as_array().is_some_and(|all| !all.iter().any(is_pending));
+        if is_done && status["tables"][0]["rows"].as_u64() == Some(remaining.len() as u64) {
             return Ok(());
         }
-        if begun.elapsed() > PATIENCE.0 {
-            bail!("the deletion of {query} is not carried out after {:?}: {status}", PATIENCE.0);
+        if start.elapsed() > COMPACTION_TIMEOUT {
+            bail!("delete request {query} was not processed within {COMPACTION_TIMEOUT:?}: {status}");
         }
-        sleep(PATIENCE.1);
+        sleep(POLL_INTERVAL);
     }
 }
 
-/// Returns the newest version of the table.
-fn newest(table: &Path) -> Result<u64> {
+fn latest_version(table: &Path) -> Result<u64> {
     let log = table.join("_delta_log");
     let files = std::fs::read_dir(&log).with_context(|| format!("failed to list {}", log.display()))?;
-    let mut newest = None;
+    let mut latest = None;
     for file in files {
         let name = file.with_context(|| format!("failed to list {}", log.display()))?.file_name();
         let version = name.to_str().and_then(|name| name.strip_suffix(".json")?.parse::<u64>().ok());
-        newest = newest.max(version);
+        latest = latest.max(version);
     }
-    newest.with_context(|| format!("no version in {}", log.display()))
+    latest.with_context(|| format!("no version in {}", log.display()))
 }
 
-/// Checks each of these versions of the table, even if it was the newest only for a moment.
-fn look_at_versions(
+/// Checks every table version in `versions`, including short-lived ones that the concurrent readers missed.
+fn check_versions(
     table: &Path,
     expected: &Expected,
     versions: std::ops::RangeInclusive<u64>,
@@ -228,28 +236,32 @@ fn look_at_versions(
     for version in versions {
         for reader in [Reader::DuckdbFiles, Reader::Deltalake] {
             let rows = python::table_rows_at(reader, table, "true", version)?;
-            let rows = rows.context("the Python packages went away")?;
+            let rows = rows.context("the Python packages are no longer available")?;
             let count = rows.len();
-            let faults: Vec<String> = expected.fault(rows).into_iter().collect();
-            println!("{} {:13} {count} rows in version {version}", verdict(&faults), reader.name());
-            passed &= faults.is_empty();
+            let violations: Vec<String> = expected.violation(rows).into_iter().collect();
+            println!("{} {:13} {count} rows in version {version}", report(&violations), reader.name());
+            passed &= violations.is_empty();
         }
     }
     Ok(passed)
 }
 
-/// Checks that all readers and LogQL find the remaining rows and nothing else.
-fn look_at_the_end(client: &Client, table: &Path, expected: &Expected) -> Result<bool> {
-    let mut left: Vec<Entry> = Vec::new();
-    for Key { timestamp, line, metadata, .. } in expected.left() {
-        left.push(Entry { timestamp, line, metadata });
+/// Checks that all readers and LogQL return exactly the remaining rows.
+fn check_final_state(client: &Client, table: &Path, expected: &Expected) -> Result<bool> {
+    let mut remaining: Vec<Entry> = Vec::new();
+    for RowKey { timestamp, line, metadata, .. } in expected.remaining() {
+        remaining.push(Entry { timestamp, line, metadata });
     }
-    super::sort(&mut left);
-    let everything = &super::QUESTIONS[0];
-    let mut passed = super::ask(client, everything.logql)? == left;
-    println!("{} LogQL has the {} entries that are left", if passed { "ok  " } else { "FAIL" }, left.len());
+    super::sort(&mut remaining);
+    let select_all = &super::QUERIES[0];
+    let mut passed = super::run_logql(client, select_all.logql)? == remaining;
+    println!(
+        "{} LogQL returns the {} remaining entries",
+        if passed { "ok  " } else { "FAIL" },
+        remaining.len()
+    );
     for reader in Reader::ALL {
-        passed &= super::compare(reader, table, everything, &left)?;
+        passed &= super::compare(reader, table, select_all, &remaining)?;
     }
     Ok(passed)
 }
@@ -262,8 +274,8 @@ mod tests {
         Expected { pushed: pushed(), requests }
     }
 
-    fn rows(keys: impl IntoIterator<Item = Key>) -> Vec<Row> {
-        let row = |Key { timestamp, labels, line, metadata }: Key| Row {
+    fn rows(keys: impl IntoIterator<Item = RowKey>) -> Vec<Row> {
+        let row = |RowKey { timestamp, labels, line, metadata }: RowKey| Row {
             labels: serde_json::from_str(&labels).unwrap(),
             entry: Entry { timestamp, line, metadata },
         };
@@ -271,33 +283,34 @@ mod tests {
     }
 
     #[test]
-    fn a_block_with_and_without_what_is_deleted_is_right() {
+    fn accepts_block_before_or_after_delete() {
         let expected = expected(1);
-        assert_eq!(expected.fault(rows(expected.pushed.clone())), None);
-        assert_eq!(expected.fault(rows(expected.left())), None);
+        assert_eq!(expected.violation(rows(expected.pushed.clone())), None);
+        assert_eq!(expected.violation(rows(expected.remaining())), None);
         let first = expected.pushed.iter().next().unwrap().slice();
-        let blocks = expected.pushed.iter().filter(|r| expected.request(r).is_none() || r.slice() == first);
-        assert_eq!(expected.fault(rows(blocks.cloned())), None);
+        let blocks =
+            expected.pushed.iter().filter(|r| expected.matching_request(r).is_none() || r.slice() == first);
+        assert_eq!(expected.violation(rows(blocks.cloned())), None);
     }
 
     #[test]
-    fn a_part_of_what_is_deleted_in_a_block_is_a_fault() {
+    fn detects_partial_delete_within_block() {
         let expected = expected(1);
         let mut found = expected.pushed.clone();
-        found.retain(|row| !(expected.request(row).is_some() && row.line.contains("\"n\":7,")));
-        assert!(expected.fault(rows(found)).unwrap().contains("rows are there and"));
+        found.retain(|row| !(expected.matching_request(row).is_some() && row.line.contains("\"n\":7,")));
+        assert!(expected.violation(rows(found)).unwrap().contains("partial delete"));
     }
 
     #[test]
-    fn rows_that_are_missing_or_there_twice_or_were_never_pushed_are_faults() {
+    fn detects_missing_duplicate_and_unknown_rows() {
         let expected = expected(2);
-        let mut missing = expected.left();
+        let mut missing = expected.remaining();
         let row = missing.pop_first().unwrap();
-        assert!(expected.fault(rows(missing)).unwrap().contains("missing"));
-        let twice = expected.left().into_iter().chain([row.clone()]);
-        assert!(expected.fault(rows(twice)).unwrap().contains("twice"));
-        let strange = Key { line: "strange".into(), ..row };
-        let strange = expected.left().into_iter().chain([strange]);
-        assert!(expected.fault(rows(strange)).unwrap().contains("never pushed"));
+        assert!(expected.violation(rows(missing)).unwrap().contains("missing"));
+        let duplicated = expected.remaining().into_iter().chain([row.clone()]);
+        assert!(expected.violation(rows(duplicated)).unwrap().contains("duplicates"));
+        let unknown = RowKey { line: "strange".into(), ..row };
+        let unknown = expected.remaining().into_iter().chain([unknown]);
+        assert!(expected.violation(rows(unknown)).unwrap().contains("never pushed"));
     }
 }

@@ -1,134 +1,140 @@
-//! Reads JSON without building values: the caller asks for what it expects and skips the rest.
+//! A JSON pull parser (RFC 8259). The caller reads the values it expects and skips the rest; no tree is
+//! built.
 //!
-//! It is as strict as Go's decoders: it accepts no raw control characters in strings, only known escapes, and
-//! surrogates only in pairs.
+//! It is as strict as Go's decoders: it rejects raw control characters in strings, unknown escapes, and
+//! unpaired surrogates.
 
 use memchr::memchr2;
 use skald_model::Timestamp;
 
-/// Values that are skipped may nest this deep.
-const DEPTH_MAX: u32 = 1000;
+/// Maximum nesting depth of skipped values.
+const MAX_DEPTH: u32 = 1000;
 
-/// The JSON is malformed: the position, and what is expected there.
+/// A JSON syntax error: the byte offset and a description of the expected token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed JSON at byte {at}: expected {what}")]
-pub(crate) struct Fault {
-    at: usize,
-    what: &'static str,
+#[error("malformed JSON at byte {offset}: expected {expected}")]
+pub(crate) struct SyntaxError {
+    offset: usize,
+    expected: &'static str,
 }
 
-impl Fault {
-    pub(crate) fn expected(at: usize, what: &'static str) -> Self {
-        Self { at, what }
+impl SyntaxError {
+    pub(crate) fn new(offset: usize, expected: &'static str) -> Self {
+        Self { offset, expected }
     }
 }
 
-/// A position in a text that is valid UTF-8.
+/// A cursor over JSON input, which must be valid UTF-8.
 pub(crate) struct Reader<'a> {
-    text: &'a [u8],
-    at: usize,
+    input: &'a [u8],
+    offset: usize,
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0 }
+    pub(crate) fn new(input: &'a [u8]) -> Self {
+        Self { input, offset: 0 }
     }
 
-    /// Returns the position in bytes.
-    pub(crate) fn at(&self) -> usize {
-        self.at
+    /// Returns the current byte offset.
+    pub(crate) fn offset(&self) -> usize {
+        self.offset
     }
 
-    /// Returns the length of the text in bytes.
+    /// Returns the total length of the input, in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.text.len()
+        self.input.len()
     }
 
-    /// Reads the bracket that opens `what`.
-    pub(crate) fn open(&mut self, bracket: u8, what: &'static str) -> Result<(), Fault> {
-        if self.peek() != Some(bracket) {
-            return Err(self.fault(what));
+    /// Consumes `byte`, or fails with `expected` as the description.
+    pub(crate) fn expect_byte(&mut self, byte: u8, expected: &'static str) -> Result<(), SyntaxError> {
+        if self.peek() != Some(byte) {
+            return Err(self.error(expected));
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(())
     }
 
-    /// Returns true if another element follows before `close`, and reads the comma or the bracket.
+    /// Advances within an array or object. Returns `true` if another element follows, or consumes `close` and
+    /// returns `false`. Before every element but the `first`, consumes a comma.
     #[inline]
-    pub(crate) fn more(&mut self, close: u8, first: &mut bool) -> Result<bool, Fault> {
+    pub(crate) fn next_element(&mut self, close: u8, first: &mut bool) -> Result<bool, SyntaxError> {
         match self.peek() {
             Some(b) if b == close => {
-                self.at += 1;
+                self.offset += 1;
                 Ok(false)
             }
             Some(_) if std::mem::take(first) => Ok(true),
             Some(b',') => {
-                self.at += 1;
+                self.offset += 1;
                 Ok(true)
             }
-            _ => Err(self.fault("a comma or the closing bracket")),
+            _ => Err(self.error("a comma or the closing bracket")),
         }
     }
 
-    /// Reads white space up to the end of the text.
-    pub(crate) fn end(&mut self) -> Result<(), Fault> {
-        if self.peek().is_some() { Err(self.fault("the end of the text")) } else { Ok(()) }
+    /// Checks that only whitespace remains.
+    pub(crate) fn expect_end(&mut self) -> Result<(), SyntaxError> {
+        if self.peek().is_some() { Err(self.error("end of input")) } else { Ok(()) }
     }
 
-    /// Reads the colon after a key.
-    pub(crate) fn colon(&mut self) -> Result<(), Fault> {
-        self.open(b':', "a colon")
+    /// Consumes the colon after a key.
+    pub(crate) fn expect_colon(&mut self) -> Result<(), SyntaxError> {
+        self.expect_byte(b':', "a colon")
     }
 
-    /// Reads a `null` and returns true, if one comes next.
-    pub(crate) fn null(&mut self) -> Result<bool, Fault> {
+    /// Consumes `null` if it is the next token, and returns whether it was.
+    pub(crate) fn consume_null(&mut self) -> Result<bool, SyntaxError> {
         if self.peek() != Some(b'n') {
             return Ok(false);
         }
-        self.literal(b"null")?;
+        self.expect_literal(b"null")?;
         Ok(true)
     }
 
-    /// Returns true if a string comes next.
-    pub(crate) fn at_string(&mut self) -> Result<bool, Fault> {
+    /// Returns `true` if the next token is a string.
+    pub(crate) fn is_at_string(&mut self) -> Result<bool, SyntaxError> {
         Ok(self.peek() == Some(b'"'))
     }
 
-    /// Reads a string and appends its text to `out`.
+    /// Reads a string and appends its unescaped content to `out`.
     #[inline]
-    pub(crate) fn string(&mut self, out: &mut Vec<u8>, what: &'static str) -> Result<(), Fault> {
-        self.open(b'"', what)?;
+    pub(crate) fn read_string(
+        &mut self,
+        out: &mut Vec<u8>,
+        expected: &'static str,
+    ) -> Result<(), SyntaxError> {
+        self.expect_byte(b'"', expected)?;
         loop {
-            let plain = self.plain()?;
-            out.extend_from_slice(plain);
-            if self.text[self.at - 1] == b'"' {
+            let chunk = self.read_unescaped()?;
+            out.extend_from_slice(chunk);
+            if self.input[self.offset - 1] == b'"' {
                 return Ok(());
             }
-            self.escape(out)?;
+            self.read_escape(out)?;
         }
     }
 
-    /// Reads up to and including the next quote or backslash, and returns the bytes before it.
+    /// Consumes input through the next quote or backslash, and returns the bytes before it.
     #[inline]
-    fn plain(&mut self) -> Result<&'a [u8], Fault> {
-        let rest = &self.text[self.at..];
+    fn read_unescaped(&mut self) -> Result<&'a [u8], SyntaxError> {
+        let rest = &self.input[self.offset..];
         let Some(len) = memchr2(b'"', b'\\', rest) else {
-            self.at = self.text.len();
-            return Err(self.fault("the end of a string"));
+            self.offset = self.input.len();
+            return Err(self.error("the end of a string"));
         };
-        let plain = &rest[..len];
-        // A loop without branches is vectorised.
-        if plain.iter().fold(false, |found, b| found | (*b < 0x20)) {
-            return Err(self.fault("no control character in a string"));
+        let chunk = &rest[..len];
+        // `fold` does not short-circuit like `any`, so the compiler can vectorize it.
+        if chunk.iter().fold(false, |found, b| found | (*b < 0x20)) {
+            return Err(self.error("no control character in a string"));
         }
-        self.at += len + 1;
-        Ok(plain)
+        self.offset += len + 1;
+        Ok(chunk)
     }
 
-    /// Reads an escape after its backslash.
-    fn escape(&mut self, out: &mut Vec<u8>) -> Result<(), Fault> {
-        let b = self.text.get(self.at).copied().ok_or(self.fault("an escape"))?;
-        self.at += 1;
+    /// Reads an escape sequence whose backslash has been consumed.
+    fn read_escape(&mut self, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
+        let b = self.input.get(self.offset).copied().ok_or(self.error("an escape"))?;
+        self.offset += 1;
         let byte = match b {
             b'"' | b'\\' | b'/' => b,
             b'b' => 8,
@@ -136,169 +142,170 @@ impl<'a> Reader<'a> {
             b'n' => b'\n',
             b'r' => b'\r',
             b't' => b'\t',
-            b'u' => return self.unicode_escape(out),
-            _ => return Err(self.fault("a known escape")),
+            b'u' => return self.read_unicode_escape(out),
+            _ => return Err(self.error("a valid escape sequence")),
         };
         out.push(byte);
         Ok(())
     }
 
-    fn unicode_escape(&mut self, out: &mut Vec<u8>) -> Result<(), Fault> {
-        let mut code = self.hex()?;
-        if (0xd800..0xdc00).contains(&code) && self.text[self.at..].starts_with(b"\\u") {
-            self.at += 2;
-            let low = self.hex()?;
+    fn read_unicode_escape(&mut self, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
+        let mut code = self.read_hex4()?;
+        if (0xd800..0xdc00).contains(&code) && self.input[self.offset..].starts_with(b"\\u") {
+            self.offset += 2;
+            let low = self.read_hex4()?;
             if !(0xdc00..0xe000).contains(&low) {
-                return Err(self.fault("a pair of surrogates"));
+                return Err(self.error("a surrogate pair"));
             }
             code = 0x10000 + ((code - 0xd800) << 10) + (low - 0xdc00);
         }
-        let c = char::from_u32(code).ok_or(self.fault("a pair of surrogates"))?;
+        let c = char::from_u32(code).ok_or(self.error("a surrogate pair"))?;
         out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
         Ok(())
     }
 
-    fn hex(&mut self) -> Result<u32, Fault> {
-        let digits = self.text.get(self.at..self.at + 4).ok_or(self.fault("four hexadecimal digits"))?;
+    fn read_hex4(&mut self) -> Result<u32, SyntaxError> {
+        let digits =
+            self.input.get(self.offset..self.offset + 4).ok_or(self.error("four hexadecimal digits"))?;
         let mut code = 0;
         for d in digits {
-            let v = (*d as char).to_digit(16).ok_or(self.fault("four hexadecimal digits"))?;
+            let v = (*d as char).to_digit(16).ok_or(self.error("four hexadecimal digits"))?;
             code = code * 16 + v;
         }
-        self.at += 4;
+        self.offset += 4;
         Ok(code)
     }
 
     /// Reads a string that holds a decimal integer.
     #[inline]
-    pub(crate) fn integer_text(&mut self, what: &'static str) -> Result<Timestamp, Fault> {
-        self.open(b'"', what)?;
-        let start = self.at;
-        let negative = self.text.get(self.at) == Some(&b'-');
-        self.at += usize::from(negative);
-        let digits = self.at;
+    pub(crate) fn read_quoted_integer(&mut self, expected: &'static str) -> Result<Timestamp, SyntaxError> {
+        self.expect_byte(b'"', expected)?;
+        let start = self.offset;
+        let negative = self.input.get(self.offset) == Some(&b'-');
+        self.offset += usize::from(negative);
+        let digits_start = self.offset;
         let mut value = 0i64;
-        while let Some(d) = self.text.get(self.at).filter(|b| b.is_ascii_digit()) {
+        while let Some(d) = self.input.get(self.offset).filter(|b| b.is_ascii_digit()) {
             let digit = i64::from(d - b'0');
             value = value
                 .checked_mul(10)
                 .and_then(|v| if negative { v.checked_sub(digit) } else { v.checked_add(digit) })
-                .ok_or(Fault::expected(start, what))?;
-            self.at += 1;
+                .ok_or(SyntaxError::new(start, expected))?;
+            self.offset += 1;
         }
-        if self.at == digits || self.text.get(self.at) != Some(&b'"') {
-            return Err(Fault::expected(start, what));
+        if self.offset == digits_start || self.input.get(self.offset) != Some(&b'"') {
+            return Err(SyntaxError::new(start, expected));
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(value)
     }
 
-    /// Reads a value of any kind and returns it as written.
-    pub(crate) fn raw(&mut self) -> Result<&'a [u8], Fault> {
+    /// Reads a value of any type and returns its raw JSON.
+    pub(crate) fn read_raw(&mut self) -> Result<&'a [u8], SyntaxError> {
         self.peek();
-        let start = self.at;
-        self.skip()?;
-        Ok(&self.text[start..self.at])
+        let start = self.offset;
+        self.skip_value()?;
+        Ok(&self.input[start..self.offset])
     }
 
-    /// Reads a value of any kind.
-    pub(crate) fn skip(&mut self) -> Result<(), Fault> {
+    /// Validates and skips a value of any type.
+    pub(crate) fn skip_value(&mut self) -> Result<(), SyntaxError> {
         self.skip_nested(0)
     }
 
-    fn skip_nested(&mut self, depth: u32) -> Result<(), Fault> {
-        if depth > DEPTH_MAX {
-            return Err(self.fault("less nesting"));
+    fn skip_nested(&mut self, depth: u32) -> Result<(), SyntaxError> {
+        if depth > MAX_DEPTH {
+            return Err(self.error("less nesting"));
         }
         match self.peek() {
             Some(b'"') => self.skip_string(),
             Some(b'{') => {
-                self.at += 1;
+                self.offset += 1;
                 let mut first = true;
-                while self.more(b'}', &mut first)? {
+                while self.next_element(b'}', &mut first)? {
                     if self.peek() != Some(b'"') {
-                        return Err(self.fault("a key"));
+                        return Err(self.error("a key"));
                     }
                     self.skip_string()?;
-                    self.colon()?;
+                    self.expect_colon()?;
                     self.skip_nested(depth + 1)?;
                 }
                 Ok(())
             }
             Some(b'[') => {
-                self.at += 1;
+                self.offset += 1;
                 let mut first = true;
-                while self.more(b']', &mut first)? {
+                while self.next_element(b']', &mut first)? {
                     self.skip_nested(depth + 1)?;
                 }
                 Ok(())
             }
-            Some(b't') => self.literal(b"true"),
-            Some(b'f') => self.literal(b"false"),
-            Some(b'n') => self.literal(b"null"),
-            Some(b'-' | b'0'..=b'9') => self.number(),
-            _ => Err(self.fault("a value")),
+            Some(b't') => self.expect_literal(b"true"),
+            Some(b'f') => self.expect_literal(b"false"),
+            Some(b'n') => self.expect_literal(b"null"),
+            Some(b'-' | b'0'..=b'9') => self.skip_number(),
+            _ => Err(self.error("a value")),
         }
     }
 
-    fn skip_string(&mut self) -> Result<(), Fault> {
-        self.at += 1;
+    fn skip_string(&mut self) -> Result<(), SyntaxError> {
+        self.offset += 1;
         let mut sink = Vec::new();
         loop {
-            self.plain()?;
-            if self.text[self.at - 1] == b'"' {
+            self.read_unescaped()?;
+            if self.input[self.offset - 1] == b'"' {
                 return Ok(());
             }
-            self.escape(&mut sink)?;
+            self.read_escape(&mut sink)?;
         }
     }
 
-    fn number(&mut self) -> Result<(), Fault> {
-        let digits = |this: &mut Self| {
-            let rest = &this.text[this.at..];
+    fn skip_number(&mut self) -> Result<(), SyntaxError> {
+        let skip_digits = |this: &mut Self| {
+            let rest = &this.input[this.offset..];
             let len = rest.iter().take_while(|b| b.is_ascii_digit()).count();
-            this.at += len;
-            if len == 0 { Err(this.fault("a digit")) } else { Ok(()) }
+            this.offset += len;
+            if len == 0 { Err(this.error("a digit")) } else { Ok(()) }
         };
-        self.at += usize::from(self.text[self.at] == b'-');
-        if self.text.get(self.at) == Some(&b'0') {
-            self.at += 1;
+        self.offset += usize::from(self.input[self.offset] == b'-');
+        if self.input.get(self.offset) == Some(&b'0') {
+            self.offset += 1;
         } else {
-            digits(self)?;
+            skip_digits(self)?;
         }
-        if self.text.get(self.at) == Some(&b'.') {
-            self.at += 1;
-            digits(self)?;
+        if self.input.get(self.offset) == Some(&b'.') {
+            self.offset += 1;
+            skip_digits(self)?;
         }
-        if matches!(self.text.get(self.at), Some(b'e' | b'E')) {
-            self.at += 1;
-            self.at += usize::from(matches!(self.text.get(self.at), Some(b'+' | b'-')));
-            digits(self)?;
+        if matches!(self.input.get(self.offset), Some(b'e' | b'E')) {
+            self.offset += 1;
+            self.offset += usize::from(matches!(self.input.get(self.offset), Some(b'+' | b'-')));
+            skip_digits(self)?;
         }
         Ok(())
     }
 
-    fn literal(&mut self, literal: &[u8]) -> Result<(), Fault> {
-        if !self.text[self.at..].starts_with(literal) {
-            return Err(self.fault("a value"));
+    fn expect_literal(&mut self, literal: &[u8]) -> Result<(), SyntaxError> {
+        if !self.input[self.offset..].starts_with(literal) {
+            return Err(self.error("a value"));
         }
-        self.at += literal.len();
+        self.offset += literal.len();
         Ok(())
     }
 
-    /// Skips white space and returns the next byte without reading it.
+    /// Skips whitespace and returns the next byte without consuming it.
     #[inline]
     fn peek(&mut self) -> Option<u8> {
         loop {
-            let b = *self.text.get(self.at)?;
+            let b = *self.input.get(self.offset)?;
             if !matches!(b, b' ' | b'\t' | b'\n' | b'\r') {
                 return Some(b);
             }
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
-    fn fault(&self, what: &'static str) -> Fault {
-        Fault { at: self.at, what }
+    fn error(&self, expected: &'static str) -> SyntaxError {
+        SyntaxError { offset: self.offset, expected }
     }
 }

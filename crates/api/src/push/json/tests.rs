@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 const T: &str = "1768608000000000000";
 
-/// `{labels} time line {metadata}` of every entry, one a line.
-fn plain(body: &[u8], form: Form) -> Result<String, String> {
-    let push = decode(body, form, Allowance::default()).map_err(|e| Error::from(e).message)?;
+/// Decodes `body` and formats each entry as a line `{labels} timestamp line {metadata}`.
+fn decode_to_string(body: &[u8], version: ApiVersion) -> Result<String, String> {
+    let push = decode(body, version, DecodeBudget::default()).map_err(|e| Error::from(e).message)?;
     let e = &push.entries;
     let mut out = Vec::new();
     for s in &push.streams {
@@ -27,11 +27,15 @@ fn plain(body: &[u8], form: Form) -> Result<String, String> {
 
 #[track_caller]
 fn check(body: &str, expected: &str) {
-    assert_eq!(plain(body.replace('T', T).as_bytes(), Form::V1), Ok(expected.to_owned()), "{body}");
+    assert_eq!(
+        decode_to_string(body.replace('T', T).as_bytes(), ApiVersion::V1),
+        Ok(expected.to_owned()),
+        "{body}"
+    );
 }
 
 #[test]
-fn streams_and_values() {
+fn decodes_streams_and_values() {
     check(
         r#"{"streams":[{"stream":{"b":"2","a":"1"},"values":[["T","x"],["-5","y",{"k.v":"m"}]]}]}"#,
         "{a=\"1\", b=\"2\"} T x {}\n{a=\"1\", b=\"2\"} -5 y {k_v=\"m\"}",
@@ -51,7 +55,7 @@ fn streams_and_values() {
 }
 
 #[test]
-fn labels_may_be_any_value() {
+fn accepts_non_string_label_values() {
     let body = r#"{"streams":[{"stream":{"n":5,"o":{"a": "b"},"z":null,"e":"","__name__":"x"},"values":[["T","x"]]}]}"#;
     check(body, r#"{__name__="x", n="5", o="{\"a\": \"b\"}", z="null"} T x {}"#);
     let body = r#"{"streams":[{"stream":{"bad-name":"v\"","a":"1"},"values":[["T","x"]]}]}"#;
@@ -59,20 +63,23 @@ fn labels_may_be_any_value() {
 }
 
 #[test]
-fn strings_are_unescaped() {
+fn unescapes_strings() {
     check(
         r#"{"streams":[{"values":[["T","\"\\\/\b\f\n\r\t \u0000\u00fc\ud83d\ude80 ünï"]]}]}"#,
         "{} T \"\\/\u{8}\u{c}\n\r\t \0ü🚀 ünï {}",
     );
     assert_eq!(
-        plain(b"{\"streams\":[{\"values\":[[\"1\",\"bad \xff\xfe\",{\"k\":\"x\xffy\"}]]}]}", Form::V1)
-            .unwrap(),
+        decode_to_string(
+            b"{\"streams\":[{\"values\":[[\"1\",\"bad \xff\xfe\",{\"k\":\"x\xffy\"}]]}]}",
+            ApiVersion::V1
+        )
+        .unwrap(),
         "{} 1 bad \u{fffd}\u{fffd} {k=\"x\u{fffd}y\"}"
     );
 }
 
 #[test]
-fn what_loki_refuses() {
+fn rejects_same_inputs_as_loki() {
     let value = |v: &str| format!(r#"{{"streams":[{{"values":[{v}]}}]}}"#);
     for body in [
         "",
@@ -122,14 +129,18 @@ fn what_loki_refuses() {
         &value(r#"["1", "good"], ["bad", "x"]"#),
         &format!("{{\"a\":{}", "[".repeat(5000)),
     ] {
-        assert!(plain(body.as_bytes(), Form::V1).is_err(), "{body}");
+        assert!(decode_to_string(body.as_bytes(), ApiVersion::V1).is_err(), "{body}");
     }
 }
 
 #[test]
-fn the_legacy_form() {
+fn decodes_legacy_format() {
     let check = |body: &str, expected: Result<&str, ()>| {
-        assert_eq!(plain(body.as_bytes(), Form::Legacy).map_err(drop), expected.map(str::to_owned), "{body}");
+        assert_eq!(
+            decode_to_string(body.as_bytes(), ApiVersion::Legacy).map_err(drop),
+            expected.map(str::to_owned),
+            "{body}"
+        );
     };
     check(
         r#"{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"2026-01-17T00:00:00Z","line":"x"},{"line":"y","ts":"2026-01-17T00:00:01.5Z"}]}]}"#,
@@ -143,12 +154,12 @@ fn the_legacy_form() {
 }
 
 #[test]
-fn a_push_of_empty_streams_is_refused() {
+fn rejects_flood_of_empty_streams() {
     let body = format!("{{\"streams\":[{}{{}}]}}", "{},".repeat(1 << 18));
-    assert!(plain(body.as_bytes(), Form::V1).unwrap_err().contains("fewer streams"));
+    assert!(decode_to_string(body.as_bytes(), ApiVersion::V1).unwrap_err().contains("fewer streams"));
 }
 
-/// The same rules over `serde_json`'s values.
+/// Reference implementation of the decoder, based on `serde_json`.
 fn oracle(body: &[u8]) -> Option<String> {
     let value: Value = serde_json::from_slice(body).ok()?;
     let mut out = Vec::new();
@@ -161,18 +172,18 @@ fn oracle(body: &[u8]) -> Option<String> {
         let labels = if labels.keys().all(|name| is_label_name(name)) {
             Labels::from_pairs(labels.iter().map(|(k, v)| (k.as_str(), v.as_str()))).to_string()
         } else {
-            format!("text {}", label_text(&labels))
+            format!("text {}", format_labels(&labels))
         };
         let values = s["values"].as_array()?;
         for v in values {
             let v = v.as_array()?;
-            // Rust reads a plus sign, Loki does not.
+            // Rust accepts a leading plus sign, but Loki does not.
             let time: i64 = v[0].as_str().filter(|t| !t.starts_with('+'))?.parse().ok()?;
-            let mut packer = Packer::default();
+            let mut packer = MetadataPacker::default();
             for (k, v) in v.get(2).map_or(Some(&serde_json::Map::new()), Value::as_object)? {
                 packer.add(k.as_bytes(), v.as_str()?.as_bytes());
             }
-            packer.finish();
+            packer.finish_entry();
             let metadata = Labels::from_packed(&packer.into_packed())?;
             out.push(format!("{labels} {} {} {metadata}", time.to_string().replace(T, "T"), v[1].as_str()?));
         }
@@ -183,11 +194,11 @@ fn oracle(body: &[u8]) -> Option<String> {
     Some(out.join("\n"))
 }
 
-fn push() -> impl Strategy<Value = Value> {
+fn arb_push() -> impl Strategy<Value = Value> {
     let metadata = proptest::collection::btree_map("[a-z.]{1,4}", ".{0,6}", 0..3);
     let entry = (any::<i64>(), ".{0,30}|[\\x00-\\x7f]{0,30}", metadata, any::<bool>()).prop_map(
-        |(t, line, m, with)| {
-            if with { json!([t.to_string(), line, m]) } else { json!([t.to_string(), line]) }
+        |(t, line, m, has_metadata)| {
+            if has_metadata { json!([t.to_string(), line, m]) } else { json!([t.to_string(), line]) }
         },
     );
     let labels = proptest::collection::btree_map("[a-z_]{1,4}", ".{0,6}", 0..3);
@@ -200,48 +211,58 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn agrees_with_serde_json(push in push(), pretty in any::<bool>()) {
+    fn agrees_with_serde_json(push in arb_push(), pretty in any::<bool>()) {
         let body = if pretty { serde_json::to_vec_pretty(&push) } else { serde_json::to_vec(&push) }.unwrap();
-        prop_assert_eq!(plain(&body, Form::V1).ok(), oracle(&body));
+        prop_assert_eq!(decode_to_string(&body, ApiVersion::V1).ok(), oracle(&body));
     }
 
     #[test]
-    fn damaged_text_is_refused_or_read_alike(
-        push in push(),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
+    fn agrees_with_serde_json_on_corrupt_input(
+        push in arb_push(),
+        mutations in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
     ) {
         let mut body = serde_json::to_vec(&push).unwrap();
-        for (at, byte) in damage {
-            let at = at.index(body.len());
-            body[at] = byte;
+        for (index, byte) in mutations {
+            let index = index.index(body.len());
+            body[index] = byte;
         }
-        // Ours accepts a little more: unknown keys, missing parts, what follows the message, broken UTF-8.
-        let got = plain(&body, Form::V1);
+        // The decoder also accepts unknown keys, missing fields, trailing data and invalid UTF-8.
+        let actual = decode_to_string(&body, ApiVersion::V1);
         if let Some(expected) = oracle(&body) {
-            prop_assert_eq!(got, Ok(expected));
+            prop_assert_eq!(actual, Ok(expected));
         }
     }
 
     #[test]
-    fn any_bytes_are_read_without_panic(body in "[\\[\\]{}\",:\\\\a-f0-9 streamvluTn.-]{0,80}") {
-        let _ = plain(body.as_bytes(), Form::V1);
-        let _ = plain(body.as_bytes(), Form::Legacy);
+    fn never_panics_on_arbitrary_input(body in "[\\[\\]{}\",:\\\\a-f0-9 streamvluTn.-]{0,80}") {
+        let _ = decode_to_string(body.as_bytes(), ApiVersion::V1);
+        let _ = decode_to_string(body.as_bytes(), ApiVersion::Legacy);
     }
 }
 
 #[test]
-fn memory_and_labels_are_bounded_while_they_are_read() {
+fn enforces_memory_and_label_limits() {
     let entries = vec![r#"["1",""]"#; 10_000].join(",");
     let body = format!(r#"{{"streams":[{{"values":[{entries}]}}]}}"#);
-    let within = |bytes| decode(body.as_bytes(), Form::V1, Allowance { bytes, ..Allowance::default() });
-    assert!(matches!(within(usual_bytes(body.len())), Err(Stop::NoRoom)));
-    assert_eq!(within(10 * body.len()).unwrap().entries.refs.len(), 10_000);
+    let decode_with_limit = |bytes| {
+        decode(
+            body.as_bytes(),
+            ApiVersion::V1,
+            DecodeBudget { remaining_bytes: bytes, ..DecodeBudget::default() },
+        )
+    };
+    assert!(matches!(decode_with_limit(estimate_decode_bytes(body.len())), Err(DecodeError::BudgetExceeded)));
+    assert_eq!(decode_with_limit(10 * body.len()).unwrap().entries.refs.len(), 10_000);
     let labels: Vec<_> = (0..9).map(|i| format!(r#""l{i}":"x""#)).collect();
     let body = format!(r#"{{"streams":[{{"stream":{{{}}},"values":[["1","x"]]}}]}}"#, labels.join(","));
-    let within = |label_names| {
-        let allowance = Allowance { label_names, ..Allowance::default() };
-        decode(body.as_bytes(), Form::V1, allowance).map(drop).map_err(|e| Error::from(e).message)
+    let decode_with_limit = |label_names| {
+        let budget = DecodeBudget { max_label_names: label_names, ..DecodeBudget::default() };
+        decode(body.as_bytes(), ApiVersion::V1, budget).map(drop).map_err(|e| Error::from(e).message)
     };
-    assert_eq!(within(9), Ok(()));
-    assert!(within(8).unwrap_err().contains("more than 8 label names (see limits_config.max_label_names"));
+    assert_eq!(decode_with_limit(9), Ok(()));
+    assert!(
+        decode_with_limit(8)
+            .unwrap_err()
+            .contains("more than 8 label names (see limits_config.max_label_names")
+    );
 }

@@ -1,7 +1,7 @@
-//! The messages of OTLP logs, in protobuf and in the JSON of the protocol.
+//! OTLP log messages, in the protobuf and OTLP/JSON encodings.
 //!
-//! Only the fields that Skald reads are here; both encodings skip what they do not know. In JSON names are in camel
-//! case, 64-bit integers are texts or numbers, and ids are hexadecimal.
+//! Only the fields that Skald reads are declared; both decoders skip unknown fields. In JSON, field names are
+//! camelCase, 64-bit integers are strings or numbers, and IDs are hexadecimal.
 
 use serde::Deserialize;
 use serde::de::{self, Deserializer, Visitor};
@@ -10,7 +10,7 @@ use serde::de::{self, Deserializer, Visitor};
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LogsRequest {
-    /// Records by resource.
+    /// Records grouped by resource.
     #[prost(message, repeated, tag = "1")]
     pub resource_logs: Vec<ResourceLogs>,
 }
@@ -19,32 +19,32 @@ pub struct LogsRequest {
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ResourceLogs {
-    /// Their source.
+    /// The resource that produced the records.
     #[prost(message, optional, tag = "1")]
     pub resource: Option<Resource>,
-    /// Records by scope.
+    /// Records grouped by instrumentation scope.
     #[prost(message, repeated, tag = "2")]
     pub scope_logs: Vec<ScopeLogs>,
 }
 
-/// The source of records.
+/// The entity that produces records, such as a service or a pod.
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Resource {
-    /// Its attributes.
+    /// Resource attributes.
     #[prost(message, repeated, tag = "1")]
     pub attributes: Vec<KeyValue>,
-    /// Attributes that the sender has left out.
+    /// Number of attributes that the sender dropped.
     #[prost(uint32, tag = "2")]
     #[serde(deserialize_with = "number")]
     pub dropped_attributes_count: u32,
 }
 
-/// The records of one scope.
+/// The records of one instrumentation scope.
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ScopeLogs {
-    /// The library that created the records.
+    /// The library that emitted the records.
     #[prost(message, optional, tag = "1")]
     pub scope: Option<InstrumentationScope>,
     /// The records.
@@ -52,51 +52,51 @@ pub struct ScopeLogs {
     pub log_records: Vec<LogRecord>,
 }
 
-/// A library that creates records.
+/// A library that emits records.
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct InstrumentationScope {
-    /// Its name.
+    /// Library name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Its version.
+    /// Library version.
     #[prost(string, tag = "2")]
     pub version: String,
-    /// Its attributes.
+    /// Scope attributes.
     #[prost(message, repeated, tag = "3")]
     pub attributes: Vec<KeyValue>,
-    /// Attributes that the sender has left out.
+    /// Number of attributes that the sender dropped.
     #[prost(uint32, tag = "4")]
     #[serde(deserialize_with = "number")]
     pub dropped_attributes_count: u32,
 }
 
-/// A record.
+/// A log record.
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LogRecord {
-    /// The time of the event, in nanoseconds since the Unix epoch; 0 is unknown.
+    /// When the event occurred, in nanoseconds since the Unix epoch; 0 if unknown.
     #[prost(fixed64, tag = "1")]
     #[serde(deserialize_with = "number")]
     pub time_unix_nano: u64,
-    /// The time at which a collector saw the event, in nanoseconds since the Unix epoch; 0 is unknown.
+    /// When a collector observed the event, in nanoseconds since the Unix epoch; 0 if unknown.
     #[prost(fixed64, tag = "11")]
     #[serde(deserialize_with = "number")]
     pub observed_time_unix_nano: u64,
-    /// The severity from 1 to 24; 0 is unknown.
+    /// Numeric severity from 1 to 24; 0 if unspecified.
     #[prost(int32, tag = "2")]
     #[serde(deserialize_with = "number")]
     pub severity_number: i32,
-    /// The severity as the source names it.
+    /// The source's own name for the severity (log level).
     #[prost(string, tag = "3")]
     pub severity_text: String,
-    /// The logged text or structure.
+    /// The log message, as a string or a structured value.
     #[prost(message, optional, tag = "5")]
     pub body: Option<AnyValue>,
-    /// Attributes of the record.
+    /// Record attributes.
     #[prost(message, repeated, tag = "6")]
     pub attributes: Vec<KeyValue>,
-    /// Attributes that the sender has left out.
+    /// Number of attributes that the sender dropped.
     #[prost(uint32, tag = "7")]
     #[serde(deserialize_with = "number")]
     pub dropped_attributes_count: u32,
@@ -104,15 +104,15 @@ pub struct LogRecord {
     #[prost(fixed32, tag = "8")]
     #[serde(deserialize_with = "number")]
     pub flags: u32,
-    /// The id of a trace: 16 bytes, or none.
+    /// Trace ID: 16 bytes, or empty.
     #[prost(bytes = "vec", tag = "9")]
     #[serde(deserialize_with = "hex_bytes")]
     pub trace_id: Vec<u8>,
-    /// The id of a span: 8 bytes, or none.
+    /// Span ID: 8 bytes, or empty.
     #[prost(bytes = "vec", tag = "10")]
     #[serde(deserialize_with = "hex_bytes")]
     pub span_id: Vec<u8>,
-    /// The class of the event, if it is one.
+    /// Event type; empty if the record is not an event.
     #[prost(string, tag = "12")]
     pub event_name: String,
 }
@@ -121,39 +121,39 @@ pub struct LogRecord {
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(default)]
 pub struct KeyValue {
-    /// Its name.
+    /// Attribute name.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Its value.
+    /// Attribute value.
     #[prost(message, optional, tag = "2")]
     pub value: Option<AnyValue>,
 }
 
-/// A value of some kind or none.
+/// A dynamically typed value.
 #[derive(Clone, PartialEq, prost::Message, Deserialize)]
 #[serde(from = "JsonValue")]
 pub struct AnyValue {
-    /// The value.
+    /// The value, or `None` if unset.
     #[prost(oneof = "Value", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub value: Option<Value>,
 }
 
-/// The kinds of values.
+/// The `value` oneof of [`AnyValue`].
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Value {
-    /// Text.
+    /// A string.
     #[prost(string, tag = "1")]
     String(String),
-    /// A truth value.
+    /// A boolean.
     #[prost(bool, tag = "2")]
     Bool(bool),
     /// An integer.
     #[prost(int64, tag = "3")]
     Int(i64),
-    /// A number.
+    /// A floating-point number.
     #[prost(double, tag = "4")]
     Double(f64),
-    /// A list.
+    /// An array.
     #[prost(message, tag = "5")]
     Array(ArrayValue),
     /// A map.
@@ -164,7 +164,7 @@ pub enum Value {
     Bytes(Vec<u8>),
 }
 
-/// A value in JSON: an object with one of these keys.
+/// The JSON encoding of [`AnyValue`]: an object with one of these keys.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct JsonValue {
@@ -218,21 +218,21 @@ pub struct KeyValueList {
 /// `google.rpc.Status`
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Status {
-    /// The code.
+    /// Status code.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// The reason.
+    /// Error message.
     #[prost(string, tag = "2")]
     pub message: String,
 }
 
-/// An integer, as a number or as text.
-fn number<'de, D: Deserializer<'de>, T: TryFrom<i128>>(d: D) -> Result<T, D::Error> {
-    struct Number;
-    impl Visitor<'_> for Number {
+/// Deserializes an integer from a JSON number or string.
+fn number<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
+    struct IntegerVisitor;
+    impl Visitor<'_> for IntegerVisitor {
         type Value = i128;
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("an integer or its text")
+            f.write_str("an integer or a numeric string")
         }
         fn visit_u64<E: de::Error>(self, v: u64) -> Result<i128, E> {
             Ok(v.into())
@@ -244,17 +244,17 @@ fn number<'de, D: Deserializer<'de>, T: TryFrom<i128>>(d: D) -> Result<T, D::Err
             v.parse().map_err(|_| E::invalid_value(de::Unexpected::Str(v), &self))
         }
     }
-    let n = d.deserialize_any(Number)?;
-    T::try_from(n).map_err(|_| de::Error::custom("the integer is out of range"))
+    let n = deserializer.deserialize_any(IntegerVisitor)?;
+    T::try_from(n).map_err(|_| de::Error::custom("integer out of range"))
 }
 
-/// A number, or the text of one that JSON cannot write.
-fn double<'de, D: Deserializer<'de>>(d: D) -> Result<f64, D::Error> {
-    struct Float;
-    impl Visitor<'_> for Float {
+/// Deserializes a float from a JSON number or string. NaN and infinity can only be sent as strings.
+fn double<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    struct DoubleVisitor;
+    impl Visitor<'_> for DoubleVisitor {
         type Value = f64;
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a number or its text")
+            f.write_str("a number or a numeric string")
         }
         fn visit_f64<E: de::Error>(self, v: f64) -> Result<f64, E> {
             Ok(v)
@@ -269,18 +269,18 @@ fn double<'de, D: Deserializer<'de>>(d: D) -> Result<f64, D::Error> {
             v.parse().map_err(|_| E::invalid_value(de::Unexpected::Str(v), &self))
         }
     }
-    d.deserialize_any(Float)
+    deserializer.deserialize_any(DoubleVisitor)
 }
 
-fn hex_bytes<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u8>, D::Error> {
-    let text = String::deserialize(d)?;
-    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
+fn hex_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    let encoded = String::deserialize(deserializer)?;
+    let digits: Option<Vec<u8>> = encoded.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
     let digits =
-        digits.filter(|d| d.len() % 2 == 0).ok_or_else(|| de::Error::custom("expected a hexadecimal id"))?;
+        digits.filter(|d| d.len() % 2 == 0).ok_or_else(|| de::Error::custom("expected a hexadecimal ID"))?;
     Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
-fn base64_bytes<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u8>, D::Error> {
-    let text = String::deserialize(d)?;
-    super::value::from_base64(&text).ok_or_else(|| de::Error::custom("expected base64"))
+fn base64_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    let encoded = String::deserialize(deserializer)?;
+    super::value::decode_base64(&encoded).ok_or_else(|| de::Error::custom("expected base64"))
 }

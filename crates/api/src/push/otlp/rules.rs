@@ -1,4 +1,5 @@
-//! Decides whether an attribute becomes a label, structured metadata or nothing, by the tenant's `otlp_config`.
+//! Attribute rules from the tenant's `otlp_config`: an attribute becomes a label or structured metadata, or
+//! is dropped.
 
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use skald_model::Limits;
 use skald_model::limits::{AttributeRule, OtlpAction, OtlpConfig};
 use skald_model::regex::{Mode, Regex};
 
-/// The attributes of a resource that become labels by default, as in Loki.
-const LABELS: [&str; 18] = [
+/// Resource attributes that become labels by default, as in Loki.
+const DEFAULT_LABEL_ATTRIBUTES: [&str; 18] = [
     "service.name",
     "service.namespace",
     "service.instance.id",
@@ -36,7 +37,7 @@ pub struct OtlpRules {
     ignore_defaults: bool,
     scope: Vec<CompiledRule>,
     log: Vec<CompiledRule>,
-    /// Makes the text of a record's severity a label.
+    /// Stores a record's `severity_text` as a label instead of structured metadata.
     pub(super) severity_text_as_label: bool,
 }
 
@@ -54,37 +55,36 @@ impl Default for OtlpRules {
 }
 
 impl OtlpRules {
-    /// Compiles the regular expressions. The configuration has refused invalid ones already.
+    /// Compiles the rules. Invalid regular expressions are ignored; config validation has already rejected
+    /// them.
     pub fn new(config: &OtlpConfig) -> Self {
-        let rules = |rules: &[AttributeRule]| rules.iter().map(CompiledRule::new).collect();
+        let compile = |rules: &[AttributeRule]| rules.iter().map(CompiledRule::new).collect();
         Self {
-            resource: rules(&config.resource_attributes.attributes_config),
+            resource: compile(&config.resource_attributes.attributes_config),
             ignore_defaults: config.resource_attributes.ignore_defaults,
-            scope: rules(&config.scope_attributes),
-            log: rules(&config.log_attributes),
+            scope: compile(&config.scope_attributes),
+            log: compile(&config.log_attributes),
             severity_text_as_label: config.severity_text_as_label,
         }
     }
 
-    pub(super) fn of_resource(&self, attribute: &str) -> OtlpAction {
-        let by_default = !self.ignore_defaults && LABELS.contains(&attribute);
-        first(&self.resource, attribute).unwrap_or(match by_default {
-            true => OtlpAction::IndexLabel,
-            false => OtlpAction::StructuredMetadata,
-        })
+    pub(super) fn resource_action(&self, attribute: &str) -> OtlpAction {
+        let is_default_label = !self.ignore_defaults && DEFAULT_LABEL_ATTRIBUTES.contains(&attribute);
+        let fallback = if is_default_label { OtlpAction::IndexLabel } else { OtlpAction::StructuredMetadata };
+        first_match(&self.resource, attribute).unwrap_or(fallback)
     }
 
-    pub(super) fn of_scope(&self, attribute: &str) -> OtlpAction {
-        first(&self.scope, attribute).unwrap_or(OtlpAction::StructuredMetadata)
+    pub(super) fn scope_action(&self, attribute: &str) -> OtlpAction {
+        first_match(&self.scope, attribute).unwrap_or(OtlpAction::StructuredMetadata)
     }
 
-    pub(super) fn of_record(&self, attribute: &str) -> OtlpAction {
-        first(&self.log, attribute).unwrap_or(OtlpAction::StructuredMetadata)
+    pub(super) fn record_action(&self, attribute: &str) -> OtlpAction {
+        first_match(&self.log, attribute).unwrap_or(OtlpAction::StructuredMetadata)
     }
 }
 
-fn first(rules: &[CompiledRule], attribute: &str) -> Option<OtlpAction> {
-    rules.iter().find(|r| r.names(attribute)).map(|r| r.action)
+fn first_match(rules: &[CompiledRule], attribute: &str) -> Option<OtlpAction> {
+    rules.iter().find(|r| r.matches(attribute)).map(|r| r.action)
 }
 
 impl CompiledRule {
@@ -94,31 +94,32 @@ impl CompiledRule {
         Self { action: *action, attributes: attributes.clone(), regex }
     }
 
-    fn names(&self, attribute: &str) -> bool {
+    fn matches(&self, attribute: &str) -> bool {
         self.attributes.iter().any(|a| a == attribute)
             || self.regex.as_ref().is_some_and(|r| r.is_match(attribute.as_bytes()))
     }
 }
 
-/// The rules of recently used limits. Most tenants share one set of limits.
+/// FIFO cache of compiled rules, keyed by the identity of the `Arc<Limits>`. Most tenants share one set of
+/// limits.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache(Mutex<Vec<(Arc<Limits>, Arc<OtlpRules>)>>);
 
-/// The most sets of limits whose rules are kept.
-const CACHED_MAX: usize = 32;
+/// Capacity of a [`RuleCache`], in entries.
+const MAX_CACHED: usize = 32;
 
 impl RuleCache {
-    /// Returns the rules of `limits`.
-    pub(crate) fn of(&self, limits: &Arc<Limits>) -> Arc<OtlpRules> {
-        let mut known = self.0.lock();
-        if let Some((_, rules)) = known.iter().find(|(l, _)| Arc::ptr_eq(l, limits)) {
+    /// Returns the compiled rules for `limits`, compiling them on a cache miss.
+    pub(crate) fn get_or_compile(&self, limits: &Arc<Limits>) -> Arc<OtlpRules> {
+        let mut cache = self.0.lock();
+        if let Some((_, rules)) = cache.iter().find(|(l, _)| Arc::ptr_eq(l, limits)) {
             return rules.clone();
         }
         let rules = Arc::new(OtlpRules::new(&limits.otlp_config));
-        if known.len() == CACHED_MAX {
-            known.remove(0);
+        if cache.len() == MAX_CACHED {
+            cache.remove(0);
         }
-        known.push((limits.clone(), rules.clone()));
+        cache.push((limits.clone(), rules.clone()));
         rules
     }
 }

@@ -4,19 +4,19 @@ use skald_model::limits::{AttributeRule, OtlpConfig, ResourceAttributes};
 const NOW: i64 = 77;
 
 fn decode_json(body: &str) -> Result<Push, Error> {
-    decode_within(body, Allowance::default()).map_err(Error::from)
+    decode_with_budget(body, DecodeBudget::default()).map_err(Error::from)
 }
 
-fn decode_within(body: &str, allowance: Allowance) -> Result<Push, Stop> {
+fn decode_with_budget(body: &str, budget: DecodeBudget) -> Result<Push, DecodeError> {
     let message = Bytes::copy_from_slice(body.as_bytes());
-    decode(Format::Json, &message, NOW, &OtlpRules::default(), allowance)
+    decode(Format::Json, &message, NOW, &OtlpRules::default(), budget)
 }
 
-fn plain(push: &Push) -> String {
+fn format_entries(push: &Push) -> String {
     let e = &push.entries;
     let mut out = Vec::new();
     for s in &push.streams {
-        let PushLabels::Set(labels) = &s.labels else { panic!("labels are a set") };
+        let PushLabels::Set(labels) = &s.labels else { panic!("expected parsed labels") };
         for r in &e.refs[s.entries.start as usize..s.entries.end as usize] {
             let line = String::from_utf8_lossy(e.line(r));
             out.push(format!("{labels} {} {line} {}", r.timestamp, e.metadata(r)));
@@ -25,15 +25,15 @@ fn plain(push: &Push) -> String {
     out.join("\n")
 }
 
-/// A record inside of a resource and a scope.
+/// Wraps `record` in a resource and a scope, decodes it, and checks the resulting entry.
 #[track_caller]
 fn check(record: &str, expected: &str) {
     let body = format!(r#"{{"resourceLogs":[{{"scopeLogs":[{{"logRecords":[{record}]}}]}}]}}"#);
-    assert_eq!(plain(&decode_json(&body).unwrap()), expected, "{record}");
+    assert_eq!(format_entries(&decode_json(&body).unwrap()), expected, "{record}");
 }
 
 #[test]
-fn bodies_become_lines() {
+fn converts_bodies_to_lines() {
     let body = |value: &str| format!(r#"{{"timeUnixNano":"5","body":{value}}}"#);
     check(&body(r#"{"stringValue":"x"}"#), "{} 5 x {}");
     check(&body(r#"{"intValue":"42"}"#), "{} 5 42 {}");
@@ -48,19 +48,19 @@ fn bodies_become_lines() {
         r#"{} 5 {"n":1,"s":"b"} {}"#,
     );
     check(&body(r#"{"arrayValue":{"values":[{"doubleValue":2.5},{}]}}"#), "{} 5 [2.5,null] {}");
-    // Nothing to show, but taken.
+    // An empty record is accepted but produces no entry.
     check(&body("{}"), "");
     check(r#"{"timeUnixNano":"5","severityNumber":9}"#, r#"{} 5  {severity_number="9"}"#);
 }
 
 #[test]
-fn times() {
+fn falls_back_to_observed_time_then_now() {
     check(r#"{"body":{"stringValue":"x"}}"#, "{} 77 x {}");
     check(r#"{"observedTimeUnixNano":"6","body":{"stringValue":"x"}}"#, "{} 6 x {}");
 }
 
 #[test]
-fn attributes_become_labels_and_metadata() {
+fn maps_attributes_to_labels_and_metadata() {
     let body = r#"{"resourceLogs":[{
         "resource":{"attributes":[
             {"key":"service.name","value":{"stringValue":"shop"}},
@@ -74,7 +74,7 @@ fn attributes_become_labels_and_metadata() {
                     {"key":"m","value":{"kvlistValue":{"values":[{"key":"y","value":{"kvlistValue":{"values":[{"key":"z","value":{"intValue":"2"}}]}}}]}}},
                     {"key":"arr","value":{"arrayValue":{"values":[{"intValue":"1"},{"stringValue":"two"}]}}}]}]}]}]}"#;
     assert_eq!(
-        plain(&decode_json(body).unwrap()),
+        format_entries(&decode_json(body).unwrap()),
         "{k8s_pod_name=\"shop-0\", service_name=\"shop\"} 5 x {arr=\"[1,\\\"two\\\"]\", dropped_attributes_count=\"3\", \
          flags=\"1\", host_name=\"h1\", m_y_z=\"2\", resource_dropped_attributes_count=\"2\", sa=\"v\", \
          scope_name=\"my.lib\", scope_version=\"1.2\", severity_text=\"WARN\", span_id=\"0001020304050607\", \
@@ -83,7 +83,7 @@ fn attributes_become_labels_and_metadata() {
 }
 
 #[test]
-fn malformed_requests_are_refused() {
+fn rejects_malformed_requests() {
     let kind = |body: &str| decode_json(body).unwrap_err().kind;
     for body in ["nonsense", "[]", "", r#"{"resourceLogs":5}"#] {
         assert_eq!(kind(body), Kind::InvalidArgument, "{body}");
@@ -103,16 +103,16 @@ fn malformed_requests_are_refused() {
 }
 
 #[test]
-fn refusals_are_status_messages() {
-    let response = refusal(Error::internal("no quorum"));
+fn returns_errors_as_status_messages() {
+    let response = error_response(Error::internal("no quorum"));
     assert_eq!(response.status(), 503);
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/octet-stream");
     assert!(response.headers().contains_key(header::RETRY_AFTER));
-    assert_eq!(refusal(Error::invalid("x")).status(), 400);
+    assert_eq!(error_response(Error::invalid("x")).status(), 400);
 }
 
 #[test]
-fn a_tenant_may_say_what_becomes_of_attributes() {
+fn applies_tenant_attribute_rules() {
     let rule = |action, attributes: &[&str], regex: &str| AttributeRule {
         action,
         attributes: attributes.iter().map(|a| (*a).to_owned()).collect(),
@@ -152,10 +152,11 @@ fn a_tenant_may_say_what_becomes_of_attributes() {
         r#"{{"resourceLogs":[{{"resource":{{"attributes":[{resource}]}},"scopeLogs":[{{"scope":{{"attributes":[{}]}},"logRecords":[{records}]}}]}}]}}"#,
         attribute("noise", "n")
     );
-    let push = decode(Format::Json, &Bytes::from(body), NOW, &OtlpRules::new(&config), Allowance::default())
-        .unwrap();
+    let push =
+        decode(Format::Json, &Bytes::from(body), NOW, &OtlpRules::new(&config), DecodeBudget::default())
+            .unwrap();
     assert_eq!(
-        plain(&push),
+        format_entries(&push),
         "{env=\"a\", host_id=\"h\", severity_text=\"INFO\"} 5 one {service_name=\"s\"}\n\
          {env=\"a\", host_id=\"h\", severity_text=\"INFO\"} 5 three {service_name=\"s\"}\n\
          {env=\"b\", host_id=\"h\", severity_text=\"INFO\"} 5 two {service_name=\"s\"}"
@@ -163,13 +164,14 @@ fn a_tenant_may_say_what_becomes_of_attributes() {
 }
 
 #[test]
-fn attributes_of_a_resource_count_for_each_of_its_records() {
+fn resource_attributes_count_against_budget_per_record() {
     let attribute = format!(r#"{{"key":"host.name","value":{{"stringValue":"{}"}}}}"#, "h".repeat(10_000));
     let records = vec![r#"{"body":{"stringValue":"x"}}"#; 1000].join(",");
     let body = format!(
         r#"{{"resourceLogs":[{{"resource":{{"attributes":[{attribute}]}},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#
     );
-    let within = |bytes| decode_within(&body, Allowance { bytes, ..Allowance::default() });
-    assert!(matches!(within(5 << 20), Err(Stop::NoRoom)));
-    assert_eq!(within(100 << 20).unwrap().entries.refs.len(), 1000);
+    let decode_with_limit =
+        |bytes| decode_with_budget(&body, DecodeBudget { remaining_bytes: bytes, ..DecodeBudget::default() });
+    assert!(matches!(decode_with_limit(5 << 20), Err(DecodeError::BudgetExceeded)));
+    assert_eq!(decode_with_limit(100 << 20).unwrap().entries.refs.len(), 1000);
 }

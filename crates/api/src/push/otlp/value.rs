@@ -1,92 +1,104 @@
-//! Writes values of OTLP as text, as OpenTelemetry's Go library does.
+//! Converts OTLP values to strings, matching OpenTelemetry's Go library.
 
 use std::borrow::Cow;
 
-use super::message::{AnyValue, KeyValue, Value};
-use crate::push::allowance::NoRoom;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 
-/// Appends a value as text: strings as they are, numbers in digits, maps and lists as JSON, bytes in base64. `out` gets no
-/// longer than `most` by that.
-pub(super) fn write_text(out: &mut Vec<u8>, value: Option<&AnyValue>, most: usize) -> Result<(), NoRoom> {
+use super::message::{AnyValue, KeyValue, Value};
+use crate::push::decode_budget::BudgetExceeded;
+
+/// Appends a value to `out`: strings verbatim, numbers in decimal, maps and arrays as JSON, bytes as base64.
+/// Fails if `out` could exceed `max_len` bytes.
+pub(super) fn write_value(
+    out: &mut Vec<u8>,
+    value: Option<&AnyValue>,
+    max_len: usize,
+) -> Result<(), BudgetExceeded> {
     match value.and_then(|v| v.value.as_ref()) {
         None => {}
-        Some(Value::String(text)) => append(out, text.as_bytes(), most)?,
-        Some(Value::Double(v)) => append(out, double(*v).as_bytes(), most)?,
+        Some(Value::String(text)) => append(out, text.as_bytes(), max_len)?,
+        Some(Value::Double(v)) => append(out, format_double(*v).as_bytes(), max_len)?,
         Some(Value::Bytes(bytes)) => {
-            check_room(out, bytes.len() * 2, most)?;
-            out.extend_from_slice(base64(bytes).as_bytes());
+            check_capacity(out, bytes.len() * 2, max_len)?;
+            out.extend_from_slice(encode_base64(bytes).as_bytes());
         }
-        Some(value) => write_json(out, Some(value), most)?,
+        Some(value) => write_json(out, Some(value), max_len)?,
     }
     Ok(())
 }
 
-fn append(out: &mut Vec<u8>, bytes: &[u8], most: usize) -> Result<(), NoRoom> {
-    check_room(out, bytes.len(), most)?;
+fn append(out: &mut Vec<u8>, bytes: &[u8], max_len: usize) -> Result<(), BudgetExceeded> {
+    check_capacity(out, bytes.len(), max_len)?;
     out.extend_from_slice(bytes);
     Ok(())
 }
 
-fn check_room(out: &[u8], more: usize, most: usize) -> Result<(), NoRoom> {
-    if out.len().saturating_add(more) > most { Err(NoRoom) } else { Ok(()) }
+fn check_capacity(out: &[u8], additional: usize, max_len: usize) -> Result<(), BudgetExceeded> {
+    if out.len().saturating_add(additional) > max_len { Err(BudgetExceeded) } else { Ok(()) }
 }
 
-/// Called with the name and the text of an attribute.
-pub(super) type EachAttribute<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), NoRoom>;
+/// Callback that receives the name and string value of an attribute.
+pub(super) type AttributeVisitor<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), BudgetExceeded>;
 
-/// Calls `each` for every attribute. Maps are flattened, with `_` between the names. No text gets longer than `most`.
-pub(super) fn flatten(attributes: &[KeyValue], most: usize, each: EachAttribute<'_>) -> Result<(), NoRoom> {
-    flatten_under("", attributes, most, each)
+/// Calls `visit` for every attribute. Nested maps are flattened by joining keys with `_`. Values that need
+/// formatting are limited to `max_len` bytes.
+pub(super) fn flatten(
+    attributes: &[KeyValue],
+    max_len: usize,
+    visit: AttributeVisitor<'_>,
+) -> Result<(), BudgetExceeded> {
+    flatten_with_prefix("", attributes, max_len, visit)
 }
 
-fn flatten_under(
+fn flatten_with_prefix(
     prefix: &str,
     attributes: &[KeyValue],
-    most: usize,
-    each: EachAttribute<'_>,
-) -> Result<(), NoRoom> {
+    max_len: usize,
+    visit: AttributeVisitor<'_>,
+) -> Result<(), BudgetExceeded> {
     for attribute in attributes {
         let name = match prefix {
             "" => Cow::Borrowed(attribute.key.as_str()),
             prefix => Cow::Owned(format!("{prefix}_{}", attribute.key)),
         };
         match attribute.value.as_ref().and_then(|v| v.value.as_ref()) {
-            Some(Value::Map(map)) => flatten_under(&name, &map.values, most, each)?,
-            Some(Value::String(text)) => each(&name, text)?,
+            Some(Value::Map(map)) => flatten_with_prefix(&name, &map.values, max_len, visit)?,
+            Some(Value::String(text)) => visit(&name, text)?,
             _ => {
                 let mut text = Vec::new();
-                write_text(&mut text, attribute.value.as_ref(), most)?;
-                each(&name, &String::from_utf8_lossy(&text))?;
+                write_value(&mut text, attribute.value.as_ref(), max_len)?;
+                visit(&name, &String::from_utf8_lossy(&text))?;
             }
         }
     }
     Ok(())
 }
 
-fn write_json(out: &mut Vec<u8>, value: Option<&Value>, most: usize) -> Result<(), NoRoom> {
-    check_room(out, 32, most)?;
+fn write_json(out: &mut Vec<u8>, value: Option<&Value>, max_len: usize) -> Result<(), BudgetExceeded> {
+    check_capacity(out, 32, max_len)?;
     match value {
         None => out.extend_from_slice(b"null"),
-        Some(Value::String(text)) => write_json_string(out, text, most)?,
+        Some(Value::String(text)) => write_json_string(out, text, max_len)?,
         Some(Value::Bool(b)) => out.extend_from_slice(if *b { b"true" } else { b"false" }),
         Some(Value::Int(n)) => out.extend_from_slice(itoa::Buffer::new().format(*n).as_bytes()),
         Some(Value::Double(v)) if v.fract() == 0.0 && v.abs() < 1e15 => {
             out.extend_from_slice(itoa::Buffer::new().format(*v as i64).as_bytes());
         }
         Some(Value::Double(v)) => out.extend_from_slice(serde_json::json!(v).to_string().as_bytes()),
-        Some(Value::Bytes(bytes)) => write_json_string(out, &base64(bytes), most)?,
+        Some(Value::Bytes(bytes)) => write_json_string(out, &encode_base64(bytes), max_len)?,
         Some(Value::Array(list)) => {
             out.push(b'[');
             for (i, item) in list.values.iter().enumerate() {
                 if i > 0 {
                     out.push(b',');
                 }
-                write_json(out, item.value.as_ref(), most)?;
+                write_json(out, item.value.as_ref(), max_len)?;
             }
             out.push(b']');
         }
         Some(Value::Map(map)) => {
-            // Sorted, as Go writes maps. Of a repeated key the last value counts.
+            // Sort by key, as Go does. For duplicate keys, the last value wins.
             let mut pairs: Vec<&KeyValue> = map.values.iter().collect();
             pairs.sort_by(|a, b| a.key.cmp(&b.key));
             out.push(b'{');
@@ -98,9 +110,9 @@ fn write_json(out: &mut Vec<u8>, value: Option<&Value>, most: usize) -> Result<(
                 if !std::mem::take(&mut is_first) {
                     out.push(b',');
                 }
-                write_json_string(out, &pair.key, most)?;
+                write_json_string(out, &pair.key, max_len)?;
                 out.push(b':');
-                write_json(out, pair.value.as_ref().and_then(|v| v.value.as_ref()), most)?;
+                write_json(out, pair.value.as_ref().and_then(|v| v.value.as_ref()), max_len)?;
             }
             out.push(b'}');
         }
@@ -108,24 +120,25 @@ fn write_json(out: &mut Vec<u8>, value: Option<&Value>, most: usize) -> Result<(
     Ok(())
 }
 
-fn write_json_string(out: &mut Vec<u8>, text: &str, most: usize) -> Result<(), NoRoom> {
-    // An escape has up to six bytes.
-    check_room(out, text.len().saturating_mul(6), most)?;
-    serde_json::to_writer(&mut *out, text).map_err(|_| NoRoom)
+fn write_json_string(out: &mut Vec<u8>, text: &str, max_len: usize) -> Result<(), BudgetExceeded> {
+    // Escaping expands a byte to at most six.
+    check_capacity(out, text.len().saturating_mul(6), max_len)?;
+    serde_json::to_writer(&mut *out, text).map_err(|_| BudgetExceeded)
 }
 
-/// Returns a float as Go's JSON encoder writes it: digits, with an exponent only if it is very large or very small.
-fn double(v: f64) -> String {
-    let size = v.abs();
-    if v.is_finite() && size != 0.0 && !(1e-6..1e21).contains(&size) {
+/// Formats a float like Go's JSON encoder: in decimal notation, unless its magnitude is below 1e-6 or at
+/// least 1e21.
+fn format_double(v: f64) -> String {
+    let magnitude = v.abs();
+    if v.is_finite() && magnitude != 0.0 && !(1e-6..1e21).contains(&magnitude) {
         let text = format!("{v:e}");
-        return if size >= 1e21 { text.replace('e', "e+") } else { text };
+        return if magnitude >= 1e21 { text.replace('e', "e+") } else { text };
     }
     v.to_string()
 }
 
-/// Returns an id in hexadecimal. If all bytes are 0, there is no id, and the text is empty.
-pub(super) fn hex(bytes: &[u8]) -> String {
+/// Formats a trace or span ID in hexadecimal. An all-zero ID means "absent" and yields an empty string.
+pub(super) fn format_id(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     if bytes.iter().all(|b| *b == 0) {
         return String::new();
@@ -134,34 +147,28 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|b| [digit(b >> 4), digit(b & 15)]).collect()
 }
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-fn base64(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let bits = chunk.iter().fold(0u32, |n, b| n << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
-        for i in 0..4 {
-            let index = bits >> (18 - 6 * i) & 63;
-            out.push(if i <= chunk.len() { char::from(ALPHABET[index as usize]) } else { '=' });
-        }
-    }
-    out
+fn encode_base64(bytes: &[u8]) -> String {
+    BASE64_STANDARD.encode(bytes)
 }
 
-/// Reads base64, in the standard or in the URL alphabet, with or without padding.
-pub(super) fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let (mut out, mut bits, mut n) = (Vec::with_capacity(text.len() * 3 / 4), 0u32, 0);
+/// Decodes base64 in the standard or URL-safe alphabet, with or without padding.
+pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(text.len() * 3 / 4);
+    let mut bits = 0u32;
+    let mut bit_count = 0;
     for b in text.trim_end_matches('=').bytes() {
         let b = match b {
             b'-' => b'+',
             b'_' => b'/',
             b => b,
         };
-        bits = bits << 6 | ALPHABET.iter().position(|a| *a == b)? as u32;
-        n += 6;
-        if n >= 8 {
-            n -= 8;
-            out.push((bits >> n) as u8);
+        bits = bits << 6 | BASE64_ALPHABET.iter().position(|a| *a == b)? as u32;
+        bit_count += 6;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            out.push((bits >> bit_count) as u8);
         }
     }
     Some(out)
@@ -173,24 +180,27 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn doubles_as_in_go() {
+    fn formats_doubles_like_go() {
         for (v, expected) in
             [(1.5, "1.5"), (2.0, "2"), (1e21, "1e+21"), (-1e-7, "-1e-7"), (1e-6, "0.000001"), (0.0, "0")]
         {
-            assert_eq!(double(v), expected);
+            assert_eq!(format_double(v), expected);
         }
     }
 
     proptest! {
         #[test]
         fn base64_round_trips(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
-            prop_assert_eq!(from_base64(&base64(&bytes)), Some(bytes));
+            prop_assert_eq!(decode_base64(&encode_base64(&bytes)), Some(bytes));
         }
     }
 
     #[test]
     fn base64_is_padded() {
-        assert_eq!([base64(b"a"), base64(b"ab"), base64(b"abc")], ["YQ==", "YWI=", "YWJj"]);
-        assert_eq!(from_base64("a*"), None);
+        assert_eq!(
+            [encode_base64(b"a"), encode_base64(b"ab"), encode_base64(b"abc")],
+            ["YQ==", "YWI=", "YWJj"]
+        );
+        assert_eq!(decode_base64("a*"), None);
     }
 }

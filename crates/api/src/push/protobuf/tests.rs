@@ -2,7 +2,8 @@ use super::*;
 use proptest::prelude::*;
 use prost::Message;
 
-/// The messages as `prost` reads them. Texts are bytes, because it refuses what is not UTF-8 and Go does not.
+/// The push schema for `prost`. Strings are declared as bytes, because `prost` rejects invalid UTF-8 and Go
+/// does not.
 #[derive(Clone, PartialEq, Message)]
 struct PushRequest {
     #[prost(message, repeated, tag = "1")]
@@ -39,18 +40,18 @@ struct Pair {
     value: Vec<u8>,
 }
 
-/// The content of a push, in a form that the two decoders share.
-type Plain = Vec<(Vec<u8>, Vec<(i64, Vec<u8>, Vec<u8>)>)>;
+/// A decoded push in a comparable form: `(labels, [(timestamp, line, packed metadata)])` per stream.
+type Normalized = Vec<(Vec<u8>, Vec<(i64, Vec<u8>, Vec<u8>)>)>;
 
-fn ours(body: &[u8]) -> Result<Plain, String> {
-    let push = decode(Bytes::copy_from_slice(body), None, Allowance::default())
+fn decode_normalized(body: &[u8]) -> Result<Normalized, String> {
+    let push = decode(Bytes::copy_from_slice(body), None, DecodeBudget::default())
         .map_err(|e| Error::from(e).message)?;
     let e = &push.entries;
     Ok(push
         .streams
         .iter()
         .map(|s| {
-            let PushLabels::Text(labels) = &s.labels else { panic!("labels are text") };
+            let PushLabels::Text(labels) = &s.labels else { panic!("expected unparsed labels") };
             let refs = &e.refs[s.entries.start as usize..s.entries.end as usize];
             let entries = refs
                 .iter()
@@ -61,7 +62,7 @@ fn ours(body: &[u8]) -> Result<Plain, String> {
         .collect())
 }
 
-fn oracle(body: &[u8]) -> Option<Plain> {
+fn oracle(body: &[u8]) -> Option<Normalized> {
     let request = PushRequest::decode(body).ok()?;
     request
         .streams
@@ -71,13 +72,13 @@ fn oracle(body: &[u8]) -> Option<Plain> {
             let entries = s.entries.into_iter().map(|e| {
                 let time = match e.timestamp {
                     None => NO_TIMESTAMP,
-                    Some(t) => nanoseconds(t.seconds, t.nanos).ok()?,
+                    Some(t) => to_nanoseconds(t.seconds, t.nanos).ok()?,
                 };
                 let mut line = Vec::new();
                 utf8::replace_invalid(&e.line, &mut line);
-                let mut packer = Packer::default();
+                let mut packer = MetadataPacker::default();
                 e.metadata.iter().for_each(|p| packer.add(&p.name, &p.value));
-                packer.finish();
+                packer.finish_entry();
                 Some((time, line, packer.into_packed()))
             });
             Some((s.labels, entries.collect::<Option<_>>()?))
@@ -85,7 +86,7 @@ fn oracle(body: &[u8]) -> Option<Plain> {
         .collect()
 }
 
-fn text() -> impl Strategy<Value = Vec<u8>> {
+fn arb_bytes() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         4 => "[ -~]{0,30}".prop_map(String::into_bytes),
         1 => ".{0,80}".prop_map(String::into_bytes),
@@ -93,25 +94,25 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-fn request() -> impl Strategy<Value = PushRequest> {
+fn arb_request() -> impl Strategy<Value = PushRequest> {
     let time = (any::<i64>(), any::<i32>(), 0u8..4).prop_map(|(s, n, kind)| match kind {
         0 => None,
         1 => Some(Time { seconds: s, nanos: n }),
         _ => Some(Time { seconds: s >> 30, nanos: n.rem_euclid(1_000_000_000) }),
     });
-    let pair = (text(), text()).prop_map(|(name, value)| Pair { name, value });
-    let entry = (time, text(), proptest::collection::vec(pair, 0..3))
+    let pair = (arb_bytes(), arb_bytes()).prop_map(|(name, value)| Pair { name, value });
+    let entry = (time, arb_bytes(), proptest::collection::vec(pair, 0..3))
         .prop_map(|(timestamp, line, metadata)| Entry { timestamp, line, metadata });
     let stream = ("\\{[a-z\"=]{0,9}\\}", proptest::collection::vec(entry, 0..4))
         .prop_map(|(labels, entries)| Stream { labels: labels.into_bytes(), entries });
     proptest::collection::vec(stream, 0..4).prop_map(|streams| PushRequest { streams })
 }
 
-fn agree(body: &[u8]) -> Result<(), TestCaseError> {
-    match (ours(body), oracle(body)) {
+fn check_against_oracle(body: &[u8]) -> Result<(), TestCaseError> {
+    match (decode_normalized(body), oracle(body)) {
         (Ok(a), Some(b)) => prop_assert_eq!(a, b),
         (Err(_), None) => {}
-        (a, b) => prop_assert!(false, "{a:?} against {b:?} for {body:?}"),
+        (a, b) => prop_assert!(false, "decoder returned {a:?}, oracle returned {b:?} for {body:?}"),
     }
     Ok(())
 }
@@ -120,42 +121,42 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn reads_what_prost_writes(request in request()) {
-        agree(&request.encode_to_vec())?;
+    fn decodes_prost_output(request in arb_request()) {
+        check_against_oracle(&request.encode_to_vec())?;
     }
 
     #[test]
-    fn agrees_with_prost_on_damaged_bytes(
-        request in request(),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
-        cut in proptest::option::of(any::<prop::sample::Index>()),
+    fn agrees_with_prost_on_corrupt_input(
+        request in arb_request(),
+        mutations in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        truncate_at in proptest::option::of(any::<prop::sample::Index>()),
     ) {
         let mut body = request.encode_to_vec();
         if !body.is_empty() {
-            for (at, byte) in damage {
-                let at = at.index(body.len());
-                body[at] = byte;
+            for (index, byte) in mutations {
+                let index = index.index(body.len());
+                body[index] = byte;
             }
-            if let Some(cut) = cut {
-                body.truncate(cut.index(body.len()));
+            if let Some(truncate_at) = truncate_at {
+                body.truncate(truncate_at.index(body.len()));
             }
         }
-        agree(&body)?;
+        check_against_oracle(&body)?;
     }
 
     #[test]
-    fn agrees_with_prost_on_any_bytes(body in proptest::collection::vec(prop_oneof![0u8..32, any::<u8>()], 0..60)) {
-        agree(&body)?;
+    fn agrees_with_prost_on_arbitrary_input(body in proptest::collection::vec(prop_oneof![0u8..32, any::<u8>()], 0..60)) {
+        check_against_oracle(&body)?;
     }
 }
 
 #[track_caller]
 fn check(body: &[u8], expected: &str) {
-    assert_eq!(ours(body).unwrap_err(), expected);
+    assert_eq!(decode_normalized(body).unwrap_err(), expected);
 }
 
 #[test]
-fn errors_have_the_words_of_gos_decoder() {
+fn error_messages_match_go_decoder() {
     check(&[0xff, 0x07], "proto: illegal wireType 7");
     check(&[0x0a], "unexpected EOF");
     check(&[0x0a, 5, 1], "unexpected EOF");
@@ -165,8 +166,8 @@ fn errors_have_the_words_of_gos_decoder() {
     check(&[0x14], "proto: PushRequest: wiretype end group for non-group");
     check(&[0xff; 11], "proto: integer overflow");
     check(&[0x13; 200], "proto: groups are nested too deeply");
-    let late = Entry { timestamp: Some(Time { seconds: 1, nanos: 1_000_000_000 }), ..Entry::default() };
-    let request = PushRequest { streams: vec![Stream { labels: vec![], entries: vec![late] }] };
+    let invalid = Entry { timestamp: Some(Time { seconds: 1, nanos: 1_000_000_000 }), ..Entry::default() };
+    let request = PushRequest { streams: vec![Stream { labels: vec![], entries: vec![invalid] }] };
     check(
         &request.encode_to_vec(),
         "timestamp: &types.Timestamp{Seconds: 1,\nNanos: 1000000000,\n}: nanos not in range [0, 1e9)",
@@ -184,10 +185,10 @@ fn one_entry(line: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn lines_stay_where_they_came() {
+fn does_not_copy_lines() {
     let body = Bytes::from(one_entry(b"the line"));
     let compressed = Some(Bytes::from_static(b"block"));
-    let push = decode(body.clone(), compressed.clone(), Allowance::default()).unwrap();
+    let push = decode(body.clone(), compressed.clone(), DecodeBudget::default()).unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), b"the line");
     assert_eq!(
@@ -200,9 +201,9 @@ fn lines_stay_where_they_came() {
 }
 
 #[test]
-fn repaired_lines_follow_the_body() {
+fn appends_repaired_lines_to_body() {
     let push =
-        decode(one_entry(b"bad \xff").into(), Some(Bytes::from_static(b"block")), Allowance::default())
+        decode(one_entry(b"bad \xff").into(), Some(Bytes::from_static(b"block")), DecodeBudget::default())
             .unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), "bad \u{fffd}".as_bytes());
@@ -210,19 +211,19 @@ fn repaired_lines_follow_the_body() {
 }
 
 #[test]
-fn an_absent_time_is_gos_zero_time() {
+fn missing_timestamp_is_go_zero_time() {
     let request = PushRequest { streams: vec![Stream { labels: vec![], entries: vec![Entry::default()] }] };
-    assert_eq!(ours(&request.encode_to_vec()).unwrap()[0].1[0].0, NO_TIMESTAMP);
+    assert_eq!(decode_normalized(&request.encode_to_vec()).unwrap()[0].1[0].0, NO_TIMESTAMP);
     let entry = Entry { timestamp: Some(Time::default()), ..Entry::default() };
     let request = PushRequest { streams: vec![Stream { labels: vec![], entries: vec![entry] }] };
-    assert_eq!(ours(&request.encode_to_vec()).unwrap()[0].1[0].0, 0);
+    assert_eq!(decode_normalized(&request.encode_to_vec()).unwrap()[0].1[0].0, 0);
 }
 
 #[test]
-fn a_body_of_empty_entries_is_refused() {
+fn rejects_flood_of_empty_entries() {
     let entries = [0x12, 0].repeat(1 << 20);
     let len = entries.len() as u64;
-    let head = [
+    let header = [
         &[0x0a][..],
         &[
             (len & 0x7f | 0x80) as u8,
@@ -232,6 +233,6 @@ fn a_body_of_empty_entries_is_refused() {
         ],
     ]
     .concat();
-    check(&[head, entries].concat(), "too many entries or streams for the size of the push");
+    check(&[header, entries].concat(), "too many entries or streams for the size of the push");
     check(&[0x0a, 0].repeat(1 << 20), "too many entries or streams for the size of the push");
 }

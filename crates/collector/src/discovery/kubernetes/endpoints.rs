@@ -1,20 +1,20 @@
-//! The targets of endpoints and of endpoint slices: the addresses behind services.
+//! Target groups for the `endpoints` and `endpointslice` roles.
 
 use std::collections::BTreeMap;
 
-use super::others::add_service;
-use super::{add_metadata, address, pod, sanitized, set};
+use super::roles::add_service_labels;
+use super::{add_metadata_labels, join_host_port, pod, sanitize_label_name, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{
     EndpointAddress, EndpointPort, EndpointSlice, Endpoints, Node, Pod, Reference, Service, SliceEndpoint,
 };
 use crate::relabel::TargetLabels;
 
-/// The addresses behind a service.
+/// The endpoints of one service, from an `Endpoints` or `EndpointSlice` object.
 pub(super) struct ServiceEndpoints {
     namespace: String,
     service: String,
-    common: TargetLabels,
+    common_labels: TargetLabels,
     endpoints: Vec<Endpoint>,
 }
 
@@ -27,38 +27,38 @@ struct Endpoint {
     target: Reference,
 }
 
-/// Objects whose labels endpoints get, by namespace and name.
-pub(super) struct Others<'o> {
+/// The objects whose labels are attached to endpoints, indexed by namespace and name.
+pub(super) struct RelatedObjects<'o> {
     pub(super) services: BTreeMap<(&'o str, &'o str), &'o Service>,
     pub(super) pods: BTreeMap<(&'o str, &'o str), &'o Pod>,
     pub(super) nodes: BTreeMap<(&'o str, &'o str), &'o Node>,
 }
 
-pub(super) fn of_endpoints(object: &Endpoints) -> ServiceEndpoints {
-    let mut common = TargetLabels::new();
-    set(&mut common, "endpoints_name", &object.metadata.name);
-    add_metadata(&mut common, "endpoints", &object.metadata);
+pub(super) fn from_endpoints(object: &Endpoints) -> ServiceEndpoints {
+    let mut common_labels = TargetLabels::new();
+    set_meta_label(&mut common_labels, "endpoints_name", &object.metadata.name);
+    add_metadata_labels(&mut common_labels, "endpoints", &object.metadata);
     let mut endpoints = vec![];
     for subset in &object.subsets {
         let ready = subset.addresses.iter().map(|address| (address, true));
-        let all = ready.chain(subset.not_ready_addresses.iter().map(|address| (address, false)));
-        for (address, is_ready) in all {
-            endpoints.extend(subset.ports.iter().map(|port| endpoint(address, is_ready, port)));
+        let addresses = ready.chain(subset.not_ready_addresses.iter().map(|address| (address, false)));
+        for (address, is_ready) in addresses {
+            endpoints.extend(subset.ports.iter().map(|port| build_endpoint(address, is_ready, port)));
         }
     }
     let (namespace, service) = (object.metadata.namespace.clone(), object.metadata.name.clone());
-    ServiceEndpoints { namespace, service, common, endpoints }
+    ServiceEndpoints { namespace, service, common_labels, endpoints }
 }
 
-fn endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort) -> Endpoint {
+fn build_endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort) -> Endpoint {
     let mut labels = TargetLabels::new();
-    set(&mut labels, "endpoint_port_name", &port.name);
-    set(&mut labels, "endpoint_port_protocol", &port.protocol);
-    set(&mut labels, "endpoint_ready", is_ready.to_string());
-    set(&mut labels, "endpoint_node_name", &address.node_name);
-    set(&mut labels, "endpoint_hostname", &address.hostname);
-    set(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
-    set(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
+    set_meta_label(&mut labels, "endpoint_port_name", &port.name);
+    set_meta_label(&mut labels, "endpoint_port_protocol", &port.protocol);
+    set_meta_label(&mut labels, "endpoint_ready", is_ready.to_string());
+    set_meta_label(&mut labels, "endpoint_node_name", &address.node_name);
+    set_meta_label(&mut labels, "endpoint_hostname", &address.hostname);
+    set_meta_label(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
+    set_meta_label(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
     Endpoint {
         address: address.ip.clone(),
         port: port.port,
@@ -68,11 +68,11 @@ fn endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort) -> E
     }
 }
 
-pub(super) fn of_slice(slice: &EndpointSlice) -> ServiceEndpoints {
-    let mut common = TargetLabels::new();
-    set(&mut common, "endpointslice_name", &slice.metadata.name);
-    set(&mut common, "endpointslice_address_type", &slice.address_type);
-    add_metadata(&mut common, "endpointslice", &slice.metadata);
+pub(super) fn from_endpoint_slice(slice: &EndpointSlice) -> ServiceEndpoints {
+    let mut common_labels = TargetLabels::new();
+    set_meta_label(&mut common_labels, "endpointslice_name", &slice.metadata.name);
+    set_meta_label(&mut common_labels, "endpointslice_address_type", &slice.address_type);
+    add_metadata_labels(&mut common_labels, "endpointslice", &slice.metadata);
     let mut endpoints = vec![];
     for endpoint in &slice.endpoints {
         for port in &slice.ports {
@@ -87,12 +87,13 @@ pub(super) fn of_slice(slice: &EndpointSlice) -> ServiceEndpoints {
         }
     }
     let service = slice.metadata.labels.get("kubernetes.io/service-name").cloned().unwrap_or_default();
-    ServiceEndpoints { namespace: slice.metadata.namespace.clone(), service, common, endpoints }
+    ServiceEndpoints { namespace: slice.metadata.namespace.clone(), service, common_labels, endpoints }
 }
 
 fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
     let mut labels = TargetLabels::new();
-    let mut set = |name: &str, value: &str| set(&mut labels, &format!("endpointslice_{name}"), value);
+    let mut set =
+        |name: &str, value: &str| set_meta_label(&mut labels, &format!("endpointslice_{name}"), value);
     set("port_name", &port.name);
     set("port_protocol", &port.protocol);
     set("port", &port.port.to_string());
@@ -104,8 +105,8 @@ fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
         ("terminating", conditions.terminating),
     ];
     for (name, condition) in conditions {
-        let text = condition.map(|condition| condition.to_string()).unwrap_or_default();
-        set(&format!("endpoint_conditions_{name}"), &text);
+        let value = condition.map(|condition| condition.to_string()).unwrap_or_default();
+        set(&format!("endpoint_conditions_{name}"), &value);
     }
     set("endpoint_hostname", &endpoint.hostname);
     set("endpoint_node_name", &endpoint.node_name);
@@ -113,7 +114,7 @@ fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
     set("address_target_kind", &endpoint.target_ref.kind);
     set("address_target_name", &endpoint.target_ref.name);
     for (name, value) in &endpoint.deprecated_topology {
-        let name = sanitized(name);
+        let name = sanitize_label_name(name);
         set(&format!("endpoint_topology_{name}"), value);
         set(&format!("endpoint_topology_present_{name}"), "true");
     }
@@ -121,38 +122,38 @@ fn slice_labels(endpoint: &SliceEndpoint, port: &EndpointPort) -> TargetLabels {
 }
 
 impl ServiceEndpoints {
-    /// Returns the targets, with the labels of their service, pods and nodes.
-    pub(super) fn groups(&self, others: &Others<'_>) -> Vec<TargetGroup> {
-        let mut common = self.common.clone();
-        set(&mut common, "namespace", &self.namespace);
-        if let Some(service) = others.services.get(&(self.namespace.as_str(), self.service.as_str())) {
-            add_service(&mut common, service);
+    /// Returns one target group per endpoint, with the labels of its service, pod and node.
+    pub(super) fn target_groups(&self, related: &RelatedObjects<'_>) -> Vec<TargetGroup> {
+        let mut common_labels = self.common_labels.clone();
+        set_meta_label(&mut common_labels, "namespace", &self.namespace);
+        if let Some(service) = related.services.get(&(self.namespace.as_str(), self.service.as_str())) {
+            add_service_labels(&mut common_labels, service);
         }
         let group = |endpoint: &Endpoint| {
-            let mut labels = common.clone();
+            let mut labels = common_labels.clone();
             labels.extend(endpoint.labels.clone());
-            if let Some(node) = others.nodes.get(&("", endpoint.node.as_str())) {
-                set(&mut labels, "node_name", &node.metadata.name);
-                add_metadata(&mut labels, "node", &node.metadata);
+            if let Some(node) = related.nodes.get(&("", endpoint.node.as_str())) {
+                set_meta_label(&mut labels, "node_name", &node.metadata.name);
+                add_metadata_labels(&mut labels, "node", &node.metadata);
             }
             let target = &endpoint.target;
-            let pod = others.pods.get(&(target.namespace.as_str(), target.name.as_str()));
+            let pod = related.pods.get(&(target.namespace.as_str(), target.name.as_str()));
             if let Some(pod) = pod.filter(|_| target.kind == "Pod") {
-                add_pod_of(&mut labels, pod, endpoint.port);
+                add_backing_pod(&mut labels, pod, endpoint.port);
             }
-            TargetGroup { targets: vec![address(&endpoint.address, endpoint.port)], labels }
+            TargetGroup { targets: vec![join_host_port(&endpoint.address, endpoint.port)], labels }
         };
         self.endpoints.iter().map(group).collect()
     }
 }
 
-/// Adds the labels of a pod, and of its container that has the port.
-fn add_pod_of(labels: &mut TargetLabels, of: &Pod, number: u16) {
-    pod::add_pod(labels, of);
-    for (container, is_init) in pod::containers(of) {
-        if let Some(port) = container.ports.iter().find(|port| port.container_port == number) {
-            pod::add_container(labels, of, container, is_init);
-            pod::add_port(labels, port);
+/// Adds the labels of a pod, and of its container that exposes `port_number`.
+fn add_backing_pod(labels: &mut TargetLabels, pod: &Pod, port_number: u16) {
+    pod::add_pod_labels(labels, pod);
+    for (container, is_init) in pod::containers(pod) {
+        if let Some(port) = container.ports.iter().find(|port| port.container_port == port_number) {
+            pod::add_container_labels(labels, pod, container, is_init);
+            pod::add_port_labels(labels, port);
             return;
         }
     }
@@ -164,33 +165,35 @@ mod tests {
 
     use super::*;
 
-    fn read<T: serde::de::DeserializeOwned>(object: Value) -> T {
+    fn from_json<T: serde::de::DeserializeOwned>(object: Value) -> T {
         serde_json::from_value(object).unwrap()
     }
 
     #[test]
-    fn endpoints_get_the_labels_of_their_service_and_pod() {
+    fn attaches_service_and_pod_labels() {
         let metadata = json!({"namespace": "n", "name": "web", "labels": {"kubernetes.io/service-name": "web", "team": "x"}});
         let target = json!({"kind": "Pod", "namespace": "n", "name": "p"});
         let ports = json!([{"port": 80, "name": "http"}]);
-        let service: Service = read(json!({"metadata": metadata}));
+        let service: Service = from_json(json!({"metadata": metadata}));
         let container = json!({"name": "c", "ports": [{"containerPort": 80}]});
-        let pod: Pod =
-            read(json!({"metadata": {"namespace": "n", "name": "p"}, "spec": {"containers": [container]}}));
-        let others = Others {
+        let pod: Pod = from_json(
+            json!({"metadata": {"namespace": "n", "name": "p"}, "spec": {"containers": [container]}}),
+        );
+        let related = RelatedObjects {
             services: [(("n", "web"), &service)].into(),
             pods: [(("n", "p"), &pod)].into(),
             nodes: BTreeMap::new(),
         };
-        let old = json!({"metadata": metadata, "subsets": [
+        let endpoints = json!({"metadata": metadata, "subsets": [
             {"addresses": [{"ip": "10.0.0.1", "targetRef": target}], "ports": ports}]});
-        let new = json!({"metadata": metadata, "ports": ports, "endpoints": [
+        let slice = json!({"metadata": metadata, "ports": ports, "endpoints": [
             {"addresses": ["10.0.0.1"], "conditions": {"ready": true}, "targetRef": target}]});
-        let old = of_endpoints(&read(old)).groups(&others);
-        let new = of_slice(&read(new)).groups(&others);
-        for (group, ready) in
-            [(&old[0], "endpoint_ready"), (&new[0], "endpointslice_endpoint_conditions_ready")]
-        {
+        let endpoints_groups = from_endpoints(&from_json(endpoints)).target_groups(&related);
+        let slice_groups = from_endpoint_slice(&from_json(slice)).target_groups(&related);
+        for (group, ready) in [
+            (&endpoints_groups[0], "endpoint_ready"),
+            (&slice_groups[0], "endpointslice_endpoint_conditions_ready"),
+        ] {
             assert_eq!(group.targets, ["10.0.0.1:80"]);
             for (name, value) in
                 [("service_label_team", "x"), ("pod_name", "p"), ("pod_container_name", "c"), (ready, "true")]

@@ -1,13 +1,13 @@
-//! The targets of a pod: one for each container, or for each port of it.
+//! Target groups for the `pod` role: one target per container port, or per container if it declares no ports.
 
 use std::sync::Arc;
 
-use super::{add_metadata, address, set};
+use super::{add_metadata_labels, join_host_port, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
 use crate::relabel::TargetLabels;
 
-/// The targets of a pod, and where it runs.
+/// The target groups of a pod, with its namespace and node name.
 pub(super) struct PodTargets {
     pub(super) namespace: String,
     pub(super) node: String,
@@ -15,42 +15,43 @@ pub(super) struct PodTargets {
 }
 
 impl PodTargets {
-    pub(super) fn of(pod: &Pod) -> Self {
+    pub(super) fn new(pod: &Pod) -> Self {
         let group = |labels| Arc::new(TargetGroup { targets: vec![], labels });
-        let groups = targets(pod).into_iter().map(group).collect();
+        let groups = target_labels(pod).into_iter().map(group).collect();
         Self { groups, namespace: pod.metadata.namespace.clone(), node: pod.spec.node_name.clone() }
     }
 
-    /// Returns the targets with further labels.
-    pub(super) fn with(&self, more: &TargetLabels) -> Vec<Arc<TargetGroup>> {
-        if more.is_empty() {
+    /// Returns the target groups with `extra_labels` added.
+    pub(super) fn groups_with_labels(&self, extra_labels: &TargetLabels) -> Vec<Arc<TargetGroup>> {
+        if extra_labels.is_empty() {
             return self.groups.clone();
         }
         let add = |group: &Arc<TargetGroup>| {
             let mut group = TargetGroup::clone(group);
-            group.labels.extend(more.clone());
+            group.labels.extend(extra_labels.clone());
             Arc::new(group)
         };
         self.groups.iter().map(add).collect()
     }
 }
 
-/// Returns the labels of all targets of a pod. Before it has an address, it has none, unless a container has run already.
-fn targets(pod: &Pod) -> Vec<TargetLabels> {
-    let has_run = |status: &ContainerStatus| !status.container_id.is_empty();
-    if pod.status.pod_ip.is_empty() && !statuses(pod).any(has_run) {
+/// Returns the labels of each target of a pod. A pod without an IP address has no targets, unless one of its
+/// containers has already started.
+fn target_labels(pod: &Pod) -> Vec<TargetLabels> {
+    let has_started = |status: &ContainerStatus| !status.container_id.is_empty();
+    if pod.status.pod_ip.is_empty() && !container_statuses(pod).any(has_started) {
         return vec![];
     }
-    let mut common = TargetLabels::new();
-    add_pod(&mut common, pod);
+    let mut common_labels = TargetLabels::new();
+    add_pod_labels(&mut common_labels, pod);
     let mut targets = vec![];
     for (container, is_init) in containers(pod) {
-        let mut labels = common.clone();
-        add_container(&mut labels, pod, container, is_init);
+        let mut labels = common_labels.clone();
+        add_container_labels(&mut labels, pod, container, is_init);
         for port in &container.ports {
             let mut labels = labels.clone();
-            add_port(&mut labels, port);
-            labels.insert("__address__".into(), address(&pod.status.pod_ip, port.container_port));
+            add_port_labels(&mut labels, port);
+            labels.insert("__address__".into(), join_host_port(&pod.status.pod_ip, port.container_port));
             targets.push(labels);
         }
         if container.ports.is_empty() {
@@ -61,31 +62,31 @@ fn targets(pod: &Pod) -> Vec<TargetLabels> {
     targets
 }
 
-/// Returns the labels that targets of a container have, without those of its ports.
+/// Returns the meta labels of a pod and its container named `container`, without port labels.
 pub(crate) fn pod_labels(pod: &Pod, container: &str) -> TargetLabels {
     let mut labels = TargetLabels::new();
-    add_pod(&mut labels, pod);
+    add_pod_labels(&mut labels, pod);
     if let Some((container, is_init)) = containers(pod).find(|(other, _)| other.name == container) {
-        add_container(&mut labels, pod, container, is_init);
+        add_container_labels(&mut labels, pod, container, is_init);
     }
     labels
 }
 
-/// Returns all containers, and true with those that run before the others.
+/// Iterates over all containers. The flag is `true` for init containers.
 pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, bool)> {
     let containers = pod.spec.containers.iter().map(|container| (container, false));
     containers.chain(pod.spec.init_containers.iter().map(|container| (container, true)))
 }
 
-fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses)
 }
 
-/// Adds the labels that all targets of a pod have.
-pub(super) fn add_pod(labels: &mut TargetLabels, pod: &Pod) {
+/// Adds the labels shared by all targets of a pod.
+pub(super) fn add_pod_labels(labels: &mut TargetLabels, pod: &Pod) {
     let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
     let ready = ready.map_or_else(|| "unknown".to_owned(), |condition| condition.status.to_lowercase());
-    let texts = [
+    let pairs = [
         ("namespace", &pod.metadata.namespace),
         ("pod_name", &pod.metadata.name),
         ("pod_uid", &pod.metadata.uid),
@@ -95,26 +96,33 @@ pub(super) fn add_pod(labels: &mut TargetLabels, pod: &Pod) {
         ("pod_phase", &pod.status.phase),
         ("pod_ready", &ready),
     ];
-    texts.into_iter().for_each(|(name, text)| set(labels, name, text));
+    pairs.into_iter().for_each(|(name, value)| set_meta_label(labels, name, value));
     if let Some(owner) = pod.metadata.owner_references.iter().find(|owner| owner.controller) {
-        set(labels, "pod_controller_kind", &owner.kind);
-        set(labels, "pod_controller_name", &owner.name);
+        set_meta_label(labels, "pod_controller_kind", &owner.kind);
+        set_meta_label(labels, "pod_controller_name", &owner.name);
     }
-    add_metadata(labels, "pod", &pod.metadata);
+    add_metadata_labels(labels, "pod", &pod.metadata);
 }
 
-pub(super) fn add_container(labels: &mut TargetLabels, pod: &Pod, container: &Container, is_init: bool) {
-    let id = statuses(pod).find(|status| status.name == container.name).map(|status| &status.container_id);
-    set(labels, "pod_container_name", &container.name);
-    set(labels, "pod_container_id", id.cloned().unwrap_or_default());
-    set(labels, "pod_container_image", &container.image);
-    set(labels, "pod_container_init", is_init.to_string());
+pub(super) fn add_container_labels(
+    labels: &mut TargetLabels,
+    pod: &Pod,
+    container: &Container,
+    is_init: bool,
+) {
+    let id = container_statuses(pod)
+        .find(|status| status.name == container.name)
+        .map(|status| &status.container_id);
+    set_meta_label(labels, "pod_container_name", &container.name);
+    set_meta_label(labels, "pod_container_id", id.cloned().unwrap_or_default());
+    set_meta_label(labels, "pod_container_image", &container.image);
+    set_meta_label(labels, "pod_container_init", is_init.to_string());
 }
 
-pub(super) fn add_port(labels: &mut TargetLabels, port: &ContainerPort) {
-    set(labels, "pod_container_port_name", &port.name);
-    set(labels, "pod_container_port_number", port.container_port.to_string());
-    set(labels, "pod_container_port_protocol", &port.protocol);
+pub(super) fn add_port_labels(labels: &mut TargetLabels, port: &ContainerPort) {
+    set_meta_label(labels, "pod_container_port_name", &port.name);
+    set_meta_label(labels, "pod_container_port_number", port.container_port.to_string());
+    set_meta_label(labels, "pod_container_port_protocol", &port.protocol);
 }
 
 #[cfg(test)]
@@ -123,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    fn pod(status: &Value) -> Vec<String> {
+    fn summarize_targets(status: &Value) -> Vec<String> {
         let pod = json!({
             "metadata": {"namespace": "n", "name": "p", "uid": "u", "labels": {"a.b/c": "x"}, "annotations": null,
                 "ownerReferences": [{"kind": "Job", "name": "j", "controller": true}]},
@@ -131,8 +139,8 @@ mod tests {
                 {"name": "c", "ports": [{"containerPort": 80, "name": "http", "protocol": "TCP"}, {"containerPort": 81}]}]},
             "status": status,
         });
-        let targets = targets(&serde_json::from_value(pod).unwrap());
-        let short = |labels: &TargetLabels| {
+        let targets = target_labels(&serde_json::from_value(pod).unwrap());
+        let summarize = |labels: &TargetLabels| {
             let get = |name: &str| labels[&format!("__meta_kubernetes_{name}")].clone();
             let names = [
                 "pod_container_name",
@@ -143,22 +151,22 @@ mod tests {
             ];
             format!("{} {}", labels["__address__"], names.map(get).join(" "))
         };
-        targets.iter().map(short).collect()
+        targets.iter().map(summarize).collect()
     }
 
     #[test]
-    fn each_port_and_each_container_without_one_is_a_target() {
+    fn creates_target_per_port_or_portless_container() {
         let status = json!({"podIP": "::1", "conditions": [{"type": "Ready", "status": "True"}]});
         assert_eq!(
-            pod(&status),
+            summarize_targets(&status),
             ["[::1]:80 c false x j true", "[::1]:81 c false x j true", "::1 i true x j true"]
         );
     }
 
     #[test]
-    fn a_pod_without_an_address_counts_once_a_container_has_run() {
-        assert!(pod(&json!({"phase": "Pending"})).is_empty());
-        let ended = json!({"containerStatuses": [{"name": "c", "containerID": "x"}]});
-        assert_eq!(pod(&ended).len(), 3);
+    fn skips_pod_without_ip_until_container_has_started() {
+        assert!(summarize_targets(&json!({"phase": "Pending"})).is_empty());
+        let status = json!({"containerStatuses": [{"name": "c", "containerID": "x"}]});
+        assert_eq!(summarize_targets(&status).len(), 3);
     }
 }

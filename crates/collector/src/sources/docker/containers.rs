@@ -1,4 +1,4 @@
-//! Containers and networks as Docker lists them, and the labels that rules find for a container.
+//! Docker Engine API types for containers and networks, and the `__meta_docker_*` labels built from them.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,17 @@ use serde::Deserialize;
 use skald_kubernetes::or_default;
 
 use crate::config::DockerDiscovery;
+use crate::discovery::sanitize_label_name;
 use crate::relabel::TargetLabels;
 
+/// Defines deserializable structs in which missing and `null` fields take their default values.
 macro_rules! objects {
-    ($($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* })*) => {
-        $($(#[$about])*
+    ($($(#[$attr:meta])* $name:ident { $($(#[$field_attr:meta])* $field:ident: $ty:ty,)* })*) => {
+        $($(#[$attr])*
         #[derive(Clone, Debug, Default, Deserialize)]
         #[serde(default, rename_all = "PascalCase")]
         pub(super) struct $name {
-            $($(#[$meta])* #[serde(deserialize_with = "or_default")] pub(super) $field: $kind,)*
+            $($(#[$field_attr])* #[serde(deserialize_with = "or_default")] pub(super) $field: $ty,)*
         })*
     };
 }
@@ -40,13 +42,17 @@ objects! {
         ingress: bool,
         labels: BTreeMap<String, String>,
     }
-    /// The facts that Docker tells only about a single container.
+    /// The response of the container inspect endpoint, `/containers/{id}/json`.
     Details { config: DetailsConfig, }
     DetailsConfig { tty: bool, }
 }
 
-/// Returns the labels of a container, with its first network and its first port.
-pub(super) fn labels(container: &Container, networks: &[Network], config: &DockerDiscovery) -> TargetLabels {
+/// Returns a container's meta labels, using its first network and its lowest private TCP port.
+pub(super) fn container_labels(
+    container: &Container,
+    networks: &[Network],
+    config: &DockerDiscovery,
+) -> TargetLabels {
     let mut labels = TargetLabels::new();
     let mut set =
         |name: &str, value: &str| drop(labels.insert(format!("__meta_docker_{name}"), value.to_owned()));
@@ -54,7 +60,7 @@ pub(super) fn labels(container: &Container, networks: &[Network], config: &Docke
     set("container_name", container.names.first().map(String::as_str).unwrap_or_default());
     set("container_network_mode", &container.host_config.network_mode);
     for (name, value) in &container.labels {
-        set(&format!("container_label_{}", sanitized(name)), value);
+        set(&format!("container_label_{}", sanitize_label_name(name)), value);
     }
     let endpoint = container.network_settings.networks.values().next().cloned().unwrap_or_default();
     if let Some(network) = networks.iter().find(|network| network.id == endpoint.network_id) {
@@ -65,7 +71,7 @@ pub(super) fn labels(container: &Container, networks: &[Network], config: &Docke
         set("network_ingress", &network.ingress.to_string());
         set("network_ip", &endpoint.ip_address);
         for (name, value) in &network.labels {
-            set(&format!("network_label_{}", sanitized(name)), value);
+            set(&format!("network_label_{}", sanitize_label_name(name)), value);
         }
     }
     let port = container.ports.iter().filter(|port| port.kind == "tcp").min_by_key(|port| port.private_port);
@@ -85,10 +91,6 @@ pub(super) fn labels(container: &Container, networks: &[Network], config: &Docke
     labels
 }
 
-fn sanitized(name: &str) -> String {
-    name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -96,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_has_the_labels_of_its_first_network_and_port() {
+    fn labels_use_first_network_and_lowest_port() {
         let container: Container = serde_json::from_value(json!({
             "Id": "c1", "Names": ["/web"], "Labels": {"com.docker.compose.service": "web"}, "HostConfig": {"NetworkMode": "n"},
             "Ports": [{"PrivatePort": 443, "Type": "tcp"}, {"PrivatePort": 80, "PublicPort": 8080, "IP": "0.0.0.0", "Type": "tcp"}],
@@ -105,7 +107,7 @@ mod tests {
         .unwrap();
         let network: Network =
             serde_json::from_value(json!({"Id": "n1", "Name": "n", "Labels": null})).unwrap();
-        let labels = labels(&container, &[network], &DockerDiscovery::default());
+        let labels = container_labels(&container, &[network], &DockerDiscovery::default());
         for (name, value) in [
             ("container_name", "/web"),
             ("container_label_com_docker_compose_service", "web"),

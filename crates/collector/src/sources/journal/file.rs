@@ -1,7 +1,8 @@
-//! Reads the files of systemd's journal, as <https://systemd.io/JOURNAL_FILE_FORMAT> describes them.
+//! Reader for systemd journal files, as specified in <https://systemd.io/JOURNAL_FILE_FORMAT>.
 //!
-//! A file consists of objects. Arrays list the entries in the order in which they were written; an entry lists the objects that
-//! hold its fields. The journal only appends, and counts an entry in the header when all of it is there.
+//! A file is a sequence of objects. A chain of entry arrays lists the entries in write order, and each entry
+//! references the data objects that hold its fields. Files are append-only, and the header counts an entry
+//! only after it is completely written.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,68 +13,72 @@ use std::sync::Arc;
 
 use crate::files::FileId;
 
-/// Fields are not longer than this, packed or unpacked.
-const FIELD_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of a field, compressed or decompressed.
+const MAX_FIELD_BYTES: u64 = 16 << 20;
 
-/// Most fields of one entry that are read.
-const FIELDS_MAX: usize = 1024;
+/// Maximum number of fields read per entry.
+const MAX_FIELDS: usize = 1024;
 
-/// Most fields of a file that are remembered, and the longest of them.
-const KNOWN_FIELDS_MAX: usize = 512;
-const KNOWN_BYTES_MAX: usize = 256;
+/// Limits of the per-file field cache: the number of fields, and the size of each.
+const MAX_CACHED_FIELDS: usize = 512;
+const MAX_CACHED_FIELD_BYTES: usize = 256;
 
-/// The header up to the last value that is read here.
+/// Length of the file header prefix that this reader uses.
 const HEADER_BYTES: usize = 208;
 
-/// Kinds of files that this reader understands: compressed by LZ4 or Zstandard, hashed with a key, compact.
-const KNOWN_FLAGS: u32 = 0b1_1110;
-const COMPACT: u32 = 1 << 4;
+/// Supported `incompatible_flags`: LZ4, keyed hash, Zstandard and compact mode.
+const SUPPORTED_FLAGS: u32 = 0b1_1110;
+const FLAG_COMPACT: u32 = 1 << 4;
 
-/// A number that journald gives: for a file, a series of entries, or a boot.
-pub(super) type Id = [u8; 16];
+/// Object types.
+const OBJECT_DATA: u8 = 1;
+const OBJECT_ENTRY: u8 = 3;
+const OBJECT_ENTRY_ARRAY: u8 = 6;
 
-/// An open file of the journal.
+/// A 128-bit ID (`sd_id128_t`), such as a boot ID or a sequence number ID.
+pub(super) type Id128 = [u8; 16];
+
+/// An open journal file and the read position within it.
 pub(super) struct JournalFile {
     file: File,
-    /// The place where it was seen last: journald renames a file when it begins a new one.
+    /// The last known path. journald renames a file when it rotates it.
     pub(super) path: PathBuf,
     pub(super) id: FileId,
-    /// Entries of files with the same series have ascending numbers.
-    pub(super) series: Id,
+    /// Files with the same ID share one ascending series of sequence numbers.
+    pub(super) seqnum_id: Id128,
     is_compact: bool,
-    /// The array with the next entry, and the place there.
-    array: u64,
-    place: u64,
-    /// The number of entries before it.
-    read: u64,
-    next: Option<EntryHead>,
-    /// Short fields by their offset, since journald writes each value once.
-    fields: HashMap<u64, Arc<[u8]>>,
-    /// True if the rest cannot be read.
-    pub(super) is_damaged: bool,
+    /// The entry array that contains the next entry, and the entry's index in it.
+    array_offset: u64,
+    array_index: u64,
+    entries_read: u64,
+    peeked: Option<EntryHeader>,
+    /// Short fields, keyed by offset. journald deduplicates field values, so entries share them.
+    field_cache: HashMap<u64, Arc<[u8]>>,
+    /// Whether a read error has made the remaining entries inaccessible.
+    pub(super) is_corrupt: bool,
 }
 
-/// The state of a file.
+/// The file header fields that change as entries are appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    pub(super) entries: u64,
-    /// The number of the last entry, and its time in microseconds.
-    pub(super) last_number: u64,
-    pub(super) last_time: u64,
-    first_array: u64,
+    pub(super) entry_count: u64,
+    /// The sequence number of the last entry, and its timestamp in microseconds.
+    pub(super) tail_seqnum: u64,
+    pub(super) tail_realtime: u64,
+    entry_array_offset: u64,
 }
 
 /// An entry without its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EntryHead {
-    pub(super) number: u64,
-    /// In microseconds.
-    pub(super) time: u64,
+pub(super) struct EntryHeader {
+    pub(super) seqnum: u64,
+    /// Wall-clock time in microseconds since the Unix epoch.
+    pub(super) realtime: u64,
     pub(super) monotonic: u64,
-    pub(super) boot: Id,
-    pub(super) hash: u64,
+    pub(super) boot_id: Id128,
+    pub(super) xor_hash: u64,
     offset: u64,
-    bytes: u64,
+    size: u64,
 }
 
 impl JournalFile {
@@ -82,37 +87,37 @@ impl JournalFile {
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0)?;
         if &header[..8] != b"LPKSHHRH" {
-            return Err(wrong("this is no file of the journal"));
+            return Err(invalid_data("invalid journal file signature"));
         }
-        let flags = u32::from_le_bytes(part(&header, 12));
-        if flags & !KNOWN_FLAGS != 0 {
-            return Err(wrong(
-                "the file is compressed by XZ, or written by a newer journald than this program knows",
+        let flags = u32::from_le_bytes(array_at(&header, 12));
+        if flags & !SUPPORTED_FLAGS != 0 {
+            return Err(invalid_data(
+                "unsupported journal file flags: XZ compression, or a feature of a newer journald",
             ));
         }
         Ok(Self {
-            id: FileId::of(&file.metadata()?),
+            id: FileId::from_metadata(&file.metadata()?),
             file,
             path: path.to_owned(),
-            series: part(&header, 72),
-            is_compact: flags & COMPACT != 0,
-            array: 0,
-            place: 0,
-            read: 0,
-            next: None,
-            fields: HashMap::new(),
-            is_damaged: false,
+            seqnum_id: array_at(&header, 72),
+            is_compact: flags & FLAG_COMPACT != 0,
+            array_offset: 0,
+            array_index: 0,
+            entries_read: 0,
+            peeked: None,
+            field_cache: HashMap::new(),
+            is_corrupt: false,
         })
     }
 
-    /// Returns true if there is nothing left to read, and nothing will come.
-    pub(super) fn is_done(&self) -> bool {
+    /// Returns `true` if no readable entries remain and none will be appended.
+    pub(super) fn is_finished(&self) -> bool {
         let is_deleted = || self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
-        let is_read = || self.header().is_ok_and(|header| self.read >= header.entries);
-        (self.is_archived() || is_deleted()) && (self.is_damaged || is_read())
+        let is_fully_read = || self.header().is_ok_and(|header| self.entries_read >= header.entry_count);
+        (self.is_archived() || is_deleted()) && (self.is_corrupt || is_fully_read())
     }
 
-    /// Returns true if journald has given the file its last name, as `system@….journal`, or `….journal~` after a crash.
+    /// Returns `true` if the file has been rotated: to `system@….journal`, or to `….journal~` after a crash.
     pub(super) fn is_archived(&self) -> bool {
         let name = self.path.file_name().unwrap_or_default().as_encoded_bytes();
         name.contains(&b'@') || name.ends_with(b"~")
@@ -121,148 +126,149 @@ impl JournalFile {
     pub(super) fn header(&self) -> io::Result<Header> {
         let mut header = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut header, 0)?;
-        let number = |at: usize| u64::from_le_bytes(part(&header, at));
+        let u64_at = |position: usize| u64::from_le_bytes(array_at(&header, position));
         Ok(Header {
-            entries: number(152),
-            last_number: number(160),
-            last_time: number(192),
-            first_array: number(176),
+            entry_count: u64_at(152),
+            tail_seqnum: u64_at(160),
+            tail_realtime: u64_at(192),
+            entry_array_offset: u64_at(176),
         })
     }
 
-    /// Returns the next entry, if there is one.
-    pub(super) fn peek(&mut self, header: &Header) -> io::Result<Option<EntryHead>> {
-        if self.next.is_none() && self.read < header.entries {
-            self.next = Some(self.read_next(header)?);
+    /// Returns the next entry without consuming it.
+    pub(super) fn peek(&mut self, header: &Header) -> io::Result<Option<EntryHeader>> {
+        if self.peeked.is_none() && self.entries_read < header.entry_count {
+            self.peeked = Some(self.read_next(header)?);
         }
-        Ok(self.next)
+        Ok(self.peeked)
     }
 
-    fn read_next(&mut self, header: &Header) -> io::Result<EntryHead> {
-        if self.array == 0 {
-            self.array = header.first_array;
+    fn read_next(&mut self, header: &Header) -> io::Result<EntryHeader> {
+        if self.array_offset == 0 {
+            self.array_offset = header.entry_array_offset;
         }
         let item_bytes: u64 = if self.is_compact { 4 } else { 8 };
         loop {
-            let array = self.object(self.array, 6, 24)?;
-            if self.place < (array.bytes - 24) / item_bytes {
+            let array = self.read_object(self.array_offset, OBJECT_ENTRY_ARRAY, 24)?;
+            if self.array_index < (array.size - 24) / item_bytes {
                 break;
             }
-            let next = u64::from_le_bytes(part(&array.head, 16));
-            if next <= self.array {
-                return Err(wrong("a list of entries ends too early"));
+            let next = u64::from_le_bytes(array_at(&array.header, 16));
+            if next <= self.array_offset {
+                return Err(invalid_data("entry array chain ends prematurely"));
             }
-            (self.array, self.place) = (next, 0);
+            (self.array_offset, self.array_index) = (next, 0);
         }
-        let offset = self.offset_at(self.array + 24 + self.place * item_bytes)?;
-        let entry = self.object(offset, 3, 64)?;
-        let number = |at: usize| u64::from_le_bytes(part(&entry.head, at));
-        Ok(EntryHead {
-            number: number(16),
-            time: number(24),
-            monotonic: number(32),
-            boot: part(&entry.head, 40),
-            hash: number(56),
+        let offset = self.read_offset(self.array_offset + 24 + self.array_index * item_bytes)?;
+        let entry = self.read_object(offset, OBJECT_ENTRY, 64)?;
+        let u64_at = |position: usize| u64::from_le_bytes(array_at(&entry.header, position));
+        Ok(EntryHeader {
+            seqnum: u64_at(16),
+            realtime: u64_at(24),
+            monotonic: u64_at(32),
+            boot_id: array_at(&entry.header, 40),
+            xor_hash: u64_at(56),
             offset,
-            bytes: entry.bytes,
+            size: entry.size,
         })
     }
 
-    /// Goes to the entry behind the one that [`JournalFile::peek`] returns.
+    /// Consumes the entry returned by [`JournalFile::peek`].
     pub(super) fn advance(&mut self) {
-        self.place += 1;
-        self.read += 1;
-        self.next = None;
+        self.array_index += 1;
+        self.entries_read += 1;
+        self.peeked = None;
     }
 
     /// Returns the fields of an entry, each as `NAME=value`.
-    pub(super) fn fields(&mut self, entry: &EntryHead) -> io::Result<Vec<Arc<[u8]>>> {
+    pub(super) fn read_fields(&mut self, entry: &EntryHeader) -> io::Result<Vec<Arc<[u8]>>> {
         let item_bytes = if self.is_compact { 4 } else { 16 };
-        let items = ((entry.bytes - 64) / item_bytes).min(FIELDS_MAX as u64);
-        let mut list = vec![0; (items * item_bytes) as usize];
-        self.file.read_exact_at(&mut list, entry.offset + 64)?;
+        let items = ((entry.size - 64) / item_bytes).min(MAX_FIELDS as u64);
+        let mut item_data = vec![0; (items * item_bytes) as usize];
+        self.file.read_exact_at(&mut item_data, entry.offset + 64)?;
         let mut fields = vec![];
-        for item in list.chunks_exact(item_bytes as usize) {
+        for item in item_data.chunks_exact(item_bytes as usize) {
             let offset = if self.is_compact {
-                u32::from_le_bytes(part(item, 0)).into()
+                u32::from_le_bytes(array_at(item, 0)).into()
             } else {
-                u64::from_le_bytes(part(item, 0))
+                u64::from_le_bytes(array_at(item, 0))
             };
-            if let Some(known) = self.fields.get(&offset) {
-                fields.push(known.clone());
+            if let Some(cached) = self.field_cache.get(&offset) {
+                fields.push(cached.clone());
                 continue;
             }
-            let field: Arc<[u8]> = self.field(offset)?.into();
-            if field.len() <= KNOWN_BYTES_MAX {
-                if self.fields.len() >= KNOWN_FIELDS_MAX {
-                    self.fields.clear();
+            let field: Arc<[u8]> = self.read_field(offset)?.into();
+            if field.len() <= MAX_CACHED_FIELD_BYTES {
+                if self.field_cache.len() >= MAX_CACHED_FIELDS {
+                    self.field_cache.clear();
                 }
-                self.fields.insert(offset, field.clone());
+                self.field_cache.insert(offset, field.clone());
             }
             fields.push(field);
         }
         Ok(fields)
     }
 
-    fn field(&self, offset: u64) -> io::Result<Vec<u8>> {
+    fn read_field(&self, offset: u64) -> io::Result<Vec<u8>> {
         let start = if self.is_compact { 72 } else { 64 };
-        let object = self.object(offset, 1, start as usize)?;
-        let bytes = object.bytes - start;
-        if bytes > FIELD_BYTES_MAX {
-            return Err(wrong("a field is too long"));
+        let object = self.read_object(offset, OBJECT_DATA, start as usize)?;
+        let payload_size = object.size - start;
+        if payload_size > MAX_FIELD_BYTES {
+            return Err(invalid_data("field too large"));
         }
-        let mut text = vec![0; bytes as usize];
-        self.file.read_exact_at(&mut text, offset + start)?;
-        match object.head[1] & 0b111 {
-            0 => Ok(text),
+        let mut payload = vec![0; payload_size as usize];
+        self.file.read_exact_at(&mut payload, offset + start)?;
+        match object.header[1] & 0b111 {
+            0 => Ok(payload),
             0b10 => {
-                let Some((len, packed)) = text.split_first_chunk() else {
-                    return Err(wrong("a field is torn"));
+                let Some((len, compressed)) = payload.split_first_chunk() else {
+                    return Err(invalid_data("truncated LZ4 field"));
                 };
                 let len = u64::from_le_bytes(*len);
-                if len > FIELD_BYTES_MAX {
-                    return Err(wrong("a field is too long"));
+                if len > MAX_FIELD_BYTES {
+                    return Err(invalid_data("field too large"));
                 }
-                lz4_flex::block::decompress(packed, len as usize).map_err(|e| wrong(&e.to_string()))
+                lz4_flex::block::decompress(compressed, len as usize)
+                    .map_err(|e| invalid_data(&e.to_string()))
             }
             0b100 => {
-                let mut plain = vec![];
-                let reader = zstd::Decoder::new(text.as_slice())?;
-                reader.take(FIELD_BYTES_MAX).read_to_end(&mut plain)?;
-                Ok(plain)
+                let mut decompressed = vec![];
+                let reader = zstd::Decoder::new(payload.as_slice())?;
+                reader.take(MAX_FIELD_BYTES).read_to_end(&mut decompressed)?;
+                Ok(decompressed)
             }
-            _ => Err(wrong("a field is compressed by XZ")),
+            _ => Err(invalid_data("unsupported field compression: XZ")),
         }
     }
 
-    /// Returns the offset that stands at a place.
-    fn offset_at(&self, place: u64) -> io::Result<u64> {
+    /// Reads the offset stored at `position`: 32 bits in compact mode, otherwise 64.
+    fn read_offset(&self, position: u64) -> io::Result<u64> {
         let mut offset = [0; 8];
-        self.file.read_exact_at(&mut offset[..if self.is_compact { 4 } else { 8 }], place)?;
+        self.file.read_exact_at(&mut offset[..if self.is_compact { 4 } else { 8 }], position)?;
         Ok(u64::from_le_bytes(offset))
     }
 
-    /// Reads the first bytes of an object of a kind.
-    fn object(&self, offset: u64, kind: u8, head_bytes: usize) -> io::Result<Object> {
-        let mut head = [0; 72];
-        self.file.read_exact_at(&mut head[..head_bytes], offset)?;
-        let bytes = u64::from_le_bytes(part(&head, 8));
-        if head[0] != kind || bytes < head_bytes as u64 {
-            return Err(wrong("the file is damaged"));
+    /// Reads the first `header_bytes` of an object, and validates its type and size.
+    fn read_object(&self, offset: u64, object_type: u8, header_bytes: usize) -> io::Result<Object> {
+        let mut header = [0; 72];
+        self.file.read_exact_at(&mut header[..header_bytes], offset)?;
+        let size = u64::from_le_bytes(array_at(&header, 8));
+        if header[0] != object_type || size < header_bytes as u64 {
+            return Err(invalid_data("corrupt object header"));
         }
-        Ok(Object { head, bytes })
+        Ok(Object { header, size })
     }
 }
 
 struct Object {
-    head: [u8; 72],
-    bytes: u64,
+    header: [u8; 72],
+    size: u64,
 }
 
-fn part<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("the slice has N bytes")
+fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    bytes[offset..offset + N].try_into().expect("slice has N bytes")
 }
 
-fn wrong(text: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text.to_owned())
+fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }

@@ -1,5 +1,5 @@
-//! Tests with files that journald's own code has written: one in the compact form, one in the older form. Both have the same five
-//! entries, of which one is so long that it is compressed.
+//! Tests with fixtures written by systemd itself, one in the compact format and one in the regular format.
+//! Both contain the same five entries. One entry is long enough to be compressed.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -11,9 +11,9 @@ use crate::relabel::RelabelConfig;
 const COMPACT: &[u8] = include_bytes!("testdata/compact.journal.zst");
 const REGULAR: &[u8] = include_bytes!("testdata/regular.journal.zst");
 
-/// Returns a source that reads the files in `folder`.
-fn source(folder: &Path, config: Journal) -> JournalSource {
-    let filename = folder.join("positions.yaml").display().to_string();
+/// Creates a source that reads the journal files in `dir`.
+fn new_source(dir: &Path, config: Journal) -> JournalSource {
+    let filename = dir.join("positions.yaml").display().to_string();
     let positions =
         Positions::load(&PositionsConfig { filename, ..PositionsConfig::default() }, false).unwrap();
     let rule = RelabelConfig {
@@ -21,90 +21,90 @@ fn source(folder: &Path, config: Journal) -> JournalSource {
         target_label: "unit".into(),
         ..RelabelConfig::default()
     };
-    let path = folder.display().to_string();
+    let path = dir.display().to_string();
     let max_age = crate::config::Period::seconds(1 << 32);
     let config = Journal { path, max_age, ..config };
-    let rules = Relabeling::compile(&[rule]).unwrap();
-    JournalSource::new("j", config, rules, positions, Metrics::new().unwrap())
+    let relabeling = Relabeling::compile(&[rule]).unwrap();
+    JournalSource::new("j", config, relabeling, positions, Metrics::new().unwrap())
 }
 
-fn unpack(packed: &[u8], path: &Path) {
-    let journal = zstd::decode_all(packed).unwrap();
+fn write_fixture(fixture: &[u8], path: &Path) {
+    let journal = zstd::decode_all(fixture).unwrap();
     File::create(path).unwrap().write_all(&journal).unwrap();
 }
 
-fn texts(letters: &[Letter]) -> Vec<String> {
-    letters.iter().map(|letter| String::from_utf8(letter.lines[0].text.clone()).unwrap()).collect()
+fn lines(batches: &[LineBatch]) -> Vec<String> {
+    batches.iter().map(|batch| String::from_utf8(batch.lines[0].text.clone()).unwrap()).collect()
 }
 
 #[test]
-fn entries_of_both_forms_are_read() {
-    for packed in [COMPACT, REGULAR] {
+fn reads_compact_and_regular_formats() {
+    for fixture in [COMPACT, REGULAR] {
         let dir = tempfile::tempdir().unwrap();
-        unpack(packed, &dir.path().join("system.journal"));
-        let letters = source(dir.path(), Journal::default()).look();
+        write_fixture(fixture, &dir.path().join("system.journal"));
+        let batches = new_source(dir.path(), Journal::default()).poll();
         let long = format!("long {}", "x".repeat(2000));
-        assert_eq!(texts(&letters), ["line 0", "line 1", "line 2", &long, "line 4"]);
-        assert_eq!(letters[3].labels, [("unit".to_owned(), "app.service;error".to_owned())]);
-        assert_eq!(letters[0].lines[0].timestamp, Some(1_700_000_000_000_000_000));
+        assert_eq!(lines(&batches), ["line 0", "line 1", "line 2", &long, "line 4"]);
+        assert_eq!(batches[3].labels, [("unit".to_owned(), "app.service;error".to_owned())]);
+        assert_eq!(batches[0].lines[0].timestamp, Some(1_700_000_000_000_000_000));
     }
 }
 
 #[test]
-fn reading_goes_on_behind_the_last_entry_that_was_acknowledged() {
+fn resumes_after_last_acknowledged_entry() {
     let dir = tempfile::tempdir().unwrap();
     let journal = dir.path().join("system.journal");
-    unpack(COMPACT, &journal);
-    let mut first = source(dir.path(), Journal::default());
-    assert_eq!(first.look().len(), 5);
-    assert!(first.look().is_empty());
-    // As if the first two letters were acknowledged.
-    first.sent.truncate(2);
-    first.mark = Mark::new(3);
-    first.acknowledge();
+    write_fixture(COMPACT, &journal);
+    let mut first = new_source(dir.path(), Journal::default());
+    assert_eq!(first.poll().len(), 5);
+    assert!(first.poll().is_empty());
+    // Simulate acknowledgment of the first two batches.
+    first.in_flight.truncate(2);
+    first.checkpoint = Checkpoint::new(3);
+    first.commit_cursor();
     let cursor = first.positions.cursor("cursor-j").unwrap();
-    let known =
+    let expected_prefix =
         "s=bea74d5f02ea42b8b48572b3b90d304d;i=2;b=0123456789abcdef0123456789abcdef;m=2;t=60a24182d8240;x=";
-    assert!(cursor.starts_with(known), "{cursor}");
+    assert!(cursor.starts_with(expected_prefix), "{cursor}");
     first.positions.save();
-    assert_eq!(source(dir.path(), Journal::default()).look().len(), 3);
+    assert_eq!(new_source(dir.path(), Journal::default()).poll().len(), 3);
 }
 
 #[test]
-fn a_file_gets_another_name_when_a_new_one_begins_and_is_let_go_at_its_end() {
+fn follows_rotation_and_closes_archived_file() {
     let dir = tempfile::tempdir().unwrap();
     let (journal, archive) = (dir.path().join("system.journal"), dir.path().join("system@1.journal"));
-    // Journald has not written the head yet.
+    // journald has not written the header yet.
     std::fs::write(&journal, "").unwrap();
-    let mut source = source(dir.path(), Journal::default());
-    assert!(source.look().is_empty());
-    unpack(COMPACT, &journal);
-    assert_eq!(source.look().len(), 5);
+    let mut source = new_source(dir.path(), Journal::default());
+    assert!(source.poll().is_empty());
+    write_fixture(COMPACT, &journal);
+    assert_eq!(source.poll().len(), 5);
     std::fs::rename(&journal, &archive).unwrap();
-    unpack(REGULAR, &journal);
-    assert_eq!(source.look().len(), 5);
-    assert!(source.look().is_empty());
+    write_fixture(REGULAR, &journal);
+    assert_eq!(source.poll().len(), 5);
+    assert!(source.poll().is_empty());
     let open: Vec<_> = source.files.iter().map(|file| &file.path).collect();
     assert_eq!(open, [&journal]);
 }
 
 #[test]
-fn entries_are_chosen_by_their_fields_and_given_as_json() {
+fn filters_by_matches_and_formats_as_json() {
     let dir = tempfile::tempdir().unwrap();
-    unpack(REGULAR, &dir.path().join("system.journal"));
+    write_fixture(REGULAR, &dir.path().join("system.journal"));
     let config = Journal { matches: "PRIORITY=1".into(), json: true, ..Journal::default() };
-    let letters = source(dir.path(), config).look();
+    let batches = new_source(dir.path(), config).poll();
     let json = r#""MESSAGE":"line 1","PRIORITY":"1""#;
-    assert!(letters.len() == 1 && texts(&letters)[0].contains(json), "{letters:?}");
+    assert!(batches.len() == 1 && lines(&batches)[0].contains(json), "{batches:?}");
 }
 
 #[test]
-fn damaged_files_are_left_out() {
+fn skips_corrupt_files() {
     let dir = tempfile::tempdir().unwrap();
-    unpack(COMPACT, &dir.path().join("good.journal"));
-    let mut damaged = zstd::decode_all(REGULAR).unwrap();
-    damaged.truncate(4096);
-    std::fs::write(dir.path().join("bad.journal"), damaged).unwrap();
+    write_fixture(COMPACT, &dir.path().join("good.journal"));
+    let mut truncated = zstd::decode_all(REGULAR).unwrap();
+    truncated.truncate(4096);
+    std::fs::write(dir.path().join("bad.journal"), truncated).unwrap();
     std::fs::write(dir.path().join("empty.journal"), "").unwrap();
-    assert_eq!(source(dir.path(), Journal::default()).look().len(), 5);
+    assert_eq!(new_source(dir.path(), Journal::default()).poll().len(), 5);
 }

@@ -1,26 +1,28 @@
-//! Tells LogQL from PromQL, because a cluster keeps the rules of both in `PrometheusRule` objects.
+//! Distinguishes LogQL from PromQL, because `PrometheusRule` objects may contain either.
 
 use serde_json::Value;
 
 use crate::rules::parse_expression;
 
-/// Returns true if a rule group, as JSON, has a query over logs.
+/// Returns `true` if any rule in the JSON rule group has a LogQL query.
 pub(super) fn has_log_query(group: &Value) -> bool {
     group["rules"].as_array().into_iter().flatten().filter_map(|rule| rule["expr"].as_str()).any(is_log_query)
 }
 
-/// PromQL has no `|`, so a pipeline shows the intent even in an invalid query, which is then reported. Without one, the query must
-/// parse and select streams: PromQL names a metric before the braces or by `__name__`, and `vector(1)` is valid in both languages.
+/// PromQL has no `|`, so a pipe marks a query as LogQL even if it is invalid; its parse error is reported
+/// later. Without a pipe, the query must parse as LogQL and have a stream selector. That excludes PromQL,
+/// which names a metric before the braces or with `__name__`, and queries like `vector(1)` that are valid in
+/// both languages.
 fn is_log_query(expr: &str) -> bool {
     let code = strip_literals(expr);
     code.contains('|') || code.contains('{') && !code.contains("__name__") && parse_expression(expr).is_ok()
 }
 
-/// Removes strings and comments.
+/// Removes string literals and comments.
 fn strip_literals(expr: &str) -> String {
     let (mut code, mut chars) = (String::new(), expr.chars());
     while let Some(c) = chars.next() {
-        let end = match c {
+        let terminator = match c {
             '"' | '\'' | '`' => c,
             '#' => '\n',
             _ => {
@@ -28,8 +30,8 @@ fn strip_literals(expr: &str) -> String {
                 continue;
             }
         };
-        while let Some(c) = chars.next().filter(|c| *c != end) {
-            if c == '\\' && matches!(end, '"' | '\'') {
+        while let Some(c) = chars.next().filter(|c| *c != terminator) {
+            if c == '\\' && matches!(terminator, '"' | '\'') {
                 chars.next();
             }
         }
@@ -42,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logql_is_told_from_promql() {
+    fn distinguishes_logql_from_promql() {
         for (expr, expected) in [
             (r#"sum(rate({namespace="airflow"} |= "ERROR" [5m])) > 1"#, true),
             (r#"absent_over_time({app="mlflow"}[10m])"#, true),

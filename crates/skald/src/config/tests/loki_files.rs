@@ -1,9 +1,11 @@
-//! Goal: a file for Loki means what it means to Loki. Method: a folder of files, each with its expectation at its head.
+//! Data-driven compatibility tests for Loki configuration files.
 //!
-//!   #= key value   the key has this value in effect; `tables` is the place of the tables
-//!   #? key         a line of its own says that this is missing
-//!   #! words       the file is refused, and the error has these words
-//!   #$ NAME=value  variables are replaced, and this one is set
+//! Each file in `tests/fixtures/loki` states its expectations in header comments:
+//!
+//! - `#= key value`: the effective value of a key. The pseudo-key `tables` is the storage location.
+//! - `#? key`: the key is reported as unsupported.
+//! - `#! fragment`: loading fails with an error that contains the fragment.
+//! - `#$ NAME=value`: sets the variable and enables variable expansion.
 
 use std::path::PathBuf;
 
@@ -11,26 +13,27 @@ use serde_json::Value;
 
 use super::super::*;
 
-/// The fewest files that there must be, so that a wrong path does not pass.
-const FILES_MIN: usize = 50;
+/// Keeps the test from passing vacuously if the fixture path is incorrect.
+const MIN_FILES: usize = 50;
 
 #[test]
-fn files_for_loki_mean_what_they_mean_there() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/loki");
-    let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+fn loki_fixtures_match_expectations() {
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/loki");
+    let mut files: Vec<_> =
+        std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() >= FILES_MIN);
-    let wrong: Vec<String> = files.iter().flat_map(|file| findings(file)).collect();
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    assert!(files.len() >= MIN_FILES);
+    let failures: Vec<String> = files.iter().flat_map(|file| check_fixture(file)).collect();
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// Returns the expectations of a file that do not hold.
-fn findings(file: &Path) -> Vec<String> {
+/// Returns a message for each expectation of `file` that does not hold.
+fn check_fixture(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap();
-    let marked = |mark: &str| -> Vec<&str> {
-        text.lines().filter_map(|line| line.strip_prefix(mark)).map(str::trim).collect()
+    let directives = |prefix: &str| -> Vec<&str> {
+        text.lines().filter_map(|line| line.strip_prefix(prefix)).map(str::trim).collect()
     };
-    let environment: Vec<(String, String)> = marked("#$")
+    let environment: Vec<(String, String)> = directives("#$")
         .iter()
         .map(|line| line.split_once('=').unwrap())
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -43,37 +46,38 @@ fn findings(file: &Path) -> Vec<String> {
     };
     let name = file.file_name().unwrap().to_string_lossy();
     let loaded = Config::load(&sources);
-    let refused = marked("#!");
-    let (loaded, mut wrong) = match (loaded, &refused[..]) {
+    let expected_errors = directives("#!");
+    let (loaded, mut failures) = match (loaded, &expected_errors[..]) {
         (Ok(loaded), []) => (loaded, Vec::new()),
-        (Ok(_), _) => return vec![format!("{name}: starts, but should be refused")],
+        (Ok(_), _) => return vec![format!("{name}: expected an error, but the file loaded")],
         (Err(error), []) => return vec![format!("{name}: {error}")],
-        (Err(error), words) => {
-            let missing = words.iter().filter(|words| !error.to_string().contains(**words));
-            return missing.map(|words| format!("{name}: {words:?} is not in: {error}")).collect();
+        (Err(error), fragments) => {
+            let missing = fragments.iter().filter(|fragment| !error.to_string().contains(**fragment));
+            return missing.map(|fragment| format!("{name}: expected {fragment:?} in: {error}")).collect();
         }
     };
-    let tree = as_tree(&loaded.config);
-    for line in marked("#=") {
+    let tree = to_tree(&loaded.config);
+    for line in directives("#=") {
         let (key, expected) = line.split_once(' ').unwrap_or((line, ""));
-        let found = match key {
-            "tables" => loaded.config.common.storage.place(),
+        let actual = match key {
+            "tables" => loaded.config.common.storage.location(),
             key => match tree.pointer(&format!("/{}", key.replace('.', "/"))) {
                 Some(Value::String(text)) => text.clone(),
                 Some(other) => other.to_string(),
                 None => "(no such key)".into(),
             },
         };
-        if found != expected {
-            wrong.push(format!("{name}: {key} is {found}, not {expected}"));
+        if actual != expected {
+            failures.push(format!("{name}: {key}: expected {expected}, got {actual}"));
         }
     }
-    let missing: Vec<String> = Losses::of(&loaded.unused).features.into_iter().map(|(key, _)| key).collect();
-    // Rules are another story.
-    let missing: Vec<&str> =
-        missing.iter().map(String::as_str).filter(|key| !key.starts_with("ruler")).collect();
-    if missing != marked("#?") {
-        wrong.push(format!("{name}: these are said to be missing: {missing:?}"));
+    let unsupported: Vec<String> =
+        IgnoredSummary::new(&loaded.ignored).unsupported.into_iter().map(|(key, _)| key).collect();
+    // Ruler settings are out of scope for this test.
+    let unsupported: Vec<&str> =
+        unsupported.iter().map(String::as_str).filter(|key| !key.starts_with("ruler")).collect();
+    if unsupported != directives("#?") {
+        failures.push(format!("{name}: unexpected list of unsupported keys: {unsupported:?}"));
     }
-    wrong
+    failures
 }

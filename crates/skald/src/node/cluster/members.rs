@@ -1,4 +1,4 @@
-//! Shows the members to people, and forgets dead ingesters.
+//! The member list for status pages, and deregistration of dead ingesters (Loki's "forget").
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use skald_api::cluster::{MemberRow, Members};
+use skald_api::cluster::{MemberStatus, Members};
 use skald_cluster::{Role, View};
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result};
@@ -16,23 +16,27 @@ use skald_storage::registry::Registration;
 
 use super::Cluster;
 
-/// The pause between looks for ingesters that can be forgotten.
-const FORGET_PERIOD: Duration = Duration::from_secs(5);
-/// The longest time in which an ingester may tell what it holds.
-const HOLDING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often to check for dead ingesters that can be deregistered.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for an ingester to report its flush progress.
+const FLUSH_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Takes dead ingesters out of the register once the others have written everything that they took part in.
+    /// Deregisters a dead ingester once the other replicas have flushed every entry that it may have held.
     ///
-    /// With a replication factor above 1 everything that a dead ingester acknowledged is also on another one. If only one
-    /// ingester is missing, and the others hold nothing that was stamped before it died, then the tables have all of it.
-    /// `margin` covers clocks that differ and pushes that were on their way.
-    pub(super) async fn forget_covered(self: Arc<Self>, margin: Duration, token: CancellationToken) {
+    /// With a write quorum above 1, every entry that the dead ingester acknowledged is also on another one.
+    /// If only one ingester is absent, and the others have no unflushed entries stamped before it died, the
+    /// tables contain all its entries. `margin` allows for clock skew and in-flight pushes.
+    pub(super) async fn run_dead_ingester_cleanup(
+        self: Arc<Self>,
+        margin: Duration,
+        token: CancellationToken,
+    ) {
         let mut dead_since: HashMap<String, i64> = HashMap::new();
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
-                () = tokio::time::sleep(FORGET_PERIOD) => {}
+                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
             }
             let view = self.topology.view();
             let now = self.clock.now() / SECOND;
@@ -40,101 +44,105 @@ impl Cluster {
             for absent in view.absent() {
                 dead_since.entry(absent.name.clone()).or_insert(now);
             }
-            // Of several absent ingesters one may return with entries that only they had; a lost log never returns.
-            let are_all_lost = view.absent().iter().all(|absent| Registration::is_lost_log(&absent.name));
+            // If several ingesters are absent, one may return with entries that only the absent ones held. A
+            // lost WAL never returns.
+            let are_all_lost = view.absent().iter().all(|absent| Registration::is_lost_wal(&absent.name));
             let Some(dead) = view.absent().first().filter(|_| view.absent().len() == 1 || are_all_lost)
             else {
                 continue;
             };
             let horizon = dead_since[&dead.name] + margin.as_secs() as i64;
-            if now <= horizon || !self.is_first_of_the_active(&view) {
+            if now <= horizon || !self.is_cleanup_leader(&view) {
                 continue;
             }
-            let answers = view
+            let requests = view
                 .ingesters()
                 .iter()
-                .map(|m| tokio::time::timeout(HOLDING_TIMEOUT, m.service.flush_progress()));
-            let holdings = join_all(answers).await.into_iter().map(|a| a.ok().and_then(|h| h.ok()));
-            if !is_covered(&view, &holdings.collect::<Vec<_>>(), horizon) {
+                .map(|m| tokio::time::timeout(FLUSH_PROGRESS_TIMEOUT, m.service.flush_progress()));
+            let progress =
+                join_all(requests).await.into_iter().map(|result| result.ok().and_then(|p| p.ok()));
+            if !is_flushed_through(&view, &progress.collect::<Vec<_>>(), horizon) {
                 continue;
             }
-            match self.register.remove(&dead.name).await {
+            match self.registry_watcher.deregister(&dead.name).await {
                 Ok(()) => tracing::info!(
                     name = dead.name,
-                    "forgot a dead ingester: the tables have all that it took part in"
+                    "deregistered dead ingester after other replicas flushed its entries"
                 ),
-                Err(error) => tracing::warn!(name = dead.name, %error, "failed to forget a dead ingester"),
+                Err(error) => tracing::warn!(name = dead.name, %error, "failed to deregister dead ingester"),
             }
         }
     }
 
-    /// Returns true if this ingester looks after dead ones. It does no harm if two ingesters believe that they do.
-    fn is_first_of_the_active(&self, view: &View) -> bool {
+    /// Returns `true` if this is the first active ingester on the ring. It is harmless if two ingesters both
+    /// act as leader.
+    fn is_cleanup_leader(&self, view: &View) -> bool {
         let first = view.ring().members().iter().find(|m| !m.tokens.is_empty());
         first.is_some_and(|m| m.name == self.membership.name())
     }
 
-    fn row(&self, known: &skald_cluster::KnownMember) -> MemberRow {
-        let info = &known.info;
-        let gone = !known.alive && info.state.is_present();
-        MemberRow {
+    fn member_status(&self, member: &skald_cluster::KnownMember) -> MemberStatus {
+        let info = &member.info;
+        let is_unhealthy = !member.alive && info.state.is_running();
+        MemberStatus {
             name: info.name.clone(),
             roles: info.roles.iter().map(|r| r.name().to_owned()).collect(),
-            state: if gone { UNHEALTHY.to_owned() } else { info.state.name().to_owned() },
-            is_alive: known.alive && info.state.is_present(),
+            state: if is_unhealthy { UNHEALTHY.to_owned() } else { info.state.name().to_owned() },
+            is_alive: member.alive && info.state.is_running(),
             zone: info.zone.clone(),
-            grpc: info.grpc.clone(),
-            http: info.http.clone(),
-            last_heartbeat: known.last_heartbeat,
-            ..MemberRow::default()
+            grpc: info.grpc_addr.clone(),
+            http: info.http_addr.clone(),
+            last_heartbeat: member.last_heartbeat,
+            ..MemberStatus::default()
         }
     }
 }
 
-/// The state of a member that should be there and is silent, as pages call it.
+/// The state shown for a member that should be running but has stopped sending heartbeats.
 const UNHEALTHY: &str = "Unhealthy";
 
-/// Returns true if the tables have everything that was stamped up to `horizon` (in seconds) and that ingesters besides the
-/// absent one took part in. `None` stands for an ingester that did not answer.
-pub(super) fn is_covered(view: &View, holdings: &[Option<FlushProgress>], horizon: i64) -> bool {
+/// Returns `true` if the write quorum is above 1 and every ingester in `view` has flushed all entries stamped
+/// up to `horizon` (Unix seconds). `progress` has one item per ingester, `None` if it did not respond.
+pub(super) fn is_flushed_through(view: &View, progress: &[Option<FlushProgress>], horizon: i64) -> bool {
     view.write_quorum() > 1
-        && !holdings.is_empty()
-        && holdings.len() == view.ingesters().len()
-        && holdings.iter().zip(view.ingesters()).all(|(holding, member)| {
-            holding.as_ref().is_some_and(|h| {
-                h.name == member.name && h.oldest_stamp.is_none_or(|oldest| oldest > horizon)
+        && !progress.is_empty()
+        && progress.len() == view.ingesters().len()
+        && progress.iter().zip(view.ingesters()).all(|(report, member)| {
+            report.as_ref().is_some_and(|p| {
+                p.name == member.name && p.oldest_stamp.is_none_or(|oldest| oldest > horizon)
             })
         })
 }
 
 #[async_trait]
 impl Members for Cluster {
-    fn members(&self) -> Vec<MemberRow> {
+    fn members(&self) -> Vec<MemberStatus> {
         let view = self.topology.view();
-        let places: HashMap<&str, (&Vec<u32>, f64)> = view
+        let ring_positions: HashMap<&str, (&Vec<u32>, f64)> = view
             .ring()
             .members()
             .iter()
-            .zip(view.ring().shares())
-            .map(|(m, share)| (m.name.as_str(), (&m.tokens, share)))
+            .zip(view.ring().ownership())
+            .map(|(m, ownership)| (m.name.as_str(), (&m.tokens, ownership)))
             .collect();
-        let entries = self.register.entries();
+        let entries = self.registry_watcher.subscribe();
         let entries = entries.borrow();
-        let mut rows: Vec<_> = self.membership.known_members().iter().map(|s| self.row(s)).collect();
-        for entry in entries.all().filter(|e| !self.membership_knows(&e.name)) {
-            rows.push(MemberRow {
+        let mut rows: Vec<_> =
+            self.membership.known_members().iter().map(|s| self.member_status(s)).collect();
+        for entry in entries.iter().filter(|e| !self.is_gossip_member(&e.name)) {
+            rows.push(MemberStatus {
                 name: entry.name.clone(),
                 roles: vec![Role::Ingester.name().to_owned()],
                 state: UNHEALTHY.to_owned(),
                 zone: entry.zone.clone(),
                 grpc: entry.address.clone(),
-                ..MemberRow::default()
+                ..MemberStatus::default()
             });
         }
         for row in &mut rows {
-            if let Some((tokens, share)) = places.get(row.name.as_str()) {
+            if let Some((tokens, ownership)) = ring_positions.get(row.name.as_str()) {
                 row.tokens = (*tokens).clone();
-                row.ownership = *share;
+                row.ownership = *ownership;
             }
             row.registered_at = entries.get(&row.name).map_or(0, |e| e.started_at.max(1));
         }
@@ -143,26 +151,26 @@ impl Members for Cluster {
     }
 
     async fn forget(&self, name: &str) -> Result<()> {
-        if !self.register.entries().borrow().all().any(|r| r.name == name) {
-            return Err(Error::new(Kind::NotFound, format!("no ingester called {name:?} is registered")));
+        if !self.registry_watcher.subscribe().borrow().iter().any(|r| r.name == name) {
+            return Err(Error::new(Kind::NotFound, format!("ingester {name:?} is not registered")));
         }
-        let alive = |n: &skald_cluster::MemberInfo| n.name == name && n.state.is_present();
-        if self.membership.members().borrow().iter().any(alive) {
+        let is_alive = |n: &skald_cluster::MemberInfo| n.name == name && n.state.is_running();
+        if self.membership.members().borrow().iter().any(is_alive) {
             return Err(Error::invalid(format!(
-                "ingester {name:?} is alive; shut it down, and it leaves with nothing lost"
+                "ingester {name:?} is alive; shut it down gracefully instead, which loses no data"
             )));
         }
-        self.register
-            .remove(name)
+        self.registry_watcher
+            .deregister(name)
             .await
-            .map_err(|e| Error::unavailable(format!("failed to take {name:?} out of the register: {e}")))?;
-        tracing::warn!(name, "an ingester was forgotten by request; what only it held is given up");
+            .map_err(|e| Error::unavailable(format!("failed to deregister ingester {name:?}: {e}")))?;
+        tracing::warn!(name, "deregistered ingester on request; entries that only it held are lost");
         Ok(())
     }
 }
 
 impl Cluster {
-    fn membership_knows(&self, name: &str) -> bool {
+    fn is_gossip_member(&self, name: &str) -> bool {
         self.membership.known_members().iter().any(|s| s.info.name == name)
     }
 }

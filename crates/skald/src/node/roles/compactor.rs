@@ -1,4 +1,4 @@
-//! The role that merges blocks and removes what has to go.
+//! Wires up the compactor, which merges blocks and applies retention and delete requests.
 
 use std::sync::Arc;
 
@@ -7,55 +7,55 @@ use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
 use skald_storage::table::CatalogConfig;
 
-use super::{Offers, Role, RunningRole};
+use super::{Role, RoleHandles, RunningRole};
 use crate::config::{CompactorSection, Storage};
-use crate::node::foundation::Foundation;
+use crate::node::context::NodeContext;
 
-/// Starts the compactor. It counts on ingesters that have the settings of this process.
+/// Starts the compactor. Assumes that all ingesters use the same flush settings as this process.
 pub(super) async fn create(
     section: &CompactorSection,
     storage: &Storage,
     table: &CatalogConfig,
     ingester: &skald_ingester::Config,
-    base: &Foundation,
+    context: &NodeContext,
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
-    let settle_after = skald_compactor::settle_after(
+    let settle_after = skald_compactor::push_list_retention(
         ingester.flush_interval,
         ingester.max_flush_delay,
         ingester.flush_grace,
         ingester.takeover_after,
     );
-    // Whoever flushes without knowing of a request has looked at the table before that.
-    let unaware_max = settle_after + table.commit_timeout * 2;
-    let (catalog, clock, limits) = (base.catalog.clone(), base.clock.clone(), base.limits.clone());
-    let name = base.member_name();
-    let parts = Dependencies {
-        name: file_name(name),
+    // After this delay, every flush that was unaware of a delete request has finished.
+    let max_request_visibility_delay = settle_after + table.commit_timeout * 2;
+    let (catalog, clock, limits) = (context.catalog.clone(), context.clock.clone(), context.limits.clone());
+    let name = context.member_name();
+    let dependencies = Dependencies {
+        name: sanitize_file_name(name),
         clock: clock.clone(),
         catalog: catalog.clone(),
-        ownership: Ownership::new(base.topology.clone(), Role::Compactor, name.to_owned()),
-        removals: Arc::new(
-            RetentionAndDeletes::new(catalog, limits, clock, removal, unaware_max)
-                .with_clock_guard(base.clock_guard.clone()),
+        ownership: Ownership::new(context.topology.clone(), Role::Compactor, name.to_owned()),
+        removal_policy: Arc::new(
+            RetentionAndDeletes::new(catalog, limits, clock, removal, max_request_visibility_delay)
+                .with_clock_guard(context.clock_guard.clone()),
         ),
-        archive: base.archive.clone(),
-        settle_after,
+        archive: context.archive.clone(),
+        push_list_retention: settle_after,
     };
-    let compactor = Compactor::new(compaction, parts, &base.registry)?;
-    compactor.start(&base.tasks);
-    crate::node::safeguards::watch_disk(storage, base, compactor.clone());
+    let compactor = Compactor::new(compaction, dependencies, &context.registry)?;
+    compactor.start(&context.tasks);
+    crate::node::safeguards::watch_disk(storage, context, compactor.clone());
     Ok(compactor)
 }
 
 impl RunningRole for Compactor {
-    fn offer(self: Arc<Self>, offers: &mut Offers) {
-        offers.compaction = Some(self);
+    fn register(self: Arc<Self>, handles: &mut RoleHandles) {
+        handles.compaction = Some(self);
     }
 }
 
-/// Returns `name` with only what names of files allow.
-pub(super) fn file_name(name: &str) -> String {
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
-    name.chars().map(allowed).collect()
+/// Replaces characters that are unsafe in file names with `_`.
+pub(super) fn sanitize_file_name(name: &str) -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
+    name.chars().map(sanitize).collect()
 }

@@ -1,4 +1,4 @@
-//! The role that takes pushes and sends them to the ingesters.
+//! Wires up the distributor, which validates pushes and replicates them to the ingesters.
 
 use std::sync::Arc;
 
@@ -6,31 +6,31 @@ use anyhow::Result;
 use async_trait::async_trait;
 use skald_distributor::{Config, Distributor};
 
-use super::{Offers, RunningRole};
+use super::{RoleHandles, RunningRole};
 use crate::config::DistributorSection;
-use crate::node::foundation::Foundation;
+use crate::node::context::NodeContext;
 
-pub(super) async fn create(section: &DistributorSection, base: &Foundation) -> Result<Arc<Distributor>> {
+pub(super) async fn create(section: &DistributorSection, context: &NodeContext) -> Result<Arc<Distributor>> {
     let DistributorSection {
-        // The HTTP surface has these limits.
+        // The HTTP API enforces these limits.
         max_recv_msg_size: _,
         max_decompressed_size: _,
-        inflight_bytes_max: _,
+        max_inflight_bytes: _,
         inflight_wait: _,
         stream_cache_bytes,
-        spare_after,
+        hedge_after,
         write_through,
-        background_bytes_max,
+        max_background_bytes,
     } = *section;
-    let config = Config { stream_cache_bytes, spare_after, write_through, background_bytes_max };
-    let (clock, limits, topology) = (base.clock.clone(), base.limits.clone(), base.topology.clone());
-    Ok(Arc::new(Distributor::new(&config, clock, limits, topology, &base.registry)?))
+    let config = Config { stream_cache_bytes, hedge_after, write_through, max_background_bytes };
+    let (clock, limits, topology) = (context.clock.clone(), context.limits.clone(), context.topology.clone());
+    Ok(Arc::new(Distributor::new(&config, clock, limits, topology, &context.registry)?))
 }
 
 #[async_trait]
 impl RunningRole for Distributor {
-    fn offer(self: Arc<Self>, offers: &mut Offers) {
-        offers.services.distributor = Some(self);
+    fn register(self: Arc<Self>, handles: &mut RoleHandles) {
+        handles.services.distributor = Some(self);
     }
 
     async fn stop(&self) {

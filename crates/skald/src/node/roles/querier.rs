@@ -1,26 +1,26 @@
-//! The role that reads blocks for query frontends.
+//! Wires up the querier, which scans blocks for query frontends.
 
 use std::sync::Arc;
 
 use anyhow::Result;
 use skald_querier::Querier;
 
-use super::{Offers, RunningRole};
+use super::{RoleHandles, RunningRole};
 use crate::config::{QuerierSection, QueryRangeSection};
-use crate::node::foundation::Foundation;
+use crate::node::context::NodeContext;
 
 pub(super) async fn create(
     section: &QuerierSection,
     query_range: &QueryRangeSection,
-    base: &Foundation,
+    context: &NodeContext,
 ) -> Result<Arc<Querier>> {
-    let (memory, catalog) = (base.query_memory.clone(), base.catalog.clone());
-    let config = section.clone().config(query_range);
-    Ok(Arc::new(Querier::new(&config, memory, catalog, &base.caches, &base.registry)?))
+    let (memory, catalog) = (context.query_memory.clone(), context.catalog.clone());
+    let config = section.clone().into_config(query_range);
+    Ok(Arc::new(Querier::new(&config, memory, catalog, &context.caches, &context.registry)?))
 }
 
 impl RunningRole for Querier {
-    fn offer(self: Arc<Self>, offers: &mut Offers) {
-        offers.services.querier = Some(self);
+    fn register(self: Arc<Self>, handles: &mut RoleHandles) {
+        handles.services.querier = Some(self);
     }
 }

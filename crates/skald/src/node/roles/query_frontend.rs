@@ -1,23 +1,23 @@
-//! The role that answers queries.
+//! Wires up the query frontend, which plans queries and merges their results.
 
 use std::sync::Arc;
 
 use anyhow::Result;
 use skald_frontend::{Config, Frontend};
 
-use super::compactor::file_name;
-use super::{Offers, RunningRole};
+use super::compactor::sanitize_file_name;
+use super::{RoleHandles, RunningRole};
 use crate::config::{FrontendSection, QuerierSection};
-use crate::node::foundation::Foundation;
+use crate::node::context::NodeContext;
 
 pub(super) async fn create(
     section: &FrontendSection,
     querier: &QuerierSection,
     removal: &skald_removal::Config,
-    base: &Foundation,
+    context: &NodeContext,
 ) -> Result<Arc<Frontend>> {
     let FrontendSection {
-        // The HTTP surface compresses.
+        // The HTTP API applies compression.
         compress_responses: _,
         metadata_cache_bytes,
         ingester_timeout,
@@ -33,17 +33,18 @@ pub(super) async fn create(
         max_tasks_per_querier,
         retention_enabled: removal.retention_enabled,
     };
-    let (clock, limits, memory) = (base.clock.clone(), base.limits.clone(), base.query_memory.clone());
-    let (catalog, topology) = (base.catalog.clone(), base.topology.clone());
-    let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &base.registry)?;
-    let frontend = frontend.with_clock_guard(base.clock_guard.clone());
-    let (counting, name) = (frontend.clone(), file_name(base.member_name()));
-    base.tasks.spawn("field-use", move |token| counting.keep_field_use(name, token));
+    let (clock, limits, memory) =
+        (context.clock.clone(), context.limits.clone(), context.query_memory.clone());
+    let (catalog, topology) = (context.catalog.clone(), context.topology.clone());
+    let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &context.registry)?;
+    let frontend = frontend.with_clock_guard(context.clock_guard.clone());
+    let (usage_saver, name) = (frontend.clone(), sanitize_file_name(context.member_name()));
+    context.tasks.spawn("field-use", move |token| usage_saver.run_field_usage_saver(name, token));
     Ok(Arc::new(frontend))
 }
 
 impl RunningRole for Frontend {
-    fn offer(self: Arc<Self>, offers: &mut Offers) {
-        offers.services.frontend = Some(self);
+    fn register(self: Arc<Self>, handles: &mut RoleHandles) {
+        handles.services.frontend = Some(self);
     }
 }

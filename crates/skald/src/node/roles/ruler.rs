@@ -1,4 +1,4 @@
-//! The role that evaluates rules.
+//! Wires up the ruler, which evaluates alerting and recording rules.
 
 use std::sync::Arc;
 
@@ -8,44 +8,45 @@ use prometheus::Registry;
 use skald_cluster::Ownership;
 use skald_kubernetes::Client;
 use skald_model::TenantId;
-use skald_ruler::store::{BucketRules, FileRules, KubernetesRules, RuleStore};
-use skald_ruler::{Config, Dependencies, FrontendQueries, KubernetesConfig, Ruler};
+use skald_ruler::store::{BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, RuleStore};
+use skald_ruler::{Config, Dependencies, FrontendQueryClient, KubernetesConfig, Ruler};
 use skald_storage::store;
 
-use super::compactor::file_name;
-use super::{Offers, Role, RunningRole};
+use super::compactor::sanitize_file_name;
+use super::{Role, RoleHandles, RunningRole};
 use crate::config::RulerStorage;
-use crate::node::foundation::Foundation;
+use crate::node::context::NodeContext;
 
-/// Starts the ruler. Its queries go to the query frontends of the cluster, or to the one of this process.
+/// Starts the ruler. It sends its queries to the query frontends in the cluster view, which may include the
+/// local one.
 pub(super) async fn create(
     config: &Config,
     storage: &RulerStorage,
     no_auth_tenant: &str,
-    base: &Foundation,
+    context: &NodeContext,
 ) -> Result<Arc<Ruler>> {
-    let name = base.member_name();
-    let parts = Dependencies {
-        name: file_name(name),
-        clock: base.clock.clone(),
-        limits: base.limits.clone(),
-        ownership: Ownership::new(base.topology.clone(), Role::Ruler, name.to_owned()),
-        queries: Arc::new(FrontendQueries::new(base.topology.clone())),
-        rules: open_rules(storage, base).await?,
-        kubernetes: open_kubernetes(&config.kubernetes, no_auth_tenant, base)?,
-        states: base.catalog.store().clone(),
-        deletes: Some(base.deletes.clone()),
+    let name = context.member_name();
+    let dependencies = Dependencies {
+        name: sanitize_file_name(name),
+        clock: context.clock.clone(),
+        limits: context.limits.clone(),
+        ownership: Ownership::new(context.topology.clone(), Role::Ruler, name.to_owned()),
+        query_client: Arc::new(FrontendQueryClient::new(context.topology.clone())),
+        rules: open_rule_store(storage, context).await?,
+        kubernetes: open_kubernetes_rules(&config.kubernetes, no_auth_tenant, context)?,
+        state_storage: context.catalog.store().clone(),
+        deletes: Some(context.deletes.clone()),
     };
-    let ruler = Ruler::new(config, parts, &base.tasks, &base.registry)?;
-    ruler.start(&base.tasks);
+    let ruler = Ruler::new(config, dependencies, &context.tasks, &context.registry)?;
+    ruler.start(&context.tasks);
     Ok(ruler)
 }
 
 #[async_trait]
 impl RunningRole for Ruler {
-    fn offer(self: Arc<Self>, offers: &mut Offers) {
-        if self.serves_api() {
-            offers.rules = Some(self);
+    fn register(self: Arc<Self>, handles: &mut RoleHandles) {
+        if self.is_api_enabled() {
+            handles.rules = Some(self);
         }
     }
 
@@ -54,41 +55,48 @@ impl RunningRole for Ruler {
     }
 }
 
-/// Sets up the way to the rules in Kubernetes, if they count.
-fn open_kubernetes(
+/// Creates the Kubernetes rule source if `ruler.kubernetes` is enabled.
+fn open_kubernetes_rules(
     config: &KubernetesConfig,
     no_auth_tenant: &str,
-    base: &Foundation,
-) -> Result<Option<Arc<KubernetesRules>>> {
+    context: &NodeContext,
+) -> Result<Option<Arc<KubernetesRuleWatcher>>> {
     if !config.enabled {
         return Ok(None);
     }
-    let variable = |name: &str| {
-        crate::config::environment().into_iter().find(|(of, _)| of == name).map(|(_, value)| value)
+    let env_var = |name: &str| {
+        crate::config::environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
     };
-    let client = match config.kubeconfig.as_os_str().is_empty() {
-        true => Client::in_cluster(variable),
-        false => Client::from_kubeconfig(&config.kubeconfig),
+    let client = if config.kubeconfig.as_os_str().is_empty() {
+        Client::in_cluster(env_var)
+    } else {
+        Client::from_kubeconfig(&config.kubeconfig)
     };
     let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
     let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
     let client = client.context("ruler.kubernetes")?;
-    Ok(Some(Arc::new(KubernetesRules::new(client, base.clock.clone(), &config.rule_selector, tenant))))
+    Ok(Some(Arc::new(KubernetesRuleWatcher::new(
+        client,
+        context.clock.clone(),
+        &config.rule_selector,
+        tenant,
+    ))))
 }
 
-/// Opens the place of the rules. The store of an own bucket is not in the metrics: its instruments would have the names of the
-/// tables' one.
-async fn open_rules(storage: &RulerStorage, base: &Foundation) -> Result<Arc<dyn RuleStore>> {
-    if let Some(directory) = storage.files() {
-        tracing::info!(directory = %directory.display(), "taking rules from files; the API cannot change them");
-        return Ok(Arc::new(FileRules::new(directory.to_owned())));
+/// Opens the rule store. A dedicated bucket exports no metrics, because their names would collide with those
+/// of the table store.
+async fn open_rule_store(storage: &RulerStorage, context: &NodeContext) -> Result<Arc<dyn RuleStore>> {
+    if let Some(directory) = storage.local_directory() {
+        tracing::info!(directory = %directory.display(), "loading rules from files; the rules API is read-only");
+        return Ok(Arc::new(LocalRuleStore::new(directory.to_owned())));
     }
     match storage.bucket() {
-        Some(place) => {
-            let store = store::open(&place.store(), &Registry::new()).await.context("ruler_storage")?;
-            tracing::info!(place = place.place(), "keeping rules");
-            Ok(Arc::new(BucketRules::new(store)))
+        Some(bucket) => {
+            let store =
+                store::open(&bucket.store_config(), &Registry::new()).await.context("ruler_storage")?;
+            tracing::info!(location = bucket.location(), "opened rule storage");
+            Ok(Arc::new(BucketRuleStore::new(store)))
         }
-        None => Ok(Arc::new(BucketRules::new(crate::stores::default_rule_store(&base.catalog)))),
+        None => Ok(Arc::new(BucketRuleStore::new(crate::stores::default_rule_store(&context.catalog)))),
     }
 }

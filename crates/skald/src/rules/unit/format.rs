@@ -1,4 +1,4 @@
-//! The format of tests.
+//! The YAML schema of rule test files.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,25 +7,25 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use skald_logql::units::{format_prometheus_duration, parse_prometheus_duration};
 
-/// A file with tests.
+/// The top level of a test file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TestFile {
-    /// The rules, as paths from the folder of the file.
+    /// Paths of rule files, relative to the directory of the test file.
     pub(super) rule_files: Vec<String>,
-    /// The interval of groups that do not name one.
+    /// The evaluation interval for groups that do not set one.
     #[serde(default)]
     pub(super) evaluation_interval: Period,
     pub(super) tests: Vec<Test>,
 }
 
-/// Logs that come in, and what they shall give.
+/// A test case: input logs, and the expected alerts and query results.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Test {
     #[serde(default)]
     pub(super) name: String,
-    /// The time between the values of a series.
+    /// The time between consecutive values of an input series.
     #[serde(default)]
     pub(super) interval: Period,
     #[serde(default)]
@@ -40,32 +40,32 @@ pub(super) struct Test {
     pub(super) external_url: String,
 }
 
-/// The lines of a stream.
+/// The input lines of one stream.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct InputSeries {
-    /// The labels of the stream.
+    /// The stream's labels.
     pub(super) series: String,
-    /// The values, one for each step.
+    /// The values of consecutive steps.
     values: Vec<Value>,
 }
 
-/// The value of one step, or of several.
+/// The input for one or more steps.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum Value {
-    /// A line. `_` is none.
+    /// A single line, or `_` for an empty step.
     Line(String),
     Lines(Lines),
 }
 
-/// Lines that repeat.
+/// A repeated line.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Lines {
-    /// The line. `{n}` becomes its number. Without it nothing comes.
+    /// The line, in which `{n}` is replaced by its index in the stream. If omitted, the steps are empty.
     line: Option<String>,
-    /// The number of lines, which are spread over the step.
+    /// The number of lines per step, evenly spaced.
     #[serde(default = "one")]
     count: u32,
     /// The number of steps.
@@ -77,7 +77,7 @@ fn one() -> u32 {
     1
 }
 
-/// The alerts of one name that fire at a time.
+/// The alerts named `alertname` that are expected to fire at `eval_time`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AlertTest {
@@ -90,14 +90,14 @@ pub(super) struct AlertTest {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ExpectedAlert {
-    /// All labels but `alertname`.
+    /// All labels except `alertname`.
     #[serde(default)]
     pub(super) exp_labels: BTreeMap<String, String>,
-    /// All annotations; if they are left out, any will do.
+    /// All annotations. If omitted, annotations are not checked.
     pub(super) exp_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// The result of a query at a time.
+/// The expected result of an instant query at `eval_time`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryTest {
@@ -119,7 +119,7 @@ fn no_labels() -> String {
     "{}".to_owned()
 }
 
-/// A length of time in nanoseconds; a minute if it is not given.
+/// A duration in nanoseconds. Defaults to one minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Period(pub(super) i64);
 
@@ -130,7 +130,7 @@ impl Default for Period {
 }
 
 impl Period {
-    /// Returns the other period if this one is the default.
+    /// Returns `other` if `self` is the default, and `self` otherwise.
     pub(super) fn or(self, other: Self) -> Self {
         if self == Self::default() { other } else { self }
     }
@@ -150,7 +150,8 @@ impl<'de> Deserialize<'de> for Period {
 }
 
 impl InputSeries {
-    /// Returns the lines with their times from the start, if a step takes `interval` nanoseconds.
+    /// Expands the values into lines, each with its offset from the start of the test. Offsets and `interval`
+    /// are in nanoseconds.
     pub(super) fn lines(&self, interval: i64) -> Vec<(i64, String)> {
         let (mut lines, mut step) = (vec![], 0);
         for value in &self.values {
@@ -175,12 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_lines_step_by_step() {
+    fn expands_values_into_lines() {
         let text =
             "series: '{a=\"b\"}'\nvalues: [one, _, {line: 'n{n}', count: 2, steps: 2}, {steps: 3}, last]";
         let series: InputSeries = serde_yaml_ng::from_str(text).unwrap();
         let lines = series.lines(10);
-        let shown: Vec<_> = lines.iter().map(|(time, line)| format!("{time}:{line}")).collect();
-        assert_eq!(shown, ["0:one", "20:n1", "25:n2", "30:n3", "35:n4", "70:last"]);
+        let rendered: Vec<_> = lines.iter().map(|(time, line)| format!("{time}:{line}")).collect();
+        assert_eq!(rendered, ["0:one", "20:n1", "25:n2", "30:n3", "35:n4", "70:last"]);
     }
 }

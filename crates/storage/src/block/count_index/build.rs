@@ -1,4 +1,4 @@
-//! Counts the rows of a block by labels with few values while the block is written.
+//! Builds the count index while a block is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,210 +7,214 @@ use skald_model::labels::put_varint;
 use skald_model::time::{DAY, MINUTE};
 use skald_model::{Labels, LabelsRef, Timestamp};
 
-use super::{CLASSES_MAX, DAY_MINUTES, run_of};
+use super::{MAX_CLASSES, MINUTES_PER_BLOCK, bucket_for_minute};
+use crate::block::codec::{put_length_prefixed, take_length_prefixed};
 use crate::block::error::Result;
 use crate::block::metadata_sets::project;
-use crate::block::minutes::SUMMED_MINUTES;
+use crate::block::minutes::SUM_INTERVAL_MINUTES;
 use crate::block::page::{Compressor, put_compressed};
-use crate::block::texts::{put_text, take_text};
 
-/// Most names that are left out. A block with more names of many values gets no count index.
-const LEFT_OUT_MAX: usize = 16;
-/// The part of a block that its count index may take, besides [`FREE_BYTES`].
-const SHARE: u64 = 500;
-/// Bytes that the count index of even the smallest block may have.
-const FREE_BYTES: u64 = 512;
-/// Number of minutes in a run.
-const RUN_MINUTES: usize = SUMMED_MINUTES as usize;
+/// A block with more high-cardinality names than this gets no count index.
+const MAX_EXCLUDED_NAMES: usize = 16;
+/// The index may take 1/500 of the block size, plus [`BASE_BUDGET_BYTES`].
+const BLOCK_SIZE_DIVISOR: u64 = 500;
+/// Size that the index may have regardless of the block size.
+const BASE_BUDGET_BYTES: u64 = 512;
+const BUCKET_MINUTES: usize = SUM_INTERVAL_MINUTES as usize;
 
-/// Collects the classes of all rows of a block. Its memory is bounded by [`CLASSES_MAX`].
+/// Aggregates the rows of a block by class. Memory use is bounded by [`MAX_CLASSES`].
 #[derive(Default)]
 pub(crate) struct CountIndexBuilder {
-    classes: Vec<OpenClass>,
+    classes: Vec<ClassBuilder>,
     by_key: FxHashMap<Box<[u8]>, usize>,
-    /// Names of labels and metadata that would make too many classes.
-    left_out: Vec<String>,
-    is_given_up: bool,
-    stream: Option<Labels>,
-    /// The class of the last row; `None` if that was of another stream.
-    class: Option<usize>,
-    /// The number of the minute that ends when the day of the rows begins.
-    day: Option<i64>,
-    /// The times of the last row's minute: after the first, up to the second.
-    span: (Timestamp, Timestamp),
-    /// The places of the last row's minute and of its run.
-    place: (usize, usize),
+    /// Label and metadata names that would create too many classes.
+    excluded_names: Vec<String>,
+    is_disabled: bool,
+    current_stream: Option<Labels>,
+    /// Class of the previous row, or `None` at the start of a stream.
+    current_class: Option<usize>,
+    /// Start of the rows' day, in minutes since the Unix epoch.
+    day_start_minute: Option<i64>,
+    /// Start (exclusive) and end (inclusive) of the previous row's minute.
+    current_minute: (Timestamp, Timestamp),
+    /// Indices of the previous row's minute and of its five-minute bucket.
+    counter_indices: (usize, usize),
 }
 
-struct OpenClass {
-    /// Labels and metadata, as the index has them.
+struct ClassBuilder {
+    /// Labels and metadata in the index encoding.
     key: Box<[u8]>,
     streams: u64,
     rows: Vec<u64>,
     bytes: Vec<u64>,
 }
 
-impl OpenClass {
+impl ClassBuilder {
     fn new(key: &[u8]) -> Self {
-        let runs = run_of(DAY_MINUTES as i64 - 1) as usize + 1;
-        Self { key: key.into(), streams: 0, rows: vec![0; DAY_MINUTES], bytes: vec![0; runs] }
+        let buckets = bucket_for_minute(MINUTES_PER_BLOCK as i64 - 1) as usize + 1;
+        Self { key: key.into(), streams: 0, rows: vec![0; MINUTES_PER_BLOCK], bytes: vec![0; buckets] }
     }
 
-    fn add(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         self.streams += other.streams;
         self.rows.iter_mut().zip(&other.rows).for_each(|(sum, rows)| *sum += rows);
         self.bytes.iter_mut().zip(&other.bytes).for_each(|(sum, bytes)| *sum += bytes);
     }
 
-    fn parts(&self) -> (LabelsRef<'_>, LabelsRef<'_>) {
+    fn labels_and_metadata(&self) -> (LabelsRef<'_>, LabelsRef<'_>) {
         let mut rest = &*self.key;
-        let mut part = || LabelsRef::from_trusted(take_text(&mut rest).unwrap_or_default());
-        (part(), part())
+        let mut next_labels = || LabelsRef::from_trusted(take_length_prefixed(&mut rest).unwrap_or_default());
+        (next_labels(), next_labels())
     }
 }
 
-/// Returns labels and metadata without the names that are left out, as the index has them.
-fn key_of(labels: LabelsRef<'_>, metadata: LabelsRef<'_>, left_out: &[String]) -> Vec<u8> {
-    let (mut key, mut part) = (Vec::new(), Vec::new());
-    for all in [labels, metadata] {
-        part.clear();
-        project(all, left_out, &mut part);
-        put_text(&mut key, &part);
+/// Encodes `labels` and `metadata` as a class key, omitting the excluded names.
+fn class_key(labels: LabelsRef<'_>, metadata: LabelsRef<'_>, excluded_names: &[String]) -> Vec<u8> {
+    let (mut key, mut projected) = (Vec::new(), Vec::new());
+    for pairs in [labels, metadata] {
+        projected.clear();
+        project(pairs, excluded_names, &mut projected);
+        put_length_prefixed(&mut key, &projected);
     }
     key
 }
 
 impl CountIndexBuilder {
-    /// Begins the next stream.
     pub(crate) fn begin_stream(&mut self, labels: &Labels) {
-        self.stream = Some(labels.clone());
-        self.class = None;
+        self.current_stream = Some(labels.clone());
+        self.current_class = None;
     }
 
-    /// Adds the next row. `is_repeated` is true if it has the metadata of the row before it.
+    /// Adds the next row. `same_metadata` is `true` if its metadata equals that of the previous row.
     #[inline]
-    pub(crate) fn row(
+    pub(crate) fn add_row(
         &mut self,
-        time: Timestamp,
+        timestamp: Timestamp,
         line_len: usize,
         metadata: LabelsRef<'_>,
-        is_repeated: bool,
+        same_metadata: bool,
     ) {
-        if self.is_given_up {
+        if self.is_disabled {
             return;
         }
-        if time <= self.span.0 || time > self.span.1 {
-            self.turn_to_minute(time);
+        if timestamp <= self.current_minute.0 || timestamp > self.current_minute.1 {
+            self.select_minute(timestamp);
         }
-        let class = match self.class.filter(|_| is_repeated) {
+        let class = match self.current_class.filter(|_| same_metadata) {
             Some(class) => class,
-            None => self.turn_to_class(metadata),
+            None => self.select_class(metadata),
         };
         if let Some(class) = self.classes.get_mut(class) {
-            class.rows[self.place.0] += 1;
-            class.bytes[self.place.1] += line_len as u64;
+            class.rows[self.counter_indices.0] += 1;
+            class.bytes[self.counter_indices.1] += line_len as u64;
         }
     }
 
-    fn turn_to_minute(&mut self, time: Timestamp) {
-        let minute = time.saturating_sub(1).div_euclid(MINUTE) + 1;
-        let day = *self.day.get_or_insert(time.div_euclid(DAY) * (DAY / MINUTE));
+    fn select_minute(&mut self, timestamp: Timestamp) {
+        let minute = timestamp.saturating_sub(1).div_euclid(MINUTE) + 1;
+        let day = *self.day_start_minute.get_or_insert(timestamp.div_euclid(DAY) * (DAY / MINUTE));
         match usize::try_from(minute - day) {
-            Ok(place) if place < DAY_MINUTES => self.place = (place, run_of(place as i64) as usize),
-            // The rows of blocks are of one day.
-            _ => self.give_up(),
+            Ok(index) if index < MINUTES_PER_BLOCK => {
+                self.counter_indices = (index, bucket_for_minute(index as i64) as usize)
+            }
+            // The index covers a single day.
+            _ => self.disable(),
         }
-        self.span = ((minute - 1).saturating_mul(MINUTE), minute.saturating_mul(MINUTE));
+        self.current_minute = ((minute - 1).saturating_mul(MINUTE), minute.saturating_mul(MINUTE));
     }
 
-    /// Returns the class of rows of the current stream with this metadata, after it has made room for it.
-    fn turn_to_class(&mut self, metadata: LabelsRef<'_>) -> usize {
-        let begins = self.class.is_none();
+    /// Finds or creates the class for the current stream and `metadata`, excluding names if the class limit
+    /// is reached.
+    fn select_class(&mut self, metadata: LabelsRef<'_>) -> usize {
+        let is_first_row = self.current_class.is_none();
         let class = loop {
-            if self.is_given_up {
+            if self.is_disabled {
                 return 0;
             }
-            let labels = self.stream.as_ref().map_or(LabelsRef::EMPTY, Labels::as_ref);
-            let key = key_of(labels, metadata, &self.left_out);
-            if let Some(known) = self.by_key.get(&key[..]) {
-                break *known;
+            let labels = self.current_stream.as_ref().map_or(LabelsRef::EMPTY, Labels::as_ref);
+            let key = class_key(labels, metadata, &self.excluded_names);
+            if let Some(existing) = self.by_key.get(&key[..]) {
+                break *existing;
             }
-            if self.classes.len() < CLASSES_MAX {
-                break self.add(OpenClass::new(&key));
+            if self.classes.len() < MAX_CLASSES {
+                break self.insert_class(ClassBuilder::new(&key));
             }
-            self.leave_one_out();
+            self.exclude_highest_cardinality_name();
         };
-        self.classes[class].streams += u64::from(begins);
-        self.class = Some(class);
+        self.classes[class].streams += u64::from(is_first_row);
+        self.current_class = Some(class);
         class
     }
 
-    fn add(&mut self, class: OpenClass) -> usize {
-        let number = self.classes.len();
-        self.by_key.insert(class.key.clone(), number);
+    fn insert_class(&mut self, class: ClassBuilder) -> usize {
+        let index = self.classes.len();
+        self.by_key.insert(class.key.clone(), index);
         self.classes.push(class);
-        number
+        index
     }
 
-    /// Leaves out the name with the most values, and joins the classes that are the same without it.
-    fn leave_one_out(&mut self) {
+    /// Excludes the name with the most distinct values, and merges the classes that differed only in it.
+    fn exclude_highest_cardinality_name(&mut self) {
         let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for (labels, metadata) in self.classes.iter().map(OpenClass::parts) {
+        for (labels, metadata) in self.classes.iter().map(ClassBuilder::labels_and_metadata) {
             for (name, value) in labels.iter().chain(metadata.iter()) {
                 values.entry(name).or_default().insert(value);
             }
         }
-        let most = values.into_iter().max_by_key(|(_, values)| values.len());
-        let Some((name, _)) = most.filter(|_| self.left_out.len() < LEFT_OUT_MAX) else {
-            return self.give_up();
+        let highest = values.into_iter().max_by_key(|(_, values)| values.len());
+        let Some((name, _)) = highest.filter(|_| self.excluded_names.len() < MAX_EXCLUDED_NAMES) else {
+            return self.disable();
         };
-        self.left_out.push(name.to_owned());
+        self.excluded_names.push(name.to_owned());
         self.by_key.clear();
         for class in std::mem::take(&mut self.classes) {
-            let (labels, metadata) = class.parts();
-            let key = key_of(labels, metadata, &self.left_out);
+            let (labels, metadata) = class.labels_and_metadata();
+            let key = class_key(labels, metadata, &self.excluded_names);
             match self.by_key.get(&key[..]) {
-                Some(known) => self.classes[*known].add(&class),
+                Some(existing) => self.classes[*existing].merge(&class),
                 None => {
-                    self.add(OpenClass { key: key.into(), ..class });
+                    self.insert_class(ClassBuilder { key: key.into(), ..class });
                 }
             }
         }
     }
 
-    /// Leaves the block without a count index.
-    pub(crate) fn give_up(&mut self) {
-        *self = Self { is_given_up: true, ..Self::default() };
+    /// Discards all state. The block gets no count index.
+    pub(crate) fn disable(&mut self) {
+        *self = Self { is_disabled: true, ..Self::default() };
     }
 
-    /// Returns about how many bytes of memory the builder takes.
+    /// Returns the approximate memory use in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.classes.iter().map(|class| 8 * (class.rows.len() + class.bytes.len()) + class.key.len()).sum()
     }
 
-    /// Returns the index of a block that has so many bytes without it; `None` if it would take too many.
+    /// Encodes the index, excluding names until it fits the size budget for a block of `block_bytes`. Returns
+    /// `None` if it cannot fit or is disabled.
     pub(crate) fn finish(mut self, block_bytes: u64, compressor: &mut Compressor) -> Result<Option<Vec<u8>>> {
         while !self.classes.is_empty() {
             let index = self.encode(compressor)?;
-            if index.len() as u64 <= block_bytes / SHARE + FREE_BYTES {
+            if index.len() as u64 <= block_bytes / BLOCK_SIZE_DIVISOR + BASE_BUDGET_BYTES {
                 return Ok(Some(index));
             }
-            self.leave_one_out();
+            self.exclude_highest_cardinality_name();
         }
         Ok(None)
     }
 
     fn encode(&self, compressor: &mut Compressor) -> Result<Vec<u8>> {
         let has_rows = |minute: &usize| self.classes.iter().any(|class| class.rows[*minute] > 0);
-        let first = (0..DAY_MINUTES).find(has_rows).unwrap_or(0);
-        let last = (0..DAY_MINUTES).rfind(has_rows).unwrap_or(0);
-        let runs = run_of(first as i64) as usize..=run_of(last as i64) as usize;
-        let minutes_of = |run: usize| (run * RUN_MINUTES).saturating_sub(RUN_MINUTES - 1)..=run * RUN_MINUTES;
+        let first = (0..MINUTES_PER_BLOCK).find(has_rows).unwrap_or(0);
+        let last = (0..MINUTES_PER_BLOCK).rfind(has_rows).unwrap_or(0);
+        let buckets = bucket_for_minute(first as i64) as usize..=bucket_for_minute(last as i64) as usize;
+        let bucket_minutes = |bucket: usize| {
+            (bucket * BUCKET_MINUTES).saturating_sub(BUCKET_MINUTES - 1)..=bucket * BUCKET_MINUTES
+        };
 
         let (mut classes, mut rows, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
-        put_varint(&mut classes, self.left_out.len() as u64);
-        self.left_out.iter().for_each(|name| put_text(&mut classes, name.as_bytes()));
-        let first_minute = self.day.unwrap_or(0) + first as i64;
+        put_varint(&mut classes, self.excluded_names.len() as u64);
+        self.excluded_names.iter().for_each(|name| put_length_prefixed(&mut classes, name.as_bytes()));
+        let first_minute = self.day_start_minute.unwrap_or(0) + first as i64;
         classes.extend_from_slice(&first_minute.to_le_bytes());
         put_varint(&mut classes, (last + 1 - first) as u64);
         put_varint(&mut classes, self.classes.len() as u64);
@@ -218,14 +222,14 @@ impl CountIndexBuilder {
             classes.extend_from_slice(&class.key);
             put_varint(&mut classes, class.streams);
             class.rows[first..=last].iter().for_each(|n| put_varint(&mut rows, *n));
-            for run in runs.clone() {
-                let has_rows = class.rows[minutes_of(run)].iter().any(|rows| *rows > 0);
-                put_varint(&mut bytes, if has_rows { class.bytes[run] + 1 } else { 0 });
+            for bucket in buckets.clone() {
+                let has_rows = class.rows[bucket_minutes(bucket)].iter().any(|rows| *rows > 0);
+                put_varint(&mut bytes, if has_rows { class.bytes[bucket] + 1 } else { 0 });
             }
         }
         let mut index = vec![0; 4];
-        for text in [classes, rows, bytes] {
-            put_compressed(&text, usize::MAX, compressor, &mut index)?;
+        for buffer in [classes, rows, bytes] {
+            put_compressed(&buffer, usize::MAX, compressor, &mut index)?;
         }
         let crc = crc32fast::hash(&index[4..]);
         index[..4].copy_from_slice(&crc.to_le_bytes());

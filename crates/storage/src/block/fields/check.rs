@@ -1,112 +1,121 @@
-//! Compares the fields that a block knows with those of its lines.
+//! Verifies a block's field index and field columns against its lines.
 
 use std::ops::Range;
 
-use skald_model::{FieldReader, FieldReaders, FieldValues as _, LineForm};
+use skald_model::{FieldReader, FieldReaderFactory, FieldValues as _, LineFormat};
 
 use super::column::ColumnValues;
-use super::{FieldIndex, GroupHead, damaged};
+use super::{FieldIndex, RowGroupHeader, corrupt_index};
 use crate::block::error::Result;
 use crate::block::fetched::FetchedBytes;
 use crate::block::meta::BlockMeta;
 use crate::block::page::Decompressor;
 
-/// Compares rows with the field index and the columns of fields.
-pub(crate) struct FieldCheck {
-    readers: FieldReaders,
+/// Parses each line again and compares the result with the field index and the field columns.
+pub(crate) struct FieldVerifier {
+    readers: FieldReaderFactory,
     reader: Box<dyn FieldReader>,
     decompressor: Decompressor,
-    group: Option<OpenGroup>,
+    group: Option<DecodedRowGroup>,
 }
 
-/// The fields of the row group at hand.
-struct OpenGroup {
-    number: usize,
+/// The line formats and field columns of the current row group.
+struct DecodedRowGroup {
+    ordinal: usize,
     rows: Range<u32>,
-    forms: Vec<u8>,
-    /// The columns, in the order of the index.
+    formats: Vec<u8>,
+    /// In the order of the field index.
     columns: Vec<ColumnValues>,
-    /// The columns in which the line at hand was found to have a value.
-    met: Vec<usize>,
+    /// Indices of the columns whose field occurred in the current line.
+    seen: Vec<usize>,
 }
 
-impl OpenGroup {
+impl DecodedRowGroup {
     fn read(
-        (index, fetched): (&FieldIndex, &FetchedBytes),
-        (number, rows): (usize, Range<u32>),
+        index: &FieldIndex,
+        fetched: &FetchedBytes,
+        ordinal: usize,
+        rows: Range<u32>,
         decompressor: &mut Decompressor,
     ) -> Result<Self> {
-        let (mut forms, mut columns) = (Vec::new(), Vec::new());
-        if let Some(head) = index.head(number)? {
-            index.read_forms(number, rows.len(), decompressor, &mut forms)?;
-            for column in &head.columns {
-                let bytes = fetched.get(index.place(number, column))?;
-                let rows = (rows.len(), 0..rows.len());
-                columns.push(ColumnValues::read(bytes, column.dictionary_len, rows, decompressor)?);
+        let (mut formats, mut columns) = (Vec::new(), Vec::new());
+        if let Some(header) = index.header(ordinal)? {
+            index.read_formats(ordinal, rows.len(), decompressor, &mut formats)?;
+            for column in &header.columns {
+                let bytes = fetched.get(index.column_range(ordinal, column))?;
+                let num_rows = rows.len();
+                columns.push(ColumnValues::read(
+                    bytes,
+                    column.dictionary_len,
+                    num_rows,
+                    0..num_rows,
+                    decompressor,
+                )?);
             }
         }
-        Ok(Self { number, rows, forms, columns, met: Vec::new() })
+        Ok(Self { ordinal, rows, formats, columns, seen: Vec::new() })
     }
 
-    /// Compares a row with its line. Returns a difference.
+    /// Compares a row's field values with its line. Returns a description of the first mismatch.
     fn compare(
         &mut self,
-        head: &GroupHead,
+        header: &RowGroupHeader,
         row: u32,
         line: &[u8],
         reader: &mut dyn FieldReader,
     ) -> Option<String> {
-        let Self { rows, forms, columns, met, .. } = self;
+        let Self { rows, formats, columns, seen, .. } = self;
         let row = (row - rows.start) as usize;
-        let mut difference = None;
-        met.clear();
-        let form = reader.read(line, &mut |name, value| {
-            let place = head.columns.iter().position(|column| column.name == name);
-            let is_right = match place {
-                // Of two fields with one name the first counts.
-                Some(column) if met.contains(&column) => true,
+        let mut mismatch = None;
+        seen.clear();
+        let format = reader.read(line, &mut |name, value| {
+            let position = header.columns.iter().position(|column| column.name == name);
+            let is_consistent = match position {
+                // For duplicate names, the first value wins.
+                Some(column) if seen.contains(&column) => true,
                 Some(column) => {
-                    met.push(column);
-                    let known = &columns[column];
-                    known.get(known.numbers[row]) == value && value.is_some()
+                    seen.push(column);
+                    let values = &columns[column];
+                    values.get(values.codes[row]) == value && value.is_some()
                 }
-                None => !head.knows(name),
+                None => !header.covers(name),
             };
-            if !is_right {
-                difference.get_or_insert_with(|| format!("the field {name:?} differs from the line"));
+            if !is_consistent {
+                mismatch.get_or_insert_with(|| format!("field {name:?} does not match the line"));
             }
             true
         });
-        if forms[row] != form as u8 {
-            return Some(format!("the form of the line is {form:?}"));
+        if formats[row] != format as u8 {
+            return Some(format!("line format mismatch: line parses as {format:?}"));
         }
-        if !matches!(form, LineForm::Json | LineForm::Logfmt) {
-            (difference, *met) = (None, Vec::new());
+        if !matches!(format, LineFormat::Json | LineFormat::Logfmt) {
+            (mismatch, *seen) = (None, Vec::new());
         }
         let extra =
-            || (0..columns.len()).find(|column| columns[*column].numbers[row] > 0 && !met.contains(column));
-        let of_no_line = |column: usize| format!("the line has no field {:?}", head.columns[column].name);
-        difference.or_else(|| extra().map(of_no_line))
+            || (0..columns.len()).find(|column| columns[*column].codes[row] > 0 && !seen.contains(column));
+        let missing_field = |column: usize| format!("line has no field {:?}", header.columns[column].name);
+        mismatch.or_else(|| extra().map(missing_field))
     }
 }
 
-impl FieldCheck {
-    pub(crate) fn new(readers: FieldReaders) -> Self {
+impl FieldVerifier {
+    pub(crate) fn new(readers: FieldReaderFactory) -> Self {
         Self { readers, reader: (readers.0)(), decompressor: Decompressor::default(), group: None }
     }
 
-    /// Compares a row of a block with its line. Rows have to come in order. `fetched` has the columns of its row group.
+    /// Verifies one row. Rows must be passed in order, and `fetched` must contain the field columns of the
+    /// row group.
     ///
     /// # Errors
-    /// If they differ, or if the fields can't be read.
-    pub(crate) fn row(
+    /// Fails on a mismatch, or if the columns cannot be decoded.
+    pub(crate) fn verify_row(
         &mut self,
         meta: &BlockMeta,
         fetched: &FetchedBytes,
         row: u32,
         line: &[u8],
     ) -> Result<()> {
-        let Some(index) = meta.fields() else { return Ok(()) };
+        let Some(index) = meta.field_index() else { return Ok(()) };
         let Self { readers, reader, decompressor, group } = self;
         if reader.is_full() {
             *reader = (readers.0)();
@@ -114,14 +123,14 @@ impl FieldCheck {
         let group = match group {
             Some(group) if group.rows.contains(&row) => group,
             _ => {
-                let number = meta.number_of_group(row);
-                let rows = meta.rows_of_group(number);
-                group.insert(OpenGroup::read((index, fetched), (number, rows), decompressor)?)
+                let ordinal = meta.row_group_index(row);
+                let rows = meta.row_group_rows(ordinal);
+                group.insert(DecodedRowGroup::read(index, fetched, ordinal, rows, decompressor)?)
             }
         };
-        let Some(head) = index.head(group.number)? else { return Ok(()) };
-        match group.compare(head, row, line, &mut **reader) {
-            Some(difference) => Err(damaged(&format!("row {row}: {difference}"))),
+        let Some(header) = index.header(group.ordinal)? else { return Ok(()) };
+        match group.compare(header, row, line, &mut **reader) {
+            Some(mismatch) => Err(corrupt_index(&format!("row {row}: {mismatch}"))),
             None => Ok(()),
         }
     }

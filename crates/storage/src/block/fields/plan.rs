@@ -1,8 +1,8 @@
-//! Choosing rows by their known fields, before any line is read.
+//! Predicate pushdown to field columns: prunes rows before any line is read.
 
 use std::ops::Range;
 
-use skald_model::{FieldNeed, FieldNeeds, KnownFields, Labels, LabelsRef, MetadataNeeds};
+use skald_model::{ExtractedFields, FieldProjection, Labels, LabelsRef, MetadataProjection, ProjectedField};
 
 use crate::block::columns::ScanBuffers;
 use crate::block::error::Result;
@@ -11,153 +11,167 @@ use crate::block::meta::BlockMeta;
 use crate::block::page::Decompressor;
 use crate::block::plan::{MetadataSource, PlannedPage, RowSpan, ScanPlan};
 
-/// Most parts into which the rows of a stream in one page are cut. If more would be left, all rows between them are read.
-const PARTS_MAX: usize = 64;
+/// Maximum number of row ranges that pruning splits a span into. Beyond that, the last range grows to include
+/// the failing rows.
+const MAX_RANGES_PER_SPAN: usize = 64;
 
-/// Decides by the metadata and the known fields of an entry of a stream, given by its number, if it passes. `None` stands for entries
-/// whose lines have to be read.
-pub type FieldTest<'a> = dyn FnMut(u32, LabelsRef<'_>, &KnownFields) -> Result<Option<bool>> + 'a;
+/// Evaluates a filter on an entry's stream ordinal, structured metadata and field values. Returns `None` if
+/// the line is needed to decide.
+pub type FieldPredicate<'a> = dyn FnMut(u32, LabelsRef<'_>, &ExtractedFields) -> Result<Option<bool>> + 'a;
 
 impl ScanPlan {
-    /// Takes out the rows whose fields the block knows, as far as `needs` goes, and returns them as a plan for
-    /// [`scan_columns`](crate::block::scan_columns). The lines of the others have to be read.
-    pub fn take_known_fields(&mut self, meta: &BlockMeta, needs: &FieldNeeds) -> Result<ScanPlan> {
-        let mut known = self.without_rows();
-        known.fields = Some(needs.clone());
-        let Some(index) = meta.fields() else { return Ok(known) };
-        let mut others = self.without_rows();
-        let (mut decompressor, mut forms, mut group_of_forms) = (Decompressor::default(), Vec::new(), None);
+    /// Moves the rows for which field columns cover `projection` into a new plan for
+    /// [`scan_columns`](crate::block::scan_columns). The rows that remain in `self` require reading their
+    /// lines.
+    pub fn split_off_columnar(&mut self, meta: &BlockMeta, projection: &FieldProjection) -> Result<ScanPlan> {
+        let mut columnar = self.without_rows();
+        columnar.fields = Some(projection.clone());
+        let Some(index) = meta.field_index() else { return Ok(columnar) };
+        let mut remaining = self.without_rows();
+        let (mut decompressor, mut formats, mut formats_group) = (Decompressor::default(), Vec::new(), None);
         for page in &self.pages {
-            let group = group_of(meta, page);
-            let unknown = match page.metadata {
-                MetadataSource::Map => None,
-                MetadataSource::Nothing | MetadataSource::Sets => index.unknown(group, needs)?,
+            let group = page_row_group(meta, page);
+            let uncovered = match page.metadata {
+                MetadataSource::MapColumn => None,
+                MetadataSource::Empty | MetadataSource::Sets => index.uncovered_fields(group, projection)?,
             };
-            let rows = meta.rows_of_group(group);
-            if unknown.is_some() && group_of_forms != Some(group) {
-                index.read_forms(group, rows.len(), &mut decompressor, &mut forms)?;
-                group_of_forms = Some(group);
+            let rows = meta.row_group_rows(group);
+            if uncovered.is_some() && formats_group != Some(group) {
+                index.read_formats(group, rows.len(), &mut decompressor, &mut formats)?;
+                formats_group = Some(group);
             }
             for span in &self.spans[page.spans.clone()] {
-                if !are_labels(meta, span.stream, unknown.as_deref())? {
-                    others.push(page.page, span.clone(), page.metadata);
+                if !are_shadowed_by_labels(meta, span.stream, uncovered.as_deref())? {
+                    remaining.push(page.page, span.clone(), page.metadata);
                     continue;
                 }
                 let mut row = span.rows.start;
-                let forms = &forms[(row - rows.start) as usize..(span.rows.end - rows.start) as usize];
-                for run in forms.chunk_by(|a, b| needs.can_tell(*a) == needs.can_tell(*b)) {
+                let formats = &formats[(row - rows.start) as usize..(span.rows.end - rows.start) as usize];
+                for run in
+                    formats.chunk_by(|a, b| projection.covers_format(*a) == projection.covers_format(*b))
+                {
                     let part = RowSpan { rows: row..row + run.len() as u32, ..span.clone() };
                     row = part.rows.end;
-                    let plan = if needs.can_tell(run[0]) { &mut known } else { &mut others };
+                    let plan = if projection.covers_format(run[0]) { &mut columnar } else { &mut remaining };
                     plan.push(page.page, part, page.metadata);
                 }
             }
         }
-        *self = others;
-        Ok(known)
+        *self = remaining;
+        Ok(columnar)
     }
 
-    /// The places of the known fields of all rows.
-    pub fn field_ranges(&self, meta: &BlockMeta, needs: &FieldNeeds) -> Vec<Range<u64>> {
-        let Some(index) = meta.fields() else { return Vec::new() };
-        let mut groups: Vec<usize> = self.pages.iter().map(|page| group_of(meta, page)).collect();
+    /// Returns the byte ranges of the projected field column chunks for all planned rows.
+    pub fn field_ranges(&self, meta: &BlockMeta, projection: &FieldProjection) -> Vec<Range<u64>> {
+        let Some(index) = meta.field_index() else { return Vec::new() };
+        let mut groups: Vec<usize> = self.pages.iter().map(|page| page_row_group(meta, page)).collect();
         groups.dedup();
-        // What is damaged is noticed when it is read.
-        groups.into_iter().filter_map(|group| index.places(group, needs).ok()).flatten().collect()
+        // A corrupt index entry is reported when the row group is read.
+        groups
+            .into_iter()
+            .filter_map(|group| index.projected_column_ranges(group, projection).ok())
+            .flatten()
+            .collect()
     }
 
-    /// Leaves out rows whose known fields do not pass the test. `fetched` has the [places](Self::field_ranges) of the fields. The
-    /// test gets the metadata that it needs. Returns true if it has passed all rows that are left.
-    pub fn leave_out_by_fields(
+    /// Prunes the rows whose field values fail `predicate`, which receives the structured metadata selected
+    /// by `metadata`. `fetched` must contain the [`Self::field_ranges`].
+    ///
+    /// Returns `true` if the pushdown is exact: every remaining row passed the predicate.
+    pub fn prune_by_fields(
         &mut self,
         meta: &BlockMeta,
-        (needs, metadata): (&FieldNeeds, &MetadataNeeds),
+        projection: &FieldProjection,
+        metadata: &MetadataProjection,
         fetched: &FetchedBytes,
         buffers: &mut ScanBuffers,
-        test: &mut FieldTest<'_>,
+        predicate: &mut FieldPredicate<'_>,
     ) -> Result<bool> {
-        let Some(index) = meta.fields() else { return Ok(false) };
-        let needs_metadata = meta.has_metadata() && !metadata.is_nothing();
+        let Some(index) = meta.field_index() else { return Ok(false) };
+        let needs_metadata = meta.has_metadata() && !metadata.is_empty();
         buffers.reset();
         let ScanBuffers { decompressor, fields, sets, .. } = buffers;
-        let nothing = Labels::empty();
-        let mut left = self.without_rows();
-        let (mut verdicts, mut parts, mut all_passed) = (Verdicts::default(), Vec::new(), true);
-        for (number, page) in self.pages.iter().enumerate() {
-            let group = group_of(meta, page);
-            let sets_of_all = meta.sets().filter(|all| all.tell_all(group, metadata));
-            let unknown = match needs_metadata && sets_of_all.is_none() {
-                true => None,
-                false => index.unknown(group, needs)?,
+        let empty = Labels::empty();
+        let mut pruned = self.without_rows();
+        let (mut verdicts, mut ranges, mut all_passed) = (VerdictCache::default(), Vec::new(), true);
+        for (page_index, page) in self.pages.iter().enumerate() {
+            let group = page_row_group(meta, page);
+            let all_sets = meta.metadata_sets().filter(|all| all.covers(group, metadata));
+            let uncovered = if needs_metadata && all_sets.is_none() {
+                None
+            } else {
+                index.uncovered_fields(group, projection)?
             };
-            if unknown.is_some() {
-                fields.turn_to((meta, fetched), (self, number), needs, decompressor)?;
-                if let Some(all) = sets_of_all.filter(|_| needs_metadata) {
-                    sets.turn_to(all, group, meta.rows_of_group(group), decompressor)?;
+            if uncovered.is_some() {
+                fields.load(meta, fetched, self, page_index, projection, decompressor)?;
+                if let Some(all) = all_sets.filter(|_| needs_metadata) {
+                    sets.load_group(all, group, meta.row_group_rows(group), decompressor)?;
                 }
             }
             for span in &self.spans[page.spans.clone()] {
-                if !are_labels(meta, span.stream, unknown.as_deref())? {
-                    left.push(page.page, span.clone(), page.metadata);
+                if !are_shadowed_by_labels(meta, span.stream, uncovered.as_deref())? {
+                    pruned.push(page.page, span.clone(), page.metadata);
                     all_passed = false;
                     continue;
                 }
-                verdicts.turn_to(meta, (group, span.stream), metadata)?;
-                let columns = fields.of(&span.rows);
-                for (row, number) in span.rows.clone().zip(columns.numbers) {
-                    if Some(*number) == columns.dropped {
+                verdicts.select_stream(meta, group, span.stream, metadata)?;
+                let columns = fields.slice(&span.rows);
+                for (row, field_set) in span.rows.clone().zip(columns.ids) {
+                    if Some(*field_set) == columns.dropped {
                         continue;
                     }
-                    let set = if needs_metadata { sets.number(row) } else { 0 };
-                    let verdict = verdicts.of(set, *number);
-                    if *verdict == Verdict::Unknown {
-                        let fields = columns.sets.get(*number);
-                        let metadata = if needs_metadata { sets.get(row) } else { nothing.as_ref() };
-                        let passes = match needs.can_tell(fields.form as u8) {
-                            true => test(span.stream, metadata, &fields)?,
-                            false => None,
+                    let metadata_set = if needs_metadata { sets.set_id(row) } else { 0 };
+                    let verdict = verdicts.get_mut(metadata_set, *field_set);
+                    if *verdict == Verdict::NotEvaluated {
+                        let fields = columns.sets.get(*field_set);
+                        let metadata = if needs_metadata { sets.get(row) } else { empty.as_ref() };
+                        let passes = if projection.covers_format(fields.format as u8) {
+                            predicate(span.stream, metadata, &fields)?
+                        } else {
+                            None
                         };
                         *verdict = match passes {
-                            Some(true) => Verdict::Passes,
-                            Some(false) => Verdict::Fails,
-                            None => Verdict::Untold,
+                            Some(true) => Verdict::Pass,
+                            Some(false) => Verdict::Fail,
+                            None => Verdict::NeedsLine,
                         };
                     }
-                    if *verdict == Verdict::Fails {
+                    if *verdict == Verdict::Fail {
                         continue;
                     }
-                    all_passed &= *verdict == Verdict::Passes;
-                    let is_full = parts.len() == PARTS_MAX;
-                    match parts.last_mut() {
+                    all_passed &= *verdict == Verdict::Pass;
+                    let is_full = ranges.len() == MAX_RANGES_PER_SPAN;
+                    match ranges.last_mut() {
                         Some(Range { end, .. }) if *end == row => *end = row + 1,
                         Some(Range { end, .. }) if is_full => (*end, all_passed) = (row + 1, false),
-                        _ => parts.push(row..row + 1),
+                        _ => ranges.push(row..row + 1),
                     }
                 }
-                for rows in parts.drain(..) {
-                    left.push(page.page, RowSpan { rows, ..span.clone() }, page.metadata);
+                for rows in ranges.drain(..) {
+                    pruned.push(page.page, RowSpan { rows, ..span.clone() }, page.metadata);
                 }
             }
         }
-        *self = left;
+        *self = pruned;
         Ok(all_passed)
     }
 
-    /// Returns the rows from the first to the last one that the plan has in the row group of a page, which is the first one there.
-    pub(crate) fn rows_in_group(&self, meta: &BlockMeta, page: usize) -> Range<u32> {
-        let spans = &self.spans[self.spans_in_group(meta, page)];
+    /// Returns the range that covers all planned rows in the row group of `self.pages[page]`, which must be
+    /// the row group's first planned page.
+    pub(crate) fn rows_in_row_group(&self, meta: &BlockMeta, page: usize) -> Range<u32> {
+        let spans = &self.spans[self.spans_in_row_group(meta, page)];
         spans.first().map_or(0, |first| first.rows.start)..spans.last().map_or(0, |last| last.rows.end)
     }
 
-    fn spans_in_group(&self, meta: &BlockMeta, page: usize) -> Range<usize> {
-        let (first, group) = (&self.pages[page], group_of(meta, &self.pages[page]));
-        let last = self.pages[page..].iter().take_while(|page| group_of(meta, page) == group).last();
+    fn spans_in_row_group(&self, meta: &BlockMeta, page: usize) -> Range<usize> {
+        let (first, group) = (&self.pages[page], page_row_group(meta, &self.pages[page]));
+        let last = self.pages[page..].iter().take_while(|page| page_row_group(meta, page) == group).last();
         first.spans.start..last.unwrap_or(first).spans.end
     }
 
-    /// Returns true if one of the streams that the plan has in the row group of a page has a label with this name, or if some row of
-    /// the row group may have such metadata.
-    pub(super) fn has_label(
+    /// Returns `true` if a planned stream in the row group of `self.pages[page]` has the label `name`, or if
+    /// a row may have structured metadata of that name.
+    pub(super) fn may_have_label(
         &self,
         meta: &BlockMeta,
         page: usize,
@@ -165,16 +179,18 @@ impl ScanPlan {
         decompressor: &mut Decompressor,
     ) -> Result<bool> {
         if meta.has_metadata() {
-            let (group, needs) =
-                (group_of(meta, &self.pages[page]), MetadataNeeds::Names([name.to_owned()].into()));
-            match meta.sets().filter(|sets| sets.tell_all(group, &needs)) {
-                Some(sets) if !sets.have_any(group, &needs, decompressor)? => {}
+            let (group, projection) = (
+                page_row_group(meta, &self.pages[page]),
+                MetadataProjection::Names([name.to_owned()].into()),
+            );
+            match meta.metadata_sets().filter(|sets| sets.covers(group, &projection)) {
+                Some(sets) if !sets.contains_any(group, &projection, decompressor)? => {}
                 _ => return Ok(true),
             }
         }
-        let spans = &self.spans[self.spans_in_group(meta, page)];
+        let spans = &self.spans[self.spans_in_row_group(meta, page)];
         for spans in spans.chunk_by(|a, b| a.stream == b.stream) {
-            if meta.streams().value(spans[0].stream, name)?.is_some() {
+            if meta.streams().label_value(spans[0].stream, name)?.is_some() {
                 return Ok(true);
             }
         }
@@ -182,80 +198,86 @@ impl ScanPlan {
     }
 }
 
-/// The outcome of a test for entries with the same metadata and the same fields.
+/// The predicate's result for entries with equal metadata and field values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Verdict {
     #[default]
-    Unknown,
-    Passes,
-    Fails,
-    /// The fields are not known, so the lines have to be read.
-    Untold,
+    NotEvaluated,
+    Pass,
+    Fail,
+    /// The field columns are not sufficient to decide.
+    NeedsLine,
 }
 
-/// The outcomes for streams of one row group that are alike: they have the same labels as far as the test looks at them.
+/// Memoizes verdicts within a row group, across streams that agree on the labels that the predicate reads.
 #[derive(Debug, Default)]
-struct Verdicts {
+struct VerdictCache {
     group_and_stream: Option<(usize, u32)>,
-    /// For each set of metadata the outcomes by the number of the set of fields.
+    /// Indexed by metadata set ID, then by field set ID.
     by_sets: Vec<Vec<Verdict>>,
 }
 
-impl Verdicts {
-    /// Forgets everything if the row group is another one, or if the streams are not alike.
-    fn turn_to(
+impl VerdictCache {
+    /// Clears the cache if the row group or the relevant stream labels have changed.
+    fn select_stream(
         &mut self,
         meta: &BlockMeta,
-        (group, stream): (usize, u32),
-        labels: &MetadataNeeds,
+        group: usize,
+        stream: u32,
+        labels: &MetadataProjection,
     ) -> Result<()> {
-        let is_alike = match self.group_and_stream {
-            Some((known, last)) => {
-                known == group && (last == stream || are_alike(meta, last, stream, labels)?)
+        let is_reusable = match self.group_and_stream {
+            Some((cached_group, last)) => {
+                cached_group == group && (last == stream || have_equal_labels(meta, last, stream, labels)?)
             }
             None => false,
         };
-        if !is_alike {
+        if !is_reusable {
             self.by_sets.iter_mut().for_each(Vec::clear);
         }
         self.group_and_stream = Some((group, stream));
         Ok(())
     }
 
-    fn of(&mut self, set: u8, number: u16) -> &mut Verdict {
-        let (set, number) = (usize::from(set), usize::from(number));
-        if self.by_sets.len() <= set {
-            self.by_sets.resize_with(set + 1, Vec::new);
+    fn get_mut(&mut self, metadata_set: u8, field_set: u16) -> &mut Verdict {
+        let (metadata_set, field_set) = (usize::from(metadata_set), usize::from(field_set));
+        if self.by_sets.len() <= metadata_set {
+            self.by_sets.resize_with(metadata_set + 1, Vec::new);
         }
-        let verdicts = &mut self.by_sets[set];
-        if verdicts.len() <= number {
-            verdicts.resize(number + 1, Verdict::Unknown);
+        let verdicts = &mut self.by_sets[metadata_set];
+        if verdicts.len() <= field_set {
+            verdicts.resize(field_set + 1, Verdict::NotEvaluated);
         }
-        &mut verdicts[number]
+        &mut verdicts[field_set]
     }
 }
 
-/// Returns true if two streams have the same of the labels with these names.
-fn are_alike(meta: &BlockMeta, one: u32, other: u32, labels: &MetadataNeeds) -> Result<bool> {
-    let MetadataNeeds::Names(names) = labels else { return Ok(false) };
+/// Returns `true` if streams `a` and `b` have equal values for the names in `labels`.
+fn have_equal_labels(meta: &BlockMeta, a: u32, b: u32, labels: &MetadataProjection) -> Result<bool> {
+    let MetadataProjection::Names(names) = labels else { return Ok(false) };
     for name in names.iter() {
-        if meta.streams().value(one, name)? != meta.streams().value(other, name)? {
+        if meta.streams().label_value(a, name)? != meta.streams().label_value(b, name)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Returns the number of the row group that has a page.
-pub(super) fn group_of(meta: &BlockMeta, page: &PlannedPage) -> usize {
-    meta.number_of_group(meta.pages.line.rows(page.page).start)
+/// Returns the index of the row group that contains `page`.
+pub(super) fn page_row_group(meta: &BlockMeta, page: &PlannedPage) -> usize {
+    meta.row_group_index(meta.pages.line.rows(page.page).start)
 }
 
-/// Returns true if the stream has a label for each of the unknown fields, which then do not matter. `None` stands for all fields.
-fn are_labels(meta: &BlockMeta, stream: u32, unknown: Option<&[&FieldNeed]>) -> Result<bool> {
-    let Some(unknown) = unknown else { return Ok(false) };
-    for need in unknown {
-        if need.beside_label || meta.streams().value(stream, &need.name)?.is_none() {
+/// Returns `true` if stream labels shadow all `uncovered` fields, so that their values are not needed. `None`
+/// means that the row group is not indexed.
+fn are_shadowed_by_labels(
+    meta: &BlockMeta,
+    stream: u32,
+    uncovered: Option<&[&ProjectedField]>,
+) -> Result<bool> {
+    let Some(uncovered) = uncovered else { return Ok(false) };
+    for field in uncovered {
+        if field.read_if_shadowed || meta.streams().label_value(stream, &field.name)?.is_none() {
             return Ok(false);
         }
     }

@@ -1,38 +1,48 @@
-//! The id filter tells for each line page which ids are *not* in it.
+//! ID filter: a probabilistic inverted index from ID-like tokens to the line pages that may contain them.
 //!
-//! A token is a longest run of ASCII letters and digits inside one line, compared in lower case. It is id-like if it
-//! has at least eight characters and a digit. The filter keeps the *anchors* of every id-like token, which are its
-//! first and its last eight bytes, with the pages that have them. It also keeps the set of the lengths of each page's
-//! id-like tokens.
+//! A token is a maximal run of ASCII letters and digits within one line, compared case-insensitively. It is
+//! ID-like if it has at least eight characters, including a digit. The filter indexes two *anchors* per
+//! ID-like token: its first and its last eight bytes. It also stores the set of lengths of each page's
+//! ID-like tokens.
 //!
-//! If a line contains a needle, each id-like run of the needle is inside some token of the line, which is then id-like,
-//! too. So for a run `t` of the needle, and a page that has such a line:
+//! # No false negatives
 //!
-//! * `t` follows another character of the needle: a token begins exactly where `t` does, its first anchor is in;
-//! * `t` is followed by another character of the needle: a token ends where `t` does, its last anchor is in;
-//! * otherwise the token may reach beyond `t`: a token at least as long is in the page, and if none is longer, it is
-//!   `t` itself, and both anchors are in.
+//! If a line contains a needle, each ID-like run of the needle is a substring of a token of that line, and
+//! that token is ID-like too. So for a run `t` of the needle and a page with such a line:
 //!
-//! So there are no false negatives, wherever in a line the needle lies and wherever a user cuts an id.
+//! * If another character of the needle precedes `t`, a token starts where `t` does, so the first anchor of
+//!   `t` is indexed.
+//! * If another character of the needle follows `t`, a token ends where `t` does, so the last anchor of `t`
+//!   is indexed.
+//! * Otherwise the token may extend beyond `t`, and the page has a token at least as long. If it has no
+//!   longer token, the token is `t` itself, and both anchors are indexed.
 //!
-//! Pages are taken together in *windows*. The hashes of a window's anchors are divided into equal *buckets*, and the
-//! filter lists the pages of each bucket. A list is short, and an id that is not there mostly finds no page that is in both
-//! lists.
+//! This holds wherever the needle occurs in the line, and for any substring of an ID.
 //!
-//! The lists of neighbouring buckets are a *slice* of about a kilobyte. The *head* of the filter tells where slices are. So whoever
-//! searches reads the head once, and then two slices for each id, however large the filter is.
+//! # Format
+//!
+//! Consecutive pages are grouped into *windows*. A window hashes its anchors into buckets and stores a
+//! posting list of pages per bucket. The lists are short, so for an absent ID the lists of its two anchors
+//! rarely intersect.
+//!
+//! The posting lists of adjacent buckets form a *slice* of about 1 KB, and the header locates the slices. A
+//! lookup reads the header once, and then two slices per ID and window.
 //!
 //! ```text
-//! head:   u32 CRC-32 of what follows · u32 pages · u32 windows · per window: u32 pages, buckets, bits, bytes of its slices
-//!         · per page: u64 lengths (bit 63: 63 or more) · per window and slice: u32 end, u32 CRC-32 of the slice
-//! slices: those of one window after the other
+//! header: u32 CRC-32 of the rest · u32 pages · u32 windows
+//!         · per window: u32 pages, buckets, Rice parameter, byte length of its slices
+//!         · per page: u64 bitset of token lengths (bit 63: 63 or more)
+//!         · per window and slice: u32 end offset, u32 CRC-32 of the slice
+//! slices: concatenated in window order
 //! ```
 //!
-//! A slice has so many buckets that `bucket in the slice * pages of the window + page` is less than 32,768 for all of its
-//! pairs. These numbers ascend. Of each distance, less one, the slice has the part above `bits` bits as so many zeros
-//! and a one, then the lower `bits` bits. It begins with the lowest bit of its first byte.
+//! A posting is the integer `bucket within the slice * pages in the window + page`. A slice covers as many
+//! buckets as keeps all postings below 32,768. Postings are sorted, and each gap minus one is Golomb-Rice
+//! coded: the quotient in unary (zeros, then a one), followed by the low `rice_bits` bits. Bits are packed
+//! LSB first.
 //!
-//! Older builds wrote head and slices as one section, with smaller slices, and without these checksums.
+//! Legacy blocks store the header and the slices in one section, with smaller slices and without these
+//! checksums.
 
 mod build;
 
@@ -45,312 +55,338 @@ pub use build::{BuiltIdFilter, IdFilterBuilder};
 
 use super::keys::IdRun;
 use super::page_set::PageSet;
-use super::{ID_LEN, LineIndexKeys};
+use super::{LineIndexKeys, MIN_ID_LEN};
 use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
 use crate::cache::Weigh;
 
-/// Bytes of the checksum of a head.
-const CRC: usize = 4;
-const HEAD: usize = 8;
-const WINDOW_HEAD: usize = 16;
-/// Most pages of a window: a gigabyte of lines. With more, the builder would keep more keys.
-const WINDOW_PAGES: usize = 4096;
+/// Size of the header's checksum, in bytes.
+const CRC_LEN: usize = 4;
+/// Size of the page count and the window count that follow the checksum, in bytes.
+const HEADER_PREFIX_LEN: usize = 8;
+const WINDOW_ENTRY_LEN: usize = 16;
+/// Maximum pages per window, about 1 GiB of lines. Bounds the number of keys that the builder buffers.
+const MAX_WINDOW_PAGES: usize = 4096;
 
-/// A filter with no more bytes is read as a whole from a bucket, or from a local directory, because that takes one request less.
-const WHOLE_MAX_OF_BUCKET: u64 = 1 << 20;
-const WHOLE_MAX_OF_DIRECTORY: u64 = 64 << 10;
+/// A filter up to this size is read from object storage in full, which saves a request.
+const MAX_FULL_READ_BYTES_REMOTE: u64 = 1 << 20;
+/// The same threshold for a local directory.
+const MAX_FULL_READ_BYTES_LOCAL: u64 = 64 << 10;
 
-/// The places of a filter's parts in the file.
+/// The byte ranges of an ID filter in a block file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdFilterPlace {
+pub struct IdFilterLocation {
     /// The slices.
     pub slices: Range<u64>,
-    /// The head, which follows on them.
-    pub head: Range<u64>,
+    /// The header, which directly follows the slices.
+    pub header: Range<u64>,
 }
 
-impl IdFilterPlace {
-    /// Returns the place of a filter that ends at `end`; `None` if its head has no bytes.
-    pub fn new(end: u64, head_bytes: u64, slices_bytes: u64) -> Option<Self> {
-        let start = end.checked_sub(head_bytes).filter(|_| head_bytes > 0)?;
-        Some(Self { slices: start.checked_sub(slices_bytes)?..start, head: start..end })
+impl IdFilterLocation {
+    /// Returns the location of a filter that ends at file offset `end`, or `None` if the header is empty or
+    /// the sizes exceed `end`.
+    pub fn new(end: u64, header_bytes: u64, slices_bytes: u64) -> Option<Self> {
+        let start = end.checked_sub(header_bytes).filter(|_| header_bytes > 0)?;
+        Some(Self { slices: start.checked_sub(slices_bytes)?..start, header: start..end })
     }
 
-    /// Returns the bytes to read first: all of a small filter, and the head of a large one.
-    pub fn first_read(&self, is_in_bucket: bool) -> Range<u64> {
-        let whole_max = if is_in_bucket { WHOLE_MAX_OF_BUCKET } else { WHOLE_MAX_OF_DIRECTORY };
-        let is_small = self.head.end - self.slices.start <= whole_max;
-        if is_small { self.slices.start..self.head.end } else { self.head.clone() }
+    /// Returns the range to fetch first: all of a small filter, or the header of a large one. `is_remote`
+    /// selects the size threshold for object storage.
+    pub fn initial_read_range(&self, is_remote: bool) -> Range<u64> {
+        let max_bytes = if is_remote { MAX_FULL_READ_BYTES_REMOTE } else { MAX_FULL_READ_BYTES_LOCAL };
+        let is_small = self.header.end - self.slices.start <= max_bytes;
+        if is_small { self.slices.start..self.header.end } else { self.header.clone() }
     }
 }
 
-/// The id filter of one block, used as it is stored. Clones share the bytes.
+/// The ID filter of one block, queried in its encoded form. Clones share the underlying bytes.
 #[derive(Clone, Debug)]
 pub struct IdFilter {
-    head: Bytes,
+    header: Bytes,
     pages: usize,
     windows: Arc<[Window]>,
-    /// The slices that were read. A slice that is missing here excludes no page.
+    /// The slices fetched so far. A missing slice prunes no pages.
     slices: FetchedBytes,
 }
 
-/// A form in which filters are stored.
+/// The on-disk layout of a filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
-    /// The head and the slices lie apart.
-    Apart,
-    /// They are one section, as in blocks of older builds.
-    Joined,
+enum Layout {
+    /// The header and the slices are separate sections.
+    Split,
+    /// The legacy layout, with both in one section.
+    SingleSection,
 }
 
-impl Form {
-    /// Returns the number of pairs of a bucket and a page that a slice can tell apart.
-    const fn slice_pairs(self) -> u32 {
+impl Layout {
+    /// Returns the number of distinct postings that a slice can represent.
+    const fn slice_capacity(self) -> u32 {
         match self {
-            Self::Apart => 32_768,
-            Self::Joined => 4096,
+            Self::Split => 32_768,
+            Self::SingleSection => 4096,
         }
     }
 
-    /// Returns the bytes that the head has for each slice.
-    const fn slice_record(self) -> usize {
+    /// Returns the size of a slice's entry in the header, in bytes.
+    const fn slice_entry_len(self) -> usize {
         match self {
-            Self::Apart => 8,
-            Self::Joined => 4,
+            Self::Split => 8,
+            Self::SingleSection => 4,
         }
     }
 }
 
-/// A window, and where its slices are.
+/// A range of consecutive pages that share one set of buckets.
 #[derive(Clone, Debug)]
 struct Window {
-    form: Form,
+    layout: Layout,
     pages: Range<usize>,
     buckets: u32,
-    /// Number of bits of a distance that are stored as they are.
-    bits: u32,
-    /// The position of the slices' ends in the head.
-    ends: usize,
+    /// The Rice parameter: how many low bits of each gap are stored verbatim.
+    rice_bits: u32,
+    /// Offset of this window's slice entries in the header.
+    slice_entries_offset: usize,
     slices: Range<u64>,
 }
 
 impl IdFilter {
-    /// Reads a filter. `fetched` has its head, and perhaps slices.
-    pub fn read(place: &IdFilterPlace, fetched: FetchedBytes) -> Result<Self> {
-        let (start, end) = (place.head.start, place.head.end);
-        let head = fetched.bytes(&place.head).ok_or(crate::block::Error::NotFetched { start, end })?;
-        let filter = Self::open(head, start)?;
-        Ok(if fetched.has(&place.slices) { filter.with_slices(fetched) } else { filter })
+    /// Opens a filter from `fetched`, which must contain the header and may contain the slices.
+    ///
+    /// # Errors
+    /// Fails if the header was not fetched or is corrupt.
+    pub fn read(location: &IdFilterLocation, fetched: FetchedBytes) -> Result<Self> {
+        let (start, end) = (location.header.start, location.header.end);
+        let header =
+            fetched.get_bytes(&location.header).ok_or(crate::block::Error::NotFetched { start, end })?;
+        let filter = Self::open(header, start)?;
+        Ok(if fetched.contains(&location.slices) { filter.with_slices(fetched) } else { filter })
     }
 
-    /// Reads a head that begins at `offset` of the file. The slices lie before it.
-    pub fn open(mut head: Bytes, offset: u64) -> Result<Self> {
-        if head.len() < CRC {
-            return Err(damaged("cut short"));
+    /// Opens a filter from its header, which starts at file offset `offset`, directly after the slices.
+    ///
+    /// # Errors
+    /// Fails if the header is corrupt.
+    pub fn open(mut header: Bytes, offset: u64) -> Result<Self> {
+        if header.len() < CRC_LEN {
+            return Err(corrupt_filter("truncated header"));
         }
-        let crc = head.split_to(CRC);
-        if crc != crc32fast::hash(&head).to_le_bytes()[..] {
-            return Err(damaged("the checksum of its head does not match"));
+        let crc = header.split_to(CRC_LEN);
+        if crc != crc32fast::hash(&header).to_le_bytes()[..] {
+            return Err(corrupt_filter("header checksum mismatch"));
         }
-        let (pages, mut windows, ends) = read_windows(&head, Form::Apart)?;
+        let (pages, mut windows, header_end) = read_windows(&header, Layout::Split)?;
         let bytes = windows.last().map_or(0, |w| w.slices.end);
-        if ends != head.len() || bytes > offset {
-            return Err(damaged("its length is not what it tells"));
+        if header_end != header.len() || bytes > offset {
+            return Err(corrupt_filter("length does not match header"));
         }
         windows.iter_mut().for_each(|w| w.shift(offset - bytes));
-        Ok(Self { head, pages, windows: windows.into(), slices: FetchedBytes::new() })
+        Ok(Self { header, pages, windows: windows.into(), slices: FetchedBytes::new() })
     }
 
-    /// Reads a section of an older build, whose checksum has been verified.
-    pub fn open_joined(section: Bytes) -> Result<Self> {
-        let (pages, mut windows, ends) = read_windows(&section, Form::Joined)?;
-        if ends as u64 + windows.last().map_or(0, |w| w.slices.end) != section.len() as u64 {
-            return Err(damaged("its length is not what it tells"));
+    /// Opens a filter in the legacy single-section layout. The caller must have verified the section's
+    /// checksum.
+    ///
+    /// # Errors
+    /// Fails if the section is malformed.
+    pub fn open_single_section(section: Bytes) -> Result<Self> {
+        let (pages, mut windows, header_end) = read_windows(&section, Layout::SingleSection)?;
+        if header_end as u64 + windows.last().map_or(0, |w| w.slices.end) != section.len() as u64 {
+            return Err(corrupt_filter("length does not match header"));
         }
-        windows.iter_mut().for_each(|w| w.shift(ends as u64));
-        let slices = FetchedBytes::whole(section.clone());
-        Ok(Self { head: section, pages, windows: windows.into(), slices })
+        windows.iter_mut().for_each(|w| w.shift(header_end as u64));
+        let slices = FetchedBytes::from_file(section.clone());
+        Ok(Self { header: section, pages, windows: windows.into(), slices })
     }
 
-    /// Returns the same filter with these slices.
+    /// Returns a copy of the filter that reads its slices from `slices`.
     #[must_use]
     pub fn with_slices(&self, slices: FetchedBytes) -> Self {
         Self { slices, ..self.clone() }
     }
 
-    /// The slices that were read.
     #[cfg(test)]
     pub(super) fn slices(&self) -> &FetchedBytes {
         &self.slices
     }
 
-    /// Returns the places of the slices that tell the pages of all ids in `keys`, without those that are here.
+    /// Returns the byte ranges of the slices that a lookup of `keys` needs and that have not been fetched
+    /// yet.
     pub fn missing_slices<'a>(&self, keys: impl IntoIterator<Item = &'a LineIndexKeys>) -> Vec<Range<u64>> {
         let runs = keys.into_iter().flat_map(LineIndexKeys::ids);
-        let anchors: Vec<u64> = runs.flat_map(|run| [run.first, run.last]).collect();
-        let places = self.windows.iter().flat_map(|window| {
-            anchors.iter().filter_map(|anchor| self.slice_place(window, window.slice_of(*anchor).0))
+        let anchors: Vec<u64> = runs.flat_map(|run| [run.first_anchor, run.last_anchor]).collect();
+        let ranges = self.windows.iter().flat_map(|window| {
+            anchors.iter().filter_map(|anchor| self.slice_range(window, window.locate_anchor(*anchor).0))
         });
-        places.map(|(place, _)| place).filter(|p| !p.is_empty() && !self.slices.has(p)).collect()
+        ranges.map(|(range, _)| range).filter(|r| !r.is_empty() && !self.slices.contains(r)).collect()
     }
 
-    /// Number of line pages.
+    /// Returns the number of line pages.
     pub fn pages(&self) -> usize {
         self.pages
     }
 
-    /// Bytes of the head; of the whole filter in blocks of older builds.
-    pub(crate) fn head_len(&self) -> usize {
-        self.head.len()
+    /// Returns the size of the header in bytes. In the single-section layout, this is the size of the entire
+    /// filter.
+    pub(crate) fn header_len(&self) -> usize {
+        self.header.len()
     }
 
-    /// Bytes of memory that the filter takes.
+    /// Returns the filter's memory usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.weight()
     }
 
-    /// Number of pages without any id.
+    /// Returns the number of pages without ID-like tokens.
     pub fn empty_pages(&self) -> usize {
-        (0..self.pages).filter(|page| self.lengths(*page) == 0).count()
+        (0..self.pages).filter(|page| self.token_lengths(*page) == 0).count()
     }
 
-    /// The pages that may hold a run of a needle.
-    pub(super) fn pages_of(&self, run: &IdRun) -> PageSet {
-        let (first, last) = (self.pages_with(run.first), self.pages_with(run.last));
-        let may_hold =
-            |page: &usize| run.fits(self.lengths(*page), || first.contains(*page), || last.contains(*page));
-        (0..self.pages).filter(may_hold).collect()
+    /// Returns the pages that may contain `run`.
+    pub(super) fn candidate_pages(&self, run: &IdRun) -> PageSet {
+        let (first, last) =
+            (self.pages_with_anchor(run.first_anchor), self.pages_with_anchor(run.last_anchor));
+        let may_contain = |page: &usize| {
+            run.may_occur(self.token_lengths(*page), || first.contains(*page), || last.contains(*page))
+        };
+        (0..self.pages).filter(may_contain).collect()
     }
 
-    /// The pages that may have an anchor.
-    fn pages_with(&self, hash: u64) -> PageSet {
+    /// Returns the pages that may contain the anchor with this hash.
+    fn pages_with_anchor(&self, hash: u64) -> PageSet {
         let mut found = PageSet::default();
         for window in &*self.windows {
-            let (slice, wanted) = window.slice_of(hash);
+            let (slice, bucket) = window.locate_anchor(hash);
             let pages = window.pages.len() as u32;
-            let pairs = wanted * pages..(wanted + 1) * pages;
+            let postings = bucket * pages..(bucket + 1) * pages;
             let Some(slice) = self.slice(window, slice) else {
                 window.pages.clone().for_each(|page| found.insert(page as u32));
                 continue;
             };
-            for_each_pair(slice, window.bits, |pair| {
-                if pairs.contains(&pair) {
-                    found.insert(window.pages.start as u32 + pair - pairs.start);
+            for_each_posting(slice, window.rice_bits, |posting| {
+                if postings.contains(&posting) {
+                    found.insert(window.pages.start as u32 + posting - postings.start);
                 }
-                pair < pairs.end
+                posting < postings.end
             });
         }
         found
     }
 
-    /// The lengths of the page's id-like tokens, as a set of bits.
-    fn lengths(&self, page: usize) -> u64 {
-        let at = HEAD + self.windows.len() * WINDOW_HEAD + page * 8;
-        u64::from_le_bytes(self.head[at..at + 8].try_into().expect("eight bytes"))
+    /// Returns the lengths of the page's ID-like tokens as a bitset.
+    fn token_lengths(&self, page: usize) -> u64 {
+        let offset = HEADER_PREFIX_LEN + self.windows.len() * WINDOW_ENTRY_LEN + page * 8;
+        u64::from_le_bytes(self.header[offset..offset + 8].try_into().expect("slice is 8 bytes long"))
     }
 
-    /// Returns a slice, if it was read and is sound.
-    fn slice(&self, window: &Window, number: usize) -> Option<&[u8]> {
-        let (place, crc) = self.slice_place(window, number)?;
-        let slice = self.slices.get(place).ok()?;
+    /// Returns a slice, or `None` if it was not fetched or is corrupt.
+    fn slice(&self, window: &Window, index: usize) -> Option<&[u8]> {
+        let (range, crc) = self.slice_range(window, index)?;
+        let slice = self.slices.get(range).ok()?;
         crc.is_none_or(|crc| crc32fast::hash(slice) == crc).then_some(slice)
     }
 
-    /// Returns the place of a slice and its checksum, if it has one.
-    fn slice_place(&self, window: &Window, number: usize) -> Option<(Range<u64>, Option<u32>)> {
-        let record = |number: usize| {
-            let at = window.ends + number * window.form.slice_record();
-            self.head.get(at..at + window.form.slice_record())
+    /// Returns the byte range of a slice, and its checksum if the layout stores one.
+    fn slice_range(&self, window: &Window, index: usize) -> Option<(Range<u64>, Option<u32>)> {
+        let entry = |index: usize| {
+            let offset = window.slice_entries_offset + index * window.layout.slice_entry_len();
+            self.header.get(offset..offset + window.layout.slice_entry_len())
         };
-        let four = |record: &[u8], at: usize| Some(u32::from_le_bytes(*record.get(at..)?.first_chunk()?));
-        let end = |number: usize| four(record(number)?, 0).map(u64::from);
-        let (start, end) = (if number == 0 { 0 } else { end(number - 1)? }, end(number)?);
-        let place = window.slices.start + start..window.slices.start + end;
-        let crc = four(record(number)?, 4);
-        (place.start <= place.end && place.end <= window.slices.end).then_some((place, crc))
+        let read_u32 =
+            |entry: &[u8], offset: usize| Some(u32::from_le_bytes(*entry.get(offset..)?.first_chunk()?));
+        let slice_end = |index: usize| read_u32(entry(index)?, 0).map(u64::from);
+        let start = if index == 0 { 0 } else { slice_end(index - 1)? };
+        let range = window.slices.start + start..window.slices.start + slice_end(index)?;
+        let crc = read_u32(entry(index)?, 4);
+        (range.start <= range.end && range.end <= window.slices.end).then_some((range, crc))
     }
 }
 
 impl Weigh for IdFilter {
     fn weight(&self) -> usize {
-        self.head.len() + self.slices.len() + self.windows.len() * size_of::<Window>()
+        self.header.len() + self.slices.len() + self.windows.len() * size_of::<Window>()
     }
 }
 
-/// Reads the number of pages, the windows, and the position after the ends of the slices. The places of slices begin with 0.
-fn read_windows(head: &[u8], form: Form) -> Result<(usize, Vec<Window>, usize)> {
-    let number = |at: usize| {
-        let four = head.get(at..).and_then(<[u8]>::first_chunk).ok_or_else(|| damaged("cut short"))?;
-        Ok::<_, crate::block::Error>(u32::from_le_bytes(*four) as usize)
+/// Parses a header into the page count, the windows and the offset at which the header ends. Slice ranges are
+/// relative to the first slice.
+fn read_windows(header: &[u8], layout: Layout) -> Result<(usize, Vec<Window>, usize)> {
+    let read_u32 = |offset: usize| {
+        let bytes = header.get(offset..).and_then(<[u8]>::first_chunk);
+        let bytes = bytes.ok_or_else(|| corrupt_filter("truncated header"))?;
+        Ok::<_, crate::block::Error>(u32::from_le_bytes(*bytes) as usize)
     };
-    let (pages, count) = (number(0)?, number(4)?);
+    let (pages, count) = (read_u32(0)?, read_u32(4)?);
     if count > pages {
-        return Err(damaged("more windows than pages"));
+        return Err(corrupt_filter("more windows than pages"));
     }
-    let mut windows = Vec::with_capacity(count.min(head.len() / WINDOW_HEAD));
-    let (mut first, mut ends, mut slices) = (0, HEAD + count * WINDOW_HEAD + pages * 8, 0);
+    let mut windows = Vec::with_capacity(count.min(header.len() / WINDOW_ENTRY_LEN));
+    let mut first_page = 0;
+    let mut slice_entries_offset = HEADER_PREFIX_LEN + count * WINDOW_ENTRY_LEN + pages * 8;
+    let mut slices_offset = 0;
     for i in 0..count {
-        let at = HEAD + i * WINDOW_HEAD;
-        let (pages, buckets) = (number(at)?, number(at + 4)? as u32);
-        let (bits, bytes) = (number(at + 8)? as u32, number(at + 12)? as u64);
-        if pages == 0 || pages > WINDOW_PAGES || buckets == 0 || bits > 16 {
-            return Err(damaged("a window is not as one can be"));
+        let offset = HEADER_PREFIX_LEN + i * WINDOW_ENTRY_LEN;
+        let (pages, buckets) = (read_u32(offset)?, read_u32(offset + 4)? as u32);
+        let (rice_bits, bytes) = (read_u32(offset + 8)? as u32, read_u32(offset + 12)? as u64);
+        if pages == 0 || pages > MAX_WINDOW_PAGES || buckets == 0 || rice_bits > 16 {
+            return Err(corrupt_filter("invalid window parameters"));
         }
-        let pages = first..first + pages;
-        let window = Window { form, pages, buckets, bits, ends, slices: slices..slices + bytes };
-        first = window.pages.end;
-        ends += window.count_slices() * form.slice_record();
-        slices += bytes;
+        let pages = first_page..first_page + pages;
+        let slices = slices_offset..slices_offset + bytes;
+        let window = Window { layout, pages, buckets, rice_bits, slice_entries_offset, slices };
+        first_page = window.pages.end;
+        slice_entries_offset += window.slice_count() * layout.slice_entry_len();
+        slices_offset += bytes;
         windows.push(window);
     }
-    if first != pages || ends > head.len() {
-        return Err(damaged("its length is not what it tells"));
+    if first_page != pages || slice_entries_offset > header.len() {
+        return Err(corrupt_filter("length does not match header"));
     }
-    Ok((pages, windows, ends))
+    Ok((pages, windows, slice_entries_offset))
 }
 
-fn damaged(what: &str) -> crate::block::Error {
-    corrupt("id filter", what)
+fn corrupt_filter(detail: &str) -> crate::block::Error {
+    corrupt("ID filter", detail)
 }
 
 impl Window {
-    fn buckets_of_slice(&self) -> u32 {
-        buckets_of_slice(self.form, self.pages.len())
+    fn buckets_per_slice(&self) -> u32 {
+        buckets_per_slice(self.layout, self.pages.len())
     }
 
-    fn count_slices(&self) -> usize {
-        self.buckets.div_ceil(self.buckets_of_slice()) as usize
+    fn slice_count(&self) -> usize {
+        self.buckets.div_ceil(self.buckets_per_slice()) as usize
     }
 
-    /// Returns the number of the slice that has an anchor's bucket, and the number of the bucket in it.
-    fn slice_of(&self, hash: u64) -> (usize, u32) {
-        let bucket = bucket_of(key_of(hash), self.buckets);
-        ((bucket / self.buckets_of_slice()) as usize, bucket % self.buckets_of_slice())
+    /// Returns the index of the slice that holds an anchor's bucket, and the index of the bucket within that
+    /// slice.
+    fn locate_anchor(&self, hash: u64) -> (usize, u32) {
+        let bucket = bucket_index(bucket_key(hash), self.buckets);
+        ((bucket / self.buckets_per_slice()) as usize, bucket % self.buckets_per_slice())
     }
 
-    fn shift(&mut self, by: u64) {
-        self.slices = self.slices.start + by..self.slices.end + by;
+    fn shift(&mut self, offset: u64) {
+        self.slices = self.slices.start + offset..self.slices.end + offset;
     }
 }
 
-/// Number of buckets in a slice of a window with so many pages.
-fn buckets_of_slice(form: Form, pages: usize) -> u32 {
-    (form.slice_pairs() / pages as u32).max(1)
+/// Returns the number of buckets per slice for a window of `pages` pages.
+fn buckets_per_slice(layout: Layout, pages: usize) -> u32 {
+    (layout.slice_capacity() / pages as u32).max(1)
 }
 
-/// The part of an anchor's hash that decides on its bucket.
-fn key_of(hash: u64) -> u32 {
+/// Returns the bits of an anchor's hash that select its bucket.
+fn bucket_key(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
 #[inline]
-fn bucket_of(key: u32, buckets: u32) -> u32 {
+fn bucket_index(key: u32, buckets: u32) -> u32 {
     ((u64::from(key) * u64::from(buckets)) >> 32) as u32
 }
 
-/// Calls `each` with the pairs of a slice in order, until it returns false.
-fn for_each_pair(slice: &[u8], bits: u32, mut each: impl FnMut(u32) -> bool) {
+/// Decodes a Golomb-Rice coded slice and calls `visit` with each posting in ascending order, until it returns
+/// `false`.
+fn for_each_posting(slice: &[u8], rice_bits: u32, mut visit: impl FnMut(u32) -> bool) {
     let (mut rest, mut word, mut filled) = (slice, 0u64, 0);
     let mut refill = |word: &mut u64, filled: &mut u32| {
         while *filled <= 56
@@ -363,29 +399,29 @@ fn for_each_pair(slice: &[u8], bits: u32, mut each: impl FnMut(u32) -> bool) {
     };
     let mut next = 0u32;
     loop {
-        let mut high = 0;
+        let mut quotient = 0;
         refill(&mut word, &mut filled);
         while word == 0 {
-            // Zeros to the end of the slice fill up its last byte.
+            // Trailing zeros pad the last byte of the slice.
             if filled == 0 {
                 return;
             }
-            high += filled;
+            quotient += filled;
             filled = 0;
             refill(&mut word, &mut filled);
         }
         let zeros = word.trailing_zeros();
-        high += zeros;
+        quotient += zeros;
         word = word >> zeros >> 1;
         filled -= zeros + 1;
         refill(&mut word, &mut filled);
-        let low = word & ((1 << bits) - 1);
-        word >>= bits;
-        filled = filled.saturating_sub(bits);
-        let pair = next.saturating_add(high << bits | low as u32);
-        if !each(pair) {
+        let remainder = word & ((1 << rice_bits) - 1);
+        word >>= rice_bits;
+        filled = filled.saturating_sub(rice_bits);
+        let posting = next.saturating_add(quotient << rice_bits | remainder as u32);
+        if !visit(posting) {
             return;
         }
-        next = pair.saturating_add(1);
+        next = posting.saturating_add(1);
     }
 }

@@ -1,8 +1,8 @@
-//! Sets of line pages.
+//! Bitset of line pages.
 
 use std::ops::{BitAnd, BitOr};
 
-/// A set of line pages, by their numbers.
+/// A bitset of line page indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageSet(Vec<u64>);
 
@@ -17,12 +17,10 @@ impl PageSet {
         set
     }
 
-    /// Returns true if no page is in the set.
     pub(super) fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// Number of pages in the set.
     pub(super) fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
@@ -31,7 +29,6 @@ impl PageSet {
         self.0.len() * 8
     }
 
-    /// Returns true if the page is in the set.
     pub(crate) fn contains(&self, page: usize) -> bool {
         self.0.get(page / 64).is_some_and(|w| w >> (page % 64) & 1 == 1)
     }
@@ -44,47 +41,48 @@ impl PageSet {
         self.0[word] |= 1 << (page % 64);
     }
 
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(super) fn union_with(&mut self, other: &Self) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
         self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a |= b);
     }
 
-    pub(super) fn keep(&mut self, other: &Self) {
+    pub(super) fn intersect_with(&mut self, other: &Self) {
         self.0.truncate(other.0.len());
         self.0.iter_mut().zip(&other.0).for_each(|(a, b)| *a &= b);
     }
 
-    pub(super) fn write(&self, bytes: usize, out: &mut Vec<u8>) {
-        let all = self.0.iter().flat_map(|w| w.to_le_bytes()).chain(std::iter::repeat(0));
-        out.extend(all.take(bytes));
+    /// Appends the set as a bitmap of exactly `len` bytes, LSB first.
+    pub(super) fn write_bitmap(&self, len: usize, out: &mut Vec<u8>) {
+        let le_bytes = self.0.iter().flat_map(|w| w.to_le_bytes()).chain(std::iter::repeat(0));
+        out.extend(le_bytes.take(len));
     }
 
-    pub(super) fn read(bitmap: &[u8]) -> Self {
-        let word = |eight: &[u8]| {
+    pub(super) fn from_bitmap(bitmap: &[u8]) -> Self {
+        let word = |chunk: &[u8]| {
             let mut padded = [0; 8];
-            padded[..eight.len()].copy_from_slice(eight);
+            padded[..chunk.len()].copy_from_slice(chunk);
             u64::from_le_bytes(padded)
         };
         Self(bitmap.chunks(8).map(word).collect())
     }
 }
 
-/// The pages that are in both sets.
+/// Set intersection.
 impl BitAnd for PageSet {
     type Output = Self;
 
     fn bitand(mut self, other: Self) -> Self {
-        self.keep(&other);
+        self.intersect_with(&other);
         self
     }
 }
 
-/// The pages that are in any of both sets.
+/// Set union.
 impl BitOr for PageSet {
     type Output = Self;
 
     fn bitor(mut self, other: Self) -> Self {
-        self.add(&other);
+        self.union_with(&other);
         self
     }
 }

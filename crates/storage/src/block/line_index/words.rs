@@ -1,24 +1,29 @@
-//! The word index tells for each word of a block which line pages have it.
+//! Word index: an inverted index from the words of a block to the line pages that contain them.
 //!
-//! A word is a longest run of at least three ASCII letters inside one line. Its letter case is kept, though a search
-//! may ignore it. Log lines are written in few words: a block has some hundred to some thousand of them. So a list of
-//! all words with their pages takes some hundredths of a percent of the lines. The list is searched as text: if a line
-//! contains a needle, each run of letters in the needle is inside some word of the line.
+//! A word is a maximal run of at least three ASCII letters within one line. Case is preserved, but a lookup
+//! may ignore it. Logs have a small vocabulary of some hundreds to thousands of words per block, so the
+//! dictionary and its posting lists take a few hundredths of a percent of the size of the lines.
 //!
-//! * a run between two other characters of the needle *is* a word;
-//! * after another character of the needle, a word begins with it; before another one, a word ends with it;
-//! * otherwise the run may lie anywhere in a word.
+//! A lookup is a substring search in the dictionary. If a line contains a needle, each run of letters in the
+//! needle is a substring of a word of that line:
 //!
-//! So only the pages of the words that fit may have the needle. Words that consist of hexadecimal digits alone are
-//! mostly pieces of ids. They are not listed, and runs of such letters tell nothing. Two sets of pages make sure that
-//! no page is excluded wrongly: pages with words over 32 letters, which are not listed, so that any run may lie inside;
-//! and pages with more words than the block has room for (mostly random text), which are always read.
+//! * A run with other characters of the needle on both sides is a complete word.
+//! * A run with such a character only before it is a prefix of a word. With one only after it, it is a
+//!   suffix.
+//! * Any other run may occur anywhere in a word.
+//!
+//! Only the pages of the matching words can contain the needle. Words that consist only of hexadecimal digits
+//! are mostly fragments of IDs. They are not indexed, and such runs prune nothing.
+//!
+//! Two bitmaps prevent false negatives. One marks the pages with words longer than 32 letters, which are not
+//! indexed and may contain any run. The other marks *overflow pages*, whose words exceeded the dictionary's
+//! size budget (mostly random text). Overflow pages are never pruned.
 //!
 //! ```text
-//! u32 pages · u32 words · u32 bytes of words · u32 bytes of sets
-//! · bitmap of pages with unknown words · bitmap of pages with long words
-//! · words, each with a line feed after it, in order of appearance · per word its set of pages
-//! set: 0 all · 1 list: varint count, varint distances · 2 bitmap
+//! u32 pages · u32 words · u32 dictionary bytes · u32 posting list bytes
+//! · bitmap of overflow pages · bitmap of pages with long words
+//! · dictionary: newline-terminated words, in order of first occurrence · one posting list per word
+//! posting list: 0 (all pages) | 1 · varint count · varint gaps | 2 · bitmap
 //! ```
 
 mod build;
@@ -28,244 +33,250 @@ use std::ops::Range;
 use bytes::Bytes;
 use memchr::memmem;
 use skald_model::labels::get_varint;
-use skald_model::line_filter::Clue;
+use skald_model::line_filter::RequiredLiteral;
 
 pub use build::WordIndexBuilder;
 
 use super::page_set::PageSet;
 use crate::block::error::{Result, corrupt};
 
-/// Length of the shortest word.
-pub(super) const WORD_LEN: usize = 3;
-/// Length of the longest word that is listed.
-const LONG: usize = 32;
-const HEAD: usize = 16;
+/// Minimum length of a word, in letters.
+pub(super) const MIN_WORD_LEN: usize = 3;
+/// Maximum length of an indexed word, in letters.
+const MAX_WORD_LEN: usize = 32;
+const HEADER_LEN: usize = 16;
 const SEPARATOR: u8 = b'\n';
-const ALL: u8 = 0;
-const LIST: u8 = 1;
-const BITMAP: u8 = 2;
+const ENCODING_ALL: u8 = 0;
+const ENCODING_DELTAS: u8 = 1;
+const ENCODING_BITMAP: u8 = 2;
 
 /// The word index of one block.
 #[derive(Clone, Debug)]
 pub struct WordIndex {
     words: Bytes,
-    /// The start of each word.
-    starts: Box<[u32]>,
-    sets: Bytes,
-    /// The start of each word's set of pages.
-    set_starts: Box<[u32]>,
-    open: PageSet,
-    long: PageSet,
+    /// The offset of each word in `words`.
+    word_offsets: Box<[u32]>,
+    postings: Bytes,
+    /// The offset of each word's posting list in `postings`.
+    posting_offsets: Box<[u32]>,
+    /// Pages with words that did not fit in the dictionary.
+    overflow: PageSet,
+    long_word_pages: PageSet,
     pages: u32,
     section_len: usize,
 }
 
-/// A run of letters in a needle, long enough for the index and not of hexadecimal digits alone.
+/// A run of letters in a needle that the index can look up: long enough, and not only hexadecimal digits.
 #[derive(Clone, Debug)]
 pub(super) struct WordRun {
-    /// The letters, with a separator before and after them where a word must begin or end with them.
+    /// The letters, with a separator on each side that must be a word boundary.
     pattern: Box<[u8]>,
-    begins: bool,
-    ends: bool,
-    /// True if the run is in small letters and words are compared as such.
-    folded: bool,
+    starts_word: bool,
+    ends_word: bool,
+    /// Whether the run is lowercase and must be compared with lowercased words.
+    ignore_case: bool,
 }
 
 impl WordRun {
-    /// Number of letters.
+    /// Returns the number of letters.
     fn len(&self) -> usize {
-        self.pattern.len() - usize::from(self.begins) - usize::from(self.ends)
+        self.pattern.len() - usize::from(self.starts_word) - usize::from(self.ends_word)
     }
 }
 
-/// The runs of a text about which the index can tell anything.
-pub(super) fn runs(clue: Clue<'_>) -> Vec<WordRun> {
+/// Returns the runs of letters in `substring` that the index can look up.
+pub(super) fn word_runs(substring: RequiredLiteral<'_>) -> Vec<WordRun> {
     let mut out = Vec::new();
-    let mut at = 0;
-    for text in clue.text.split(|b| !b.is_ascii_alphabetic()) {
-        let (begins, ends) = (at > 0, at + text.len() < clue.text.len());
-        at += text.len() + 1;
-        if text.len() < WORD_LEN || is_hex(text) {
+    let mut offset = 0;
+    for letters in substring.text.split(|b| !b.is_ascii_alphabetic()) {
+        let (starts_word, ends_word) = (offset > 0, offset + letters.len() < substring.text.len());
+        offset += letters.len() + 1;
+        if letters.len() < MIN_WORD_LEN || is_hex(letters) {
             continue;
         }
-        let mut pattern = Vec::with_capacity(text.len() + 2);
-        pattern.extend(begins.then_some(SEPARATOR));
-        pattern.extend_from_slice(text);
-        pattern.extend(ends.then_some(SEPARATOR));
-        out.push(WordRun { pattern: pattern.into(), begins, ends, folded: clue.folded });
+        let mut pattern = Vec::with_capacity(letters.len() + 2);
+        pattern.extend(starts_word.then_some(SEPARATOR));
+        pattern.extend_from_slice(letters);
+        pattern.extend(ends_word.then_some(SEPARATOR));
+        out.push(WordRun { pattern: pattern.into(), starts_word, ends_word, ignore_case: substring.folded });
     }
     out
 }
 
-/// Returns true if all letters could be hexadecimal digits.
+/// Returns `true` if all letters are hexadecimal digits.
 fn is_hex(letters: &[u8]) -> bool {
     letters.iter().all(u8::is_ascii_hexdigit)
 }
 
 impl WordIndex {
-    /// Reads a section whose checksum has been verified.
+    /// Opens the section. The caller must have verified its checksum.
+    ///
+    /// # Errors
+    /// Fails if the section is malformed.
     pub fn open(section: &Bytes) -> Result<Self> {
-        let damaged = |what: &str| corrupt("word index", what);
-        let number = |i: usize| -> Result<u32> {
-            let four = section.get(i * 4..i * 4 + 4).ok_or_else(|| damaged("cut short"))?;
-            Ok(u32::from_le_bytes(four.try_into().expect("four bytes")))
+        let corrupt_index = |detail: &str| corrupt("word index", detail);
+        let read_u32 = |i: usize| -> Result<u32> {
+            let bytes = section.get(i * 4..i * 4 + 4).ok_or_else(|| corrupt_index("truncated header"))?;
+            Ok(u32::from_le_bytes(bytes.try_into().expect("slice is 4 bytes long")))
         };
-        let (pages, count, words_len, sets_len) = (number(0)?, number(1)?, number(2)?, number(3)?);
-        let bitmap = pages.div_ceil(8) as usize;
-        let words_at = HEAD + 2 * bitmap;
-        let sets_at = words_at + words_len as usize;
-        if sets_at + sets_len as usize != section.len() {
-            return Err(damaged("its length is not what it tells"));
+        let (pages, count, words_len, postings_len) =
+            (read_u32(0)?, read_u32(1)?, read_u32(2)?, read_u32(3)?);
+        let bitmap_len = pages.div_ceil(8) as usize;
+        let words_offset = HEADER_LEN + 2 * bitmap_len;
+        let postings_offset = words_offset + words_len as usize;
+        if postings_offset + postings_len as usize != section.len() {
+            return Err(corrupt_index("length does not match header"));
         }
-        let words = section.slice(words_at..sets_at);
-        let sets = section.slice(sets_at..);
+        let words = section.slice(words_offset..postings_offset);
+        let postings = section.slice(postings_offset..);
         let ends = memchr::memchr_iter(SEPARATOR, &words).map(|end| end as u32 + 1);
         let mut starts: Vec<u32> = std::iter::once(0).chain(ends).collect();
         if starts.pop() != Some(words_len) || starts.len() != count as usize {
-            return Err(damaged("it has other words than it tells"));
+            return Err(corrupt_index("dictionary does not match header"));
         }
         let index = Self {
-            set_starts: set_starts(&sets, count as usize, bitmap)
-                .ok_or_else(|| damaged("broken sets of pages"))?,
-            starts: starts.into(),
-            open: PageSet::read(&section[HEAD..HEAD + bitmap]),
-            long: PageSet::read(&section[HEAD + bitmap..words_at]),
+            posting_offsets: posting_offsets(&postings, count as usize, bitmap_len)
+                .ok_or_else(|| corrupt_index("malformed posting lists"))?,
+            word_offsets: starts.into(),
+            overflow: PageSet::from_bitmap(&section[HEADER_LEN..HEADER_LEN + bitmap_len]),
+            long_word_pages: PageSet::from_bitmap(&section[HEADER_LEN + bitmap_len..words_offset]),
             words,
-            sets,
+            postings,
             pages,
             section_len: section.len(),
         };
         Ok(index)
     }
 
-    /// Number of line pages.
+    /// Returns the number of line pages.
     pub fn pages(&self) -> usize {
         self.pages as usize
     }
 
-    /// Number of words.
-    pub fn words(&self) -> usize {
-        self.starts.len()
+    /// Returns the number of words in the dictionary.
+    pub fn word_count(&self) -> usize {
+        self.word_offsets.len()
     }
 
-    /// Number of pages that have words without room in the index.
-    pub fn unknown_pages(&self) -> usize {
-        self.open.len()
+    /// Returns the number of pages with words that did not fit in the dictionary. These pages are never
+    /// pruned.
+    pub fn overflow_pages(&self) -> usize {
+        self.overflow.len()
     }
 
-    /// Bytes of the section.
+    /// Returns the size of the encoded section, in bytes.
     pub fn section_len(&self) -> usize {
         self.section_len
     }
 
-    /// Bytes of memory that the index takes.
+    /// Returns the index's memory usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.section_len
-            + (self.starts.len() + self.set_starts.len()) * 4
-            + self.open.memory_bytes()
-            + self.long.memory_bytes()
+            + (self.word_offsets.len() + self.posting_offsets.len()) * 4
+            + self.overflow.memory_bytes()
+            + self.long_word_pages.memory_bytes()
     }
 
-    /// The pages that may hold all of `runs`.
-    pub(super) fn pages_of(&self, runs: &[WordRun]) -> PageSet {
+    /// Returns the pages that may contain all of `runs`.
+    pub(super) fn candidate_pages(&self, runs: &[WordRun]) -> PageSet {
         let mut found = PageSet::all(self.pages);
         for run in runs {
-            let mut pages = self.open.clone();
-            // The run may lie inside a long word.
-            if !(run.begins && run.ends) || run.len() > LONG {
-                pages.add(&self.long);
+            let mut pages = self.overflow.clone();
+            // The run may be a substring of a long word, which is not indexed.
+            if !(run.starts_word && run.ends_word) || run.len() > MAX_WORD_LEN {
+                pages.union_with(&self.long_word_pages);
             }
-            self.add_pages_of(run, &mut pages);
-            found.keep(&pages);
+            self.add_matching_pages(run, &mut pages);
+            found.intersect_with(&pages);
         }
         found
     }
 
-    fn add_pages_of(&self, run: &WordRun, pages: &mut PageSet) {
-        let small = run.folded.then(|| self.words.to_ascii_lowercase());
-        let words = small.as_deref().unwrap_or(&self.words);
+    fn add_matching_pages(&self, run: &WordRun, pages: &mut PageSet) {
+        let lowercased = run.ignore_case.then(|| self.words.to_ascii_lowercase());
+        let words = lowercased.as_deref().unwrap_or(&self.words);
         let mut last = None;
-        let mut add = |at: usize| {
-            let word = self.starts.partition_point(|s| *s as usize <= at) - 1;
+        let mut add = |offset: usize| {
+            let word = self.word_offsets.partition_point(|s| *s as usize <= offset) - 1;
             if last.replace(word) != Some(word) {
-                self.add_set(word, pages);
+                self.add_postings(word, pages);
             }
         };
-        // The first word has no separator before it.
-        if run.begins && words.starts_with(&run.pattern[1..]) {
+        // No separator precedes the first word.
+        if run.starts_word && words.starts_with(&run.pattern[1..]) {
             add(0);
         }
-        // A separator before the run belongs to the word before.
-        memmem::find_iter(words, &run.pattern).for_each(|at| add(at + usize::from(run.begins)));
+        // A leading separator terminates the previous word, so skip it.
+        memmem::find_iter(words, &run.pattern).for_each(|offset| add(offset + usize::from(run.starts_word)));
     }
 
-    /// The word with this number.
-    fn word(&self, number: usize) -> &[u8] {
-        let start = self.starts[number] as usize;
-        let end = self.starts.get(number + 1).map_or(self.words.len(), |next| *next as usize);
-        // A separator follows it.
+    /// Returns the dictionary entry at `index`.
+    fn word(&self, index: usize) -> &[u8] {
+        let start = self.word_offsets[index] as usize;
+        let end = self.word_offsets.get(index + 1).map_or(self.words.len(), |next| *next as usize);
+        // Strip the trailing separator.
         &self.words[start..end - 1]
     }
 
-    /// Calls `each` with the numbers of those `pages` that have the word with this number, ascending.
-    fn for_pages(&self, number: usize, pages: &Range<usize>, mut each: impl FnMut(usize)) {
-        let set = &self.sets[self.set_starts[number] as usize..];
-        match set[0] {
-            ALL => pages.clone().for_each(each),
-            LIST => {
-                for_list(&set[1..], |page| {
+    /// Calls `visit` with each page in `pages` that contains the word at `index`, in ascending order.
+    fn for_each_page(&self, index: usize, pages: &Range<usize>, mut visit: impl FnMut(usize)) {
+        let list = &self.postings[self.posting_offsets[index] as usize..];
+        match list[0] {
+            ENCODING_ALL => pages.clone().for_each(visit),
+            ENCODING_DELTAS => {
+                decode_deltas(&list[1..], |page| {
                     if pages.contains(&(page as usize)) {
-                        each(page as usize);
+                        visit(page as usize);
                     }
                 });
             }
             _ => {
-                let has = |page: &usize| set[1 + page / 8] >> (page % 8) & 1 == 1;
-                pages.clone().filter(has).for_each(each);
+                let is_set = |page: &usize| list[1 + page / 8] >> (page % 8) & 1 == 1;
+                pages.clone().filter(is_set).for_each(visit);
             }
         }
     }
 
-    fn add_set(&self, word: usize, pages: &mut PageSet) {
-        let set = &self.sets[self.set_starts[word] as usize..];
-        match set[0] {
-            ALL => pages.add(&PageSet::all(self.pages)),
-            LIST => {
-                for_list(&set[1..], |page| {
+    fn add_postings(&self, word: usize, pages: &mut PageSet) {
+        let list = &self.postings[self.posting_offsets[word] as usize..];
+        match list[0] {
+            ENCODING_ALL => pages.union_with(&PageSet::all(self.pages)),
+            ENCODING_DELTAS => {
+                decode_deltas(&list[1..], |page| {
                     if page < u64::from(self.pages) {
                         pages.insert(page as u32);
                     }
                 });
             }
-            _ => pages.add(&PageSet::read(&set[1..1 + self.pages.div_ceil(8) as usize])),
+            _ => pages.union_with(&PageSet::from_bitmap(&list[1..1 + self.pages.div_ceil(8) as usize])),
         }
     }
 }
 
-/// The start of each of `count` sets; `None` if they are not well formed.
-fn set_starts(sets: &[u8], count: usize, bitmap: usize) -> Option<Box<[u32]>> {
-    let mut starts = Vec::with_capacity(count.min(sets.len()));
-    let mut rest = sets;
-    while let Some((form, after)) = rest.split_first() {
-        starts.push((sets.len() - rest.len()) as u32);
-        rest = match *form {
-            ALL => after,
-            LIST => for_list(after, |_| ())?,
-            BITMAP => after.get(bitmap..)?,
+/// Returns the offsets of `count` posting lists, or `None` if they are malformed.
+fn posting_offsets(postings: &[u8], count: usize, bitmap_len: usize) -> Option<Box<[u32]>> {
+    let mut starts = Vec::with_capacity(count.min(postings.len()));
+    let mut rest = postings;
+    while let Some((encoding, after)) = rest.split_first() {
+        starts.push((postings.len() - rest.len()) as u32);
+        rest = match *encoding {
+            ENCODING_ALL => after,
+            ENCODING_DELTAS => decode_deltas(after, |_| ())?,
+            ENCODING_BITMAP => after.get(bitmap_len..)?,
             _ => return None,
         };
     }
     (starts.len() == count).then(|| starts.into())
 }
 
-/// Calls `each` with the pages of a list; returns what follows it.
-fn for_list(list: &[u8], mut each: impl FnMut(u64)) -> Option<&[u8]> {
+/// Decodes a delta-encoded posting list, calling `visit` with each page. Returns the remaining bytes.
+fn decode_deltas(list: &[u8], mut visit: impl FnMut(u64)) -> Option<&[u8]> {
     let (count, mut rest) = get_varint(list)?;
     let mut next = 0u64;
     for _ in 0..count {
-        let (distance, after) = get_varint(rest)?;
-        next = next.checked_add(distance)?;
-        each(next);
+        let (gap, after) = get_varint(rest)?;
+        next = next.checked_add(gap)?;
+        visit(next);
         next = next.checked_add(1)?;
         rest = after;
     }

@@ -1,49 +1,49 @@
-//! Plans which bytes of an input to fetch.
+//! Read-ahead planning: selects the byte ranges to fetch from a merge input.
 
 use std::ops::Range;
 
-use crate::block::fetched::{coalesce, distinct};
-use crate::block::meta::{BlockMeta, Pages};
+use crate::block::fetched::{coalesce, sort_and_dedup};
+use crate::block::meta::{BlockMeta, PageLocations};
 
-/// Ranges that are closer than this are read as one.
-const GAP: u64 = 64 << 10;
+/// Ranges closer than this are coalesced into one read.
+const COALESCE_GAP_BYTES: u64 = 64 << 10;
 
-/// Collects byte ranges to fetch, in the order of the file.
+/// Accumulates the byte ranges of the pages to fetch.
 #[derive(Default)]
 pub(super) struct FetchPlan {
     ranges: Vec<Range<u64>>,
-    bytes: u64,
-    limit: u64,
-    line_page: Option<usize>,
-    time_page: Option<usize>,
-    metadata_page: Option<usize>,
+    line_bytes: u64,
+    max_line_bytes: u64,
+    last_line_page: Option<usize>,
+    last_timestamp_page: Option<usize>,
+    last_metadata_page: Option<usize>,
 }
 
 impl FetchPlan {
-    /// Creates a plan for about `limit` bytes of lines.
-    pub(super) fn new(limit: u64) -> Self {
-        Self { limit, ..Self::default() }
+    /// Creates a plan that is full after about `max_line_bytes` of compressed line pages.
+    pub(super) fn new(max_line_bytes: u64) -> Self {
+        Self { max_line_bytes, ..Self::default() }
     }
 
-    /// Returns the planned ranges.
+    /// Returns the planned ranges, deduplicated and coalesced.
     pub(super) fn into_ranges(self) -> Vec<Range<u64>> {
-        coalesce(&distinct(self.ranges), GAP, u64::MAX)
+        coalesce(&sort_and_dedup(self.ranges), COALESCE_GAP_BYTES, u64::MAX)
     }
 
-    /// Adds the bytes of `rows`. Returns false if the plan is full.
+    /// Adds the pages that contain `rows`. Returns `false` if the plan fills up first.
     pub(super) fn add(&mut self, meta: &BlockMeta, rows: Range<u32>) -> bool {
         let lines = &meta.pages.line;
         let mut row = rows.start;
         while row < rows.end {
-            let page = lines.of_row(row);
-            if self.line_page != Some(page) {
-                if self.bytes >= self.limit && !self.ranges.is_empty() {
+            let page = lines.page_for_row(row);
+            if self.last_line_page != Some(page) {
+                if self.line_bytes >= self.max_line_bytes && !self.ranges.is_empty() {
                     return false;
                 }
-                let bytes = lines.bytes(page);
-                self.bytes += bytes.end - bytes.start;
+                let bytes = lines.byte_range(page);
+                self.line_bytes += bytes.end - bytes.start;
                 self.ranges.push(bytes);
-                self.line_page = Some(page);
+                self.last_line_page = Some(page);
             }
             let end = lines.rows(page).end.min(rows.end);
             self.add_columns(meta, row..end);
@@ -54,20 +54,21 @@ impl FetchPlan {
 
     fn add_columns(&mut self, meta: &BlockMeta, rows: Range<u32>) {
         let pages = &meta.pages;
-        let of = |column: &Pages| column.of_row(rows.start)..=column.of_row(rows.end - 1);
-        for page in of(&pages.timestamp) {
-            if self.time_page.replace(page) != Some(page) {
-                self.ranges.push(pages.timestamp.bytes(page));
-                self.ranges.push(pages.nanos.bytes(page));
-                let first = pages.timestamp.rows(page).start;
-                self.ranges.push(meta.group_of_row(first).nanos_dictionary.clone());
+        let page_range =
+            |column: &PageLocations| column.page_for_row(rows.start)..=column.page_for_row(rows.end - 1);
+        for page in page_range(&pages.timestamp) {
+            if self.last_timestamp_page.replace(page) != Some(page) {
+                self.ranges.push(pages.timestamp.byte_range(page));
+                self.ranges.push(pages.nanos.byte_range(page));
+                let first_row = pages.timestamp.rows(page).start;
+                self.ranges.push(meta.row_group_for_row(first_row).nanos_dictionary.clone());
             }
         }
         if meta.has_metadata() {
-            for page in of(&pages.metadata_key) {
-                if self.metadata_page.replace(page) != Some(page) {
-                    self.ranges.push(pages.metadata_key.bytes(page));
-                    self.ranges.push(pages.metadata_value.bytes(page));
+            for page in page_range(&pages.metadata_key) {
+                if self.last_metadata_page.replace(page) != Some(page) {
+                    self.ranges.push(pages.metadata_key.byte_range(page));
+                    self.ranges.push(pages.metadata_value.byte_range(page));
                 }
             }
         }

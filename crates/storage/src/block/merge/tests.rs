@@ -1,21 +1,22 @@
-//! Compares merges with a model: the rows of all inputs that stay, in order, each once.
+//! Model-based tests of merges. The model is the sorted, deduplicated list of the retained rows of all
+//! inputs.
 
-mod prune;
+mod purge;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use skald_model::{FieldReader, FieldReaders, LineForm, LinePredicate, Selector};
+use skald_model::{FieldReader, FieldReaderFactory, LineFormat, LinePredicate, Selector};
 
 use super::*;
 use crate::block::{BlockSummary, BlockWriter, scan_all};
 
-/// Stream, time, line, metadata.
+/// Stream, timestamp, line and structured metadata.
 type Row = (u8, i64, String, Labels);
 
 fn labels(stream: u8) -> Labels {
-    // A name that is a prefix of another, and labels that some lack.
+    // Covers a label value that is a prefix of another, and a label that only some streams have.
     match stream {
         0 => Labels::from_pairs([("app", "a")]),
         1 => Labels::from_pairs([("app", "a"), ("pod", "1")]),
@@ -24,117 +25,117 @@ fn labels(stream: u8) -> Labels {
     }
 }
 
-/// Finds one field: the first letter of the line.
+/// Extracts one field: the first letter of the line.
 struct FirstLetter;
 
 impl FieldReader for FirstLetter {
-    fn read(&mut self, line: &[u8], each: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineForm {
+    fn read(&mut self, line: &[u8], visit: &mut dyn FnMut(&str, Option<&str>) -> bool) -> LineFormat {
         let first = std::str::from_utf8(line).unwrap().get(..1);
-        first.map(|letter| each("first", Some(letter)));
-        LineForm::Json
+        first.map(|letter| visit("first", Some(letter)));
+        LineFormat::Json
     }
 }
 
-fn first_letters() -> FieldOptions {
+fn first_letter_options() -> FieldOptions {
     FieldOptions {
-        readers: FieldReaders(|| Box::new(FirstLetter)),
-        percent: 5,
-        first: [].into(),
-        used: [].into(),
-        never: [].into(),
+        readers: FieldReaderFactory(|| Box::new(FirstLetter)),
+        budget_percent: 5,
+        preferred: [].into(),
+        queried: [].into(),
+        excluded: [].into(),
     }
 }
 
-fn write(rows: &[Row], options: &BlockOptions) -> (Bytes, BlockSummary) {
+fn write_block(rows: &[Row], options: &BlockOptions) -> (Bytes, BlockSummary) {
     let mut writer = BlockWriter::new(options).unwrap();
-    writer.find_fields(first_letters());
+    writer.enable_field_columns(first_letter_options());
     let mut last = None;
     for (stream, ts, line, metadata) in rows {
         if last.replace(*stream) != Some(*stream) {
             writer.begin_stream(&labels(*stream), StreamId(u64::from(*stream) << 62)).unwrap();
         }
-        writer.row(*ts, line.as_bytes(), metadata.as_ref()).unwrap();
+        writer.add_row(*ts, line.as_bytes(), metadata.as_ref()).unwrap();
     }
     let finished = writer.finish().unwrap();
     (finished.output.into(), finished.summary)
 }
 
-fn read(file: &Bytes) -> Vec<Row> {
+fn read_rows(file: &Bytes) -> Vec<Row> {
     let meta = BlockMeta::parse(file, file.len() as u64).unwrap();
     let streams: Vec<u32> = (0..meta.streams().len() as u32).collect();
     assert_eq!(meta.streams().select(&Selector::default(), TimeRange::ALL).unwrap(), streams);
     let mut rows = Vec::new();
     let visit = |r: crate::block::Row<'_>| {
-        let all = meta.streams().get(r.stream).unwrap().labels;
-        let stream = (0..8).find(|n| labels(*n) == all).unwrap();
+        let stream_labels = meta.streams().get(r.stream).unwrap().labels;
+        let stream = (0..8).find(|n| labels(*n) == stream_labels).unwrap();
         rows.push((stream, r.timestamp, String::from_utf8(r.line.to_vec()).unwrap(), r.metadata.to_owned()));
     };
     scan_all(&meta, file.clone(), visit).unwrap();
     rows
 }
 
-/// Runs a merge; hands in exactly the bytes that are asked for.
+/// Merges `runs`, applying `keep` to every stream.
 fn merge(
     runs: &[Vec<Bytes>],
-    keep: impl Fn(LabelsRef<'_>) -> Verdict<RowTest> + Send + Clone + 'static,
+    keep: impl Fn(LabelsRef<'_>) -> Verdict<RowFilter> + Send + Clone + 'static,
     options: MergeOptions,
 ) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
     let files: Vec<Bytes> = runs.iter().flatten().cloned().collect();
-    let mut numbers = 0..files.len();
-    let numbered = runs.iter().map(|r| numbers.by_ref().take(r.len()).collect()).collect();
-    let keeps = files.iter().map(|_| {
+    let mut indexes = 0..files.len();
+    let input_runs = runs.iter().map(|r| indexes.by_ref().take(r.len()).collect()).collect();
+    let filters = files.iter().map(|_| {
         let keep = keep.clone();
         Box::new(move |labels: LabelsRef<'_>, first, last| {
             assert!(first <= last);
             keep(labels)
-        }) as StreamVerdicts
+        }) as StreamFilter
     });
-    run(&mut Merge::new(numbered, keeps.collect(), options), &files)
+    drive(&mut Merge::new(input_runs, filters.collect(), options), &files)
 }
 
-/// Runs a rewrite to its end; hands in exactly the bytes that are asked for.
-pub(super) fn run(
-    rewriting: &mut dyn Rewriter,
+/// Drives a rewriter to completion, supplying only the bytes that it requests.
+pub(super) fn drive(
+    rewriter: &mut dyn Rewriter,
     files: &[Bytes],
 ) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
-    let (mut out, mut blocks, mut open) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut out, mut blocks, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
     loop {
-        match rewriting.step().unwrap() {
+        match rewriter.step().unwrap() {
             MergeStep::Open { input } => {
                 let (file, size) = (&files[input], files[input].len() as u64);
-                let mut pieces = FetchedBytes::new();
+                let mut fetched = FetchedBytes::new();
                 let meta = loop {
-                    match BlockMeta::parse_without_filters(&pieces, size) {
+                    match BlockMeta::parse_minimal(&fetched, size) {
                         Ok(meta) => break meta,
                         Err(Error::NotFetched { start, end }) => {
-                            pieces.insert(start, file.slice(start as usize..end as usize));
+                            fetched.insert(start, file.slice(start as usize..end as usize));
                         }
                         Err(e) => panic!("{e}"),
                     }
                 };
-                rewriting.opened(input, meta);
+                rewriter.supply_meta(input, meta);
             }
             MergeStep::Fetch { input, ranges } => {
                 let mut fetched = FetchedBytes::new();
                 for r in ranges {
                     fetched.insert(r.start, files[input].slice(r.start as usize..r.end as usize));
                 }
-                rewriting.fetched(input, fetched);
+                rewriter.supply_bytes(input, fetched);
             }
-            MergeStep::Output(bytes) => open.extend(bytes),
-            MergeStep::Block(block) => {
+            MergeStep::Output(bytes) => buffer.extend(bytes),
+            MergeStep::BlockFinished(block) => {
                 blocks.push(*block);
-                out.push(Bytes::from(std::mem::take(&mut open)));
+                out.push(Bytes::from(std::mem::take(&mut buffer)));
             }
-            MergeStep::Unchanged { .. } => assert!(out.is_empty() && open.is_empty()),
+            MergeStep::Unchanged { .. } => assert!(out.is_empty() && buffer.is_empty()),
             MergeStep::Done => break,
         }
     }
-    assert!(open.is_empty());
-    (out, blocks, rewriting.stats())
+    assert!(buffer.is_empty());
+    (out, blocks, rewriter.stats())
 }
 
-/// The rows of inputs, the oldest first, in order and each once.
+/// Returns the sorted, deduplicated rows of `inputs`, which are ordered oldest first.
 fn model(inputs: &[Vec<Row>]) -> Vec<Row> {
     let mut all: Vec<Row> = inputs.iter().flatten().cloned().collect();
     all.sort_by_key(|r| (r.0, r.1));
@@ -143,22 +144,23 @@ fn model(inputs: &[Vec<Row>]) -> Vec<Row> {
     all
 }
 
-fn some_row() -> impl Strategy<Value = Row> {
+fn arb_row() -> impl Strategy<Value = Row> {
     let metadata = prop_oneof![3 => Just(Labels::empty()), 1 => "[xy]".prop_map(|v| Labels::from_pairs([("m", v.as_str())]))];
-    // Few times and lines, so that many rows are alike; some long runs of times.
+    // Few distinct timestamps and lines produce many duplicates. The wider range adds long timestamp
+    // sequences.
     let ts = prop_oneof![0i64..6, 0i64..400];
     (0u8..6, ts, "(a|b|id=[0-9a-f]{8}|one two){0,2}", metadata)
         .prop_map(|(s, ts, line, m)| (s, ts * 999, line, m))
 }
 
-fn some_block() -> impl Strategy<Value = Vec<Row>> {
-    proptest::collection::vec(some_row(), 1..60).prop_map(|mut rows| {
+fn arb_block() -> impl Strategy<Value = Vec<Row>> {
+    proptest::collection::vec(arb_row(), 1..60).prop_map(|mut rows| {
         rows.sort_by_key(|r| (r.0, r.1));
         rows
     })
 }
 
-fn some_options() -> impl Strategy<Value = MergeOptions> {
+fn arb_options() -> impl Strategy<Value = MergeOptions> {
     let block =
         (20usize..300, 1usize..12, 3usize..40).prop_map(|(line_page_bytes, page_rows, row_group_rows)| {
             BlockOptions { line_page_bytes, page_rows, row_group_rows, ..BlockOptions::default() }
@@ -169,124 +171,125 @@ fn some_options() -> impl Strategy<Value = MergeOptions> {
     ];
     (block, range, 0u64..4000, 1usize..2000, prop_oneof![Just(1u64 << 20), 200u64..3000]).prop_map(
         |(block, range, fetch_bytes, output_bytes, target_bytes)| MergeOptions {
-            fields: Some(first_letters()),
+            fields: Some(first_letter_options()),
             block,
             range,
             target_bytes,
             fetch_bytes,
             output_bytes,
-            writer_bytes: usize::MAX,
+            max_writer_bytes: usize::MAX,
         },
     )
 }
 
 proptest! {
-    /// The result does not depend on how rows are spread over blocks, nor on how much is read at a time.
+    /// The result depends neither on how rows are distributed over blocks nor on the fetch size.
     #[test]
-    fn a_merge_is_the_sorted_set(
-        inputs in proptest::collection::vec(some_block(), 1..6), options in some_options(),
-        nothing_of in 0u8..9, rows_of in 0u8..9,
+    fn merge_matches_model(
+        inputs in proptest::collection::vec(arb_block(), 1..6), options in arb_options(),
+        dropped_stream in 0u8..9, filtered_stream in 0u8..9,
     ) {
         let keep = move |l: LabelsRef<'_>| {
             let stream = (0..8).find(|n| labels(*n).as_ref() == l).unwrap();
-            if stream == nothing_of {
+            if stream == dropped_stream {
                 Verdict::Drop
-            } else if stream == rows_of {
-                Verdict::Check(RowTest::new(|ts, line, _| ts % 2 == 0 || line.starts_with(b"a")))
+            } else if stream == filtered_stream {
+                Verdict::Check(RowFilter::new(|ts, line, _| ts % 2 == 0 || line.starts_with(b"a")))
             } else {
                 Verdict::Keep
             }
         };
-        let files: Vec<_> = inputs.iter().map(|rows| vec![write(rows, &options.block).0]).collect();
+        let files: Vec<_> = inputs.iter().map(|rows| vec![write_block(rows, &options.block).0]).collect();
         let range = options.range;
         let (files, blocks, stats) = merge(&files, keep, options);
-        let merged: Vec<Row> = files.iter().flat_map(read).collect();
-        let stays = |r: &Row| {
-            range.contains(r.1) && r.0 != nothing_of
-                && (r.0 != rows_of || r.1 % 2 == 0 || r.2.starts_with('a'))
+        let merged: Vec<Row> = files.iter().flat_map(read_rows).collect();
+        let is_retained = |r: &Row| {
+            range.contains(r.1) && r.0 != dropped_stream
+                && (r.0 != filtered_stream || r.1 % 2 == 0 || r.2.starts_with('a'))
         };
         let mut expected = model(&inputs);
-        expected.retain(stays);
+        expected.retain(is_retained);
         prop_assert_eq!(&merged, &expected);
         prop_assert_eq!(stats.rows_written as usize, expected.len());
         prop_assert_eq!(stats.rows_read, stats.rows_written + stats.duplicates + stats.removed);
-        let staying = inputs.iter().flatten().filter(|r| stays(r)).count();
-        prop_assert_eq!(stats.duplicates as usize, staying - expected.len());
-        // The summaries of blocks are right, and rows of one stream and time are never in two blocks.
+        let retained = inputs.iter().flatten().filter(|r| is_retained(r)).count();
+        prop_assert_eq!(stats.duplicates as usize, retained - expected.len());
+        // Block summaries are correct, and rows with the same stream and timestamp are never split across
+        // blocks.
         for (file, block) in files.iter().zip(&blocks) {
-            let (again, summary) = write(&read(file), &BlockOptions::default());
+            let (rewritten, summary) = write_block(&read_rows(file), &BlockOptions::default());
             prop_assert_eq!(&block.summary.digest, &summary.digest);
             prop_assert_eq!(&block.summary.label_values, &summary.label_values);
             prop_assert_eq!(block.summary.file_size, file.len() as u64);
-            prop_assert!(!again.is_empty());
+            prop_assert!(!rewritten.is_empty());
         }
-        let ends: Vec<_> = files.iter().map(|f| { let r = read(f); let (a, b) = (&r[0], &r[r.len() - 1]); ((a.0, a.1), (b.0, b.1)) }).collect();
-        prop_assert!(ends.windows(2).all(|w| w[0].1 < w[1].0), "{:?}", ends);
+        let bounds: Vec<_> = files.iter().map(|f| { let r = read_rows(f); let (a, b) = (&r[0], &r[r.len() - 1]); ((a.0, a.1), (b.0, b.1)) }).collect();
+        prop_assert!(bounds.windows(2).all(|w| w[0].1 < w[1].0), "{:?}", bounds);
     }
 
-    /// If a merge has cut its output into several blocks, they can be merged again as one run.
+    /// The output blocks of one merge can be merged again as a sorted run.
     #[test]
-    fn a_run_of_blocks_is_like_one_block(
-        one in some_block(), other in some_block(), options in some_options(), target in 200u64..2000,
+    fn sorted_run_merges_like_single_block(
+        older_rows in arb_block(), newer_rows in arb_block(), options in arb_options(), target in 200u64..2000,
     ) {
-        let cut = MergeOptions { target_bytes: target, range: TimeRange::ALL, ..options.clone() };
-        let all = |_: LabelsRef<'_>| Verdict::Keep;
-        let (run, ..) = merge(&[vec![write(&one, &options.block).0]], all, cut);
-        let younger = vec![write(&other, &options.block).0];
+        let split_options = MergeOptions { target_bytes: target, range: TimeRange::ALL, ..options.clone() };
+        let keep_all = |_: LabelsRef<'_>| Verdict::Keep;
+        let (run, ..) = merge(&[vec![write_block(&older_rows, &options.block).0]], keep_all, split_options);
+        let newer = vec![write_block(&newer_rows, &options.block).0];
         let range = options.range;
-        let (files, ..) = merge(&[run, younger], all, options);
-        let merged: Vec<Row> = files.iter().flat_map(read).collect();
-        let mut expected = model(&[one, other]);
+        let (files, ..) = merge(&[run, newer], keep_all, options);
+        let merged: Vec<Row> = files.iter().flat_map(read_rows).collect();
+        let mut expected = model(&[older_rows, newer_rows]);
         expected.retain(|r| range.contains(r.1));
         prop_assert_eq!(merged, expected);
     }
 }
 
 #[test]
-fn many_rows_at_one_time_keep_their_order_and_are_there_once() {
+fn deduplicates_equal_timestamps_in_order() {
     let row = |n: usize| (0, 5, format!("line {n}"), Labels::empty());
-    let (even, odd): (Vec<Row>, Vec<Row>) =
+    let (even, all): (Vec<Row>, Vec<Row>) =
         ((0..300).step_by(2).map(row).collect(), (0..300).map(row).collect());
-    let files = [&even, &odd].map(|rows| vec![write(rows, &BlockOptions::default()).0]).to_vec();
+    let files = [&even, &all].map(|rows| vec![write_block(rows, &BlockOptions::default()).0]).to_vec();
     let (files, _, stats) = merge(&files, |_| Verdict::Keep, MergeOptions::default());
     assert_eq!((stats.rows_written, stats.duplicates), (300, 150));
-    assert_eq!(read(&files[0]), model(&[even, odd]));
+    assert_eq!(read_rows(&files[0]), model(&[even, all]));
 }
 
 #[test]
-fn a_writer_that_keeps_too_much_turns_to_the_next_block() {
+fn rolls_over_at_writer_memory_limit() {
     let rows: Vec<Row> = (0..20_000).map(|n| (0, n, format!("id={n:012x}"), Labels::empty())).collect();
-    let file = write(&rows, &BlockOptions::default()).0;
-    let options = MergeOptions { writer_bytes: 20_000, ..MergeOptions::default() };
+    let file = write_block(&rows, &BlockOptions::default()).0;
+    let options = MergeOptions { max_writer_bytes: 20_000, ..MergeOptions::default() };
     let (files, ..) = merge(&[vec![file]], |_| Verdict::Keep, options);
     assert!(files.len() > 1, "{}", files.len());
-    assert_eq!(files.iter().flat_map(read).collect::<Vec<_>>(), rows);
+    assert_eq!(files.iter().flat_map(read_rows).collect::<Vec<_>>(), rows);
 }
 
 #[test]
-fn nothing_that_stays_gives_no_block() {
+fn writes_no_block_if_all_rows_are_removed() {
     let rows: Vec<Row> = vec![(0, 1, "x".into(), Labels::empty())];
-    let file = write(&rows, &BlockOptions::default()).0;
+    let file = write_block(&rows, &BlockOptions::default()).0;
     let (files, ..) = merge(&[vec![file.clone()]], |_| Verdict::Drop, MergeOptions::default());
     assert!(files.is_empty());
-    let none = |_: LabelsRef<'_>| Verdict::Check(RowTest::new(|_, _, _| false));
-    let (files, _, stats) = merge(&[vec![file]], none, MergeOptions::default());
+    let reject_all = |_: LabelsRef<'_>| Verdict::Check(RowFilter::new(|_, _, _| false));
+    let (files, _, stats) = merge(&[vec![file]], reject_all, MergeOptions::default());
     assert_eq!((files.len(), stats.removed), (0, 1));
 }
 
 #[test]
-fn damage_is_an_error() {
+fn fails_on_corrupt_input() {
     let rows: Vec<Row> = (0..500).map(|n| (0, n, format!("line {n}"), Labels::empty())).collect();
-    let file = write(&rows, &BlockOptions::default()).0;
-    let mut damaged = file.to_vec();
-    damaged[100] ^= 1;
-    let damaged = Bytes::from(damaged);
-    let meta = BlockMeta::parse(&damaged, damaged.len() as u64).unwrap();
+    let file = write_block(&rows, &BlockOptions::default()).0;
+    let mut corrupted = file.to_vec();
+    corrupted[100] ^= 1;
+    let corrupted = Bytes::from(corrupted);
+    let meta = BlockMeta::parse(&corrupted, corrupted.len() as u64).unwrap();
     let mut merge =
         Merge::new(vec![vec![0]], vec![Box::new(|_, _, _| Verdict::Keep)], MergeOptions::default());
     assert!(matches!(merge.step().unwrap(), MergeStep::Open { input: 0 }));
-    merge.opened(0, meta);
+    merge.supply_meta(0, meta);
     assert!(matches!(merge.step().unwrap(), MergeStep::Fetch { input: 0, .. }));
-    merge.fetched(0, FetchedBytes::whole(damaged));
+    merge.supply_bytes(0, FetchedBytes::from_file(corrupted));
     assert!(matches!(merge.step(), Err(Error::Corrupt { .. })));
 }

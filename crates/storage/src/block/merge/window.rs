@@ -1,66 +1,65 @@
-//! The rows of an input that are read in one pass.
+//! Scan windows: the rows of a merge input that a cursor reads in one pass.
 
 use std::ops::Range;
 
 use skald_model::Verdict;
 
-use super::RowTest;
+use super::RowFilter;
 use crate::block::stream_index::StreamInfo;
 use crate::block::writer::RowTotals;
 
-/// The rows of a block that a cursor reads in one pass.
+/// The row range that a cursor reads in one pass: an entire block for a merge, one row group for a purge.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
-    /// The range of rows.
     pub(super) rows: Range<u32>,
-    /// The stream of the first row.
-    pub(super) first: u32,
-    /// Selects the rows of the range that the cursor reads.
+    /// The ordinal of the first row's stream.
+    pub(super) first_stream: u32,
     pub(super) selection: Selection,
 }
 
-/// Selects rows of a window.
+/// Which rows of a window the cursor reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// All rows that may stay.
-    MayStay,
-    /// The rows that have to be read even if all rows of the window stay: rows about which the verdict on their stream is not
-    /// enough, and rows whose times or hashes the new totals of their stream need.
-    Undecided,
+    /// All rows except those of dropped streams.
+    MaybeRetained,
+    /// Only the rows that must be read even if none is removed: rows that a [`RowFilter`] must evaluate, and
+    /// rows whose timestamps or hashes are needed for their stream's new totals.
+    NeedsCheck,
 }
 
-/// Says how the totals in the stream index (rows, times, bytes, digest) are found for a stream that also has rows outside of
+/// How to derive the stream index totals (rows, timestamps, bytes, digest) of a stream that extends beyond
 /// the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StreamTotals {
-    /// All rows of the stream stay, so its old totals stay.
-    Copied,
-    /// Some rows of the stream may go, all of which are read. They are subtracted from the old totals.
-    Reduced,
-    /// Whole row groups of the stream go without being read, so the rest is counted anew.
-    Counted,
+pub(super) enum TotalsMode {
+    /// Every row is kept, so the old totals are still valid.
+    Reuse,
+    /// Every removed row is read, so it can be subtracted from the old totals.
+    Subtract,
+    /// Some row groups drop the stream without reading it, so the totals are recomputed from the retained
+    /// rows.
+    Recompute,
 }
 
-/// The rows that a window has of a stream.
+/// The rows of one stream within a window.
 pub(super) struct WindowStream {
     pub(super) info: StreamInfo,
     pub(super) rows: Range<u32>,
-    pub(super) verdict: Verdict<RowTest>,
-    /// Says how the totals of the stream are found; `None` if all of its rows are in the window.
-    pub(super) totals: Option<StreamTotals>,
+    pub(super) verdict: Verdict<RowFilter>,
+    /// How to derive the stream's new totals, or `None` if all of its rows are in the window.
+    pub(super) totals_mode: Option<TotalsMode>,
 }
 
 impl WindowStream {
-    /// Returns the totals of the stream in its old block, if it has rows outside of the window and its new totals come from
-    /// the old ones.
+    /// Returns the stream's totals in the input block, if it extends beyond the window and its new totals are
+    /// derived from them.
     pub(super) fn old_totals(&self) -> Option<RowTotals> {
-        let tells = matches!(self.totals, Some(StreamTotals::Copied | StreamTotals::Reduced));
-        tells.then(|| RowTotals::of(&self.info))
+        let uses_old_totals = matches!(self.totals_mode, Some(TotalsMode::Reuse | TotalsMode::Subtract));
+        uses_old_totals.then(|| RowTotals::from_stream(&self.info))
     }
 
-    /// Returns true if rows have to be read even if all of them stay.
-    pub(super) fn is_undecided(&self) -> bool {
+    /// Returns `true` if rows must be read even if none is removed.
+    pub(super) fn needs_check(&self) -> bool {
         matches!(self.verdict, Verdict::Check(_))
-            || matches!(self.totals, Some(StreamTotals::Reduced | StreamTotals::Counted))
+            || matches!(self.totals_mode, Some(TotalsMode::Subtract | TotalsMode::Recompute))
     }
 }

@@ -1,64 +1,70 @@
-//! Tries conditions on labels for whole sets of metadata, so that rows are tried by a number.
+//! Predicate pushdown to metadata sets: evaluates label conditions once per set, so that filtering a row is a
+//! lookup by set ID.
 
 use std::ops::Range;
 
 use skald_model::LabelCondition;
 
-use super::{GroupSets, MetadataSets, SETS_MAX};
+use super::{GroupSets, MAX_SETS, MetadataSets};
 
-/// Some of the conditions of a plan, as bits by their position.
+/// A subset of a scan plan's conditions, as a bitmask over their indexes.
 pub(crate) type ConditionSet = u8;
 
-/// The sets of one row group that fulfil conditions.
+/// Caches which sets of the current row group satisfy a plan's conditions.
 #[derive(Debug, Default)]
 pub(crate) struct SetConditions {
     group: Option<usize>,
-    /// For each combination of conditions that was asked for, the sets that fulfil all of them.
-    fulfilling: Vec<(ConditionSet, [bool; SETS_MAX + 1])>,
+    /// For each subset of conditions evaluated so far, the sets that satisfy all of them.
+    cache: Vec<(ConditionSet, [bool; MAX_SETS + 1])>,
 }
 
 impl SetConditions {
-    /// Forgets everything, for another block.
+    /// Invalidates the cache. Must be called before reading another block.
     pub(crate) fn reset(&mut self) {
         self.group = None;
     }
 
-    /// Returns for each set of the current row group if it fulfils the conditions in `wanted`. `None` if nothing is wanted, or if
-    /// the block has no sets.
-    pub(crate) fn of(
+    /// Returns a table, indexed by set ID, of the current row group's sets that satisfy the `selected`
+    /// conditions. Conditions on excluded names are ignored.
+    ///
+    /// Returns `None` if no condition is selected or the block has no sets.
+    pub(crate) fn matching_sets(
         &mut self,
-        (all, sets): (Option<&MetadataSets>, &GroupSets),
+        section: Option<&MetadataSets>,
+        sets: &GroupSets,
         conditions: &[LabelCondition],
-        wanted: ConditionSet,
-    ) -> Option<&[bool; SETS_MAX + 1]> {
-        let all = all.filter(|_| wanted != 0)?;
+        selected: ConditionSet,
+    ) -> Option<&[bool; MAX_SETS + 1]> {
+        let section = section.filter(|_| selected != 0)?;
         if self.group != sets.group() {
             self.group = sets.group();
-            self.fulfilling.clear();
+            self.cache.clear();
         }
-        let known = self.fulfilling.iter().position(|(conditions, _)| *conditions == wanted);
-        let at = known.unwrap_or_else(|| {
-            let mut fulfilling = [false; SETS_MAX + 1];
+        let cached = self.cache.iter().position(|(conditions, _)| *conditions == selected);
+        let index = cached.unwrap_or_else(|| {
+            let mut matches = [false; MAX_SETS + 1];
             let group = sets.group().unwrap_or(usize::MAX);
-            let is_asked =
-                |(i, c): &(usize, &LabelCondition)| wanted & (1 << i) != 0 && all.tell(group, c.name());
-            let asked: Vec<_> = conditions.iter().enumerate().filter(is_asked).map(|(_, c)| c).collect();
-            for (slot, set) in fulfilling.iter_mut().zip(sets.sets()) {
-                *slot = asked.iter().all(|c| c.passes(set.get(c.name()).unwrap_or_default()));
+            let is_applicable = |(i, c): &(usize, &LabelCondition)| {
+                selected & (1 << i) != 0 && section.covers_name(group, c.name())
+            };
+            let applicable: Vec<_> =
+                conditions.iter().enumerate().filter(is_applicable).map(|(_, c)| c).collect();
+            for (slot, set) in matches.iter_mut().zip(sets.sets()) {
+                *slot = applicable.iter().all(|c| c.matches(set.get(c.name()).unwrap_or_default()));
             }
-            self.fulfilling.push((wanted, fulfilling));
-            self.fulfilling.len() - 1
+            self.cache.push((selected, matches));
+            self.cache.len() - 1
         });
-        Some(&self.fulfilling[at].1)
+        Some(&self.cache[index].1)
     }
 }
 
 impl GroupSets {
-    /// Returns true if any of the rows has one of the sets in `fulfilling`.
-    pub(crate) fn any(&self, rows: &Range<u32>, fulfilling: &[bool; SETS_MAX + 1]) -> bool {
-        match self.numbers(rows) {
-            [] => fulfilling[0],
-            numbers => numbers.iter().any(|number| fulfilling[usize::from(*number)]),
+    /// Returns `true` if `matches` is set for the set ID of any of `rows`.
+    pub(crate) fn any_row_matches(&self, rows: &Range<u32>, matches: &[bool; MAX_SETS + 1]) -> bool {
+        match self.set_ids(rows) {
+            [] => matches[0],
+            set_ids => set_ids.iter().any(|id| matches[usize::from(*id)]),
         }
     }
 }

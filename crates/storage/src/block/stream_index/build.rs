@@ -1,4 +1,4 @@
-//! Writes the stream index.
+//! Stream index builder.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,12 @@ use crate::block::error::Result;
 use crate::block::page::Compressor;
 use crate::block::thrift::zigzag;
 
-use super::{BlockTotals, PAGE_STREAMS, filter_bits};
+use super::{BlockTotals, STREAMS_PER_PAGE, bloom_bits};
 
-/// The compression level. Labels compress to a tenth; a higher level than that of lines costs nothing that could be
-/// measured.
-const LEVEL: i32 = 3;
+/// Labels compress about 10:1. This level is higher than the one for lines, at no measurable cost.
+const ZSTD_LEVEL: i32 = 3;
 
-/// A stream as the writer hands it over.
+/// A completed stream, as the block writer reports it.
 pub(crate) struct BuiltStream {
     pub(crate) labels: Labels,
     pub(crate) id: StreamId,
@@ -27,12 +26,12 @@ pub(crate) struct BuiltStream {
     pub(crate) digest: Digest,
 }
 
-/// Collects the streams of a block.
+/// Builds the stream index of a block.
 #[derive(Default)]
 pub(crate) struct StreamIndexBuilder {
     pub(crate) totals: BlockTotals,
     pending: Vec<BuiltStream>,
-    pending_row: u32,
+    pending_first_row: u32,
     directory: Vec<u8>,
     filters: Vec<u8>,
     pages: Vec<u8>,
@@ -40,46 +39,54 @@ pub(crate) struct StreamIndexBuilder {
 }
 
 impl StreamIndexBuilder {
-    /// Adds the next stream in order.
+    /// Adds the next stream in block order.
     pub(crate) fn add(&mut self, stream: BuiltStream) -> Result<()> {
-        let t = &mut self.totals;
-        if t.streams == 0 {
-            (t.min_ts, t.max_ts) = (stream.min_ts, stream.max_ts);
+        let totals = &mut self.totals;
+        if totals.streams == 0 {
+            (totals.min_ts, totals.max_ts) = (stream.min_ts, stream.max_ts);
         }
-        t.streams += 1;
-        t.rows += u64::from(stream.rows);
-        t.raw_bytes += stream.bytes;
-        t.min_ts = t.min_ts.min(stream.min_ts);
-        t.max_ts = t.max_ts.max(stream.max_ts);
-        t.digest.merge(&stream.digest);
+        totals.streams += 1;
+        totals.rows += u64::from(stream.rows);
+        totals.raw_bytes += stream.bytes;
+        totals.min_ts = totals.min_ts.min(stream.min_ts);
+        totals.max_ts = totals.max_ts.max(stream.max_ts);
+        totals.digest.merge(&stream.digest);
         self.pending.push(stream);
-        if self.pending.len() == PAGE_STREAMS { self.flush() } else { Ok(()) }
+        if self.pending.len() == STREAMS_PER_PAGE { self.flush_page() } else { Ok(()) }
     }
 
-    /// Bytes of memory, about, that the builder holds.
+    /// Returns the builder's approximate memory usage, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.directory.capacity() + self.filters.capacity() + self.pages.capacity()
     }
 
-    /// Returns the section.
+    /// Returns the encoded section and the block's totals.
     pub(crate) fn finish(mut self, metadata_bytes: u64) -> Result<(Vec<u8>, BlockTotals)> {
-        self.flush()?;
+        self.flush_page()?;
         self.totals.metadata_bytes = metadata_bytes;
-        let t = &self.totals;
+        let totals = &self.totals;
         let mut out = Vec::with_capacity(96 + self.directory.len() + self.filters.len() + self.pages.len());
-        out.extend_from_slice(&t.streams.to_le_bytes());
+        out.extend_from_slice(&totals.streams.to_le_bytes());
         out.extend_from_slice(&self.page_count.to_le_bytes());
-        for v in [t.rows, t.raw_bytes, t.metadata_bytes, t.min_ts as u64, t.max_ts as u64, t.digest.count] {
+        for v in [
+            totals.rows,
+            totals.raw_bytes,
+            totals.metadata_bytes,
+            totals.min_ts as u64,
+            totals.max_ts as u64,
+            totals.digest.count,
+        ] {
             out.extend_from_slice(&v.to_le_bytes());
         }
-        out.extend_from_slice(&t.digest.sum.to_le_bytes());
+        out.extend_from_slice(&totals.digest.sum.to_le_bytes());
         out.extend_from_slice(&self.directory);
         out.extend_from_slice(&self.filters);
         out.extend_from_slice(&self.pages);
         Ok((out, self.totals))
     }
 
-    fn flush(&mut self) -> Result<()> {
+    /// Encodes the pending streams as one page, with its bloom filter and directory entry.
+    fn flush_page(&mut self) -> Result<()> {
         let streams = std::mem::take(&mut self.pending);
         let Some(min_ts) = streams.iter().map(|s| s.min_ts).min() else { return Ok(()) };
         let max_ts = streams.iter().map(|s| s.max_ts).max().unwrap_or(min_ts);
@@ -87,29 +94,29 @@ impl StreamIndexBuilder {
         streams.iter().flat_map(|s| s.labels.iter()).for_each(|p| {
             pairs.insert(p, 0);
         });
-        let (filters_at, pages_at) = (self.filters.len(), self.pages.len());
-        self.filters.resize(filters_at + (pairs.len() * 10).div_ceil(8), 0);
-        let filter = &mut self.filters[filters_at..];
-        let mut text = Vec::new();
-        for (number, (pair, slot)) in pairs.iter_mut().enumerate() {
-            *slot = number as u32;
-            let start = text.len();
-            skald_model::labels::pack_pair(&mut text, pair.0, pair.1);
-            for (byte, bit) in filter_bits(xxh3_64(&text[start..]), filter.len()) {
+        let (filter_start, page_start) = (self.filters.len(), self.pages.len());
+        self.filters.resize(filter_start + (pairs.len() * 10).div_ceil(8), 0);
+        let filter = &mut self.filters[filter_start..];
+        let mut raw = Vec::new();
+        for (pair_id, (pair, slot)) in pairs.iter_mut().enumerate() {
+            *slot = pair_id as u32;
+            let start = raw.len();
+            skald_model::labels::pack_pair(&mut raw, pair.0, pair.1);
+            for (byte, bit) in bloom_bits(xxh3_64(&raw[start..]), filter.len()) {
                 filter[byte] |= bit;
             }
         }
         for s in &streams {
-            let numbers: Vec<u32> = s.labels.iter().map(|p| pairs[&p]).collect();
-            put_varint(&mut text, numbers.len() as u64);
-            numbers.iter().for_each(|n| put_varint(&mut text, u64::from(*n)));
+            let pair_ids: Vec<u32> = s.labels.iter().map(|p| pairs[&p]).collect();
+            put_varint(&mut raw, pair_ids.len() as u64);
+            pair_ids.iter().for_each(|n| put_varint(&mut raw, u64::from(*n)));
         }
-        let mut compressor = Compressor::new(LEVEL)?;
-        let stored = compressor.compress(&text)?;
-        for v in [pairs.len(), text.len(), stored.len()] {
+        let mut compressor = Compressor::new(ZSTD_LEVEL)?;
+        let compressed = compressor.compress(&raw)?;
+        for v in [pairs.len(), raw.len(), compressed.len()] {
             self.pages.extend_from_slice(&(v as u32).to_le_bytes());
         }
-        self.pages.extend_from_slice(stored);
+        self.pages.extend_from_slice(compressed);
         for s in &streams {
             put_varint(&mut self.pages, u64::from(s.rows));
             put_varint(&mut self.pages, s.min_ts.wrapping_sub(min_ts) as u64);
@@ -120,34 +127,34 @@ impl StreamIndexBuilder {
         streams.iter().for_each(|s| self.pages.extend_from_slice(&s.id.0.to_le_bytes()));
         streams.iter().for_each(|s| self.pages.extend_from_slice(&s.digest.sum.to_le_bytes()));
 
-        self.directory.extend_from_slice(&self.pending_row.to_le_bytes());
-        for v in [self.pages.len() - pages_at, self.filters.len() - filters_at] {
+        self.directory.extend_from_slice(&self.pending_first_row.to_le_bytes());
+        for v in [self.pages.len() - page_start, self.filters.len() - filter_start] {
             self.directory.extend_from_slice(&(v as u32).to_le_bytes());
         }
         self.directory.extend_from_slice(&min_ts.to_le_bytes());
         self.directory.extend_from_slice(&max_ts.to_le_bytes());
-        self.pending_row += streams.iter().map(|s| s.rows).sum::<u32>();
+        self.pending_first_row += streams.iter().map(|s| s.rows).sum::<u32>();
         self.page_count += 1;
         Ok(())
     }
 }
 
-/// Collects the bytes of metadata of each stream.
+/// Builds the section with each stream's structured metadata bytes.
 #[derive(Default)]
 pub(crate) struct MetadataSizes {
     sizes: Vec<u8>,
-    any: bool,
+    has_metadata: bool,
 }
 
 impl MetadataSizes {
-    /// Adds the next stream in order.
+    /// Adds the size for the next stream in block order.
     pub(crate) fn add(&mut self, bytes: u64) {
-        self.any |= bytes > 0;
+        self.has_metadata |= bytes > 0;
         self.sizes.extend_from_slice(&u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes());
     }
 
-    /// Returns the section, or `None` if no row has metadata.
+    /// Returns the encoded section, or `None` if no row has metadata.
     pub(crate) fn finish(self) -> Option<Vec<u8>> {
-        self.any.then_some(self.sizes)
+        self.has_metadata.then_some(self.sizes)
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the head of the stream index.
+//! Decodes the header and the page directory of the stream index.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -8,11 +8,11 @@ use skald_model::{Digest, Timestamp};
 
 use crate::block::error::{Result, corrupt};
 
-use super::{BlockTotals, PAGE_STREAMS, StreamIndex};
+use super::{BlockTotals, STREAMS_PER_PAGE, StreamIndex};
 
-/// The place of an index page in the section, with the parts that are known without decoding it.
+/// The byte ranges of an index page and its bloom filter within the section, and the page's statistics.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct DirectoryEntry {
     pub(super) page: Range<usize>,
     pub(super) filter: Range<usize>,
     pub(super) first_row: u32,
@@ -20,66 +20,68 @@ pub(super) struct Directory {
     pub(super) max_ts: Timestamp,
 }
 
-const ENTRY: usize = 28;
+const DIRECTORY_ENTRY_LEN: usize = 28;
 
 impl StreamIndex {
-    /// Reads a section whose checksum has been verified.
+    /// Opens the section. The caller must have verified its checksum.
     pub(crate) fn open(section: Bytes) -> Result<Self> {
-        let mut f = Fields { bytes: &section, at: 0 };
-        let (streams, pages) = (f.u32()?, f.u32()? as usize);
+        let mut reader = ByteReader { bytes: &section, offset: 0 };
+        let (streams, pages) = (reader.u32()?, reader.u32()? as usize);
         let totals = BlockTotals {
             streams,
-            rows: f.u64()?,
-            raw_bytes: f.u64()?,
-            metadata_bytes: f.u64()?,
-            min_ts: f.u64()? as i64,
-            max_ts: f.u64()? as i64,
-            digest: Digest { count: f.u64()?, sum: u128::from_le_bytes(f.array()?) },
+            rows: reader.u64()?,
+            raw_bytes: reader.u64()?,
+            metadata_bytes: reader.u64()?,
+            min_ts: reader.u64()? as i64,
+            max_ts: reader.u64()? as i64,
+            digest: Digest { count: reader.u64()?, sum: u128::from_le_bytes(reader.array()?) },
         };
-        if pages != (streams as usize).div_ceil(PAGE_STREAMS) || pages * ENTRY > section.len() - f.at {
-            return Err(corrupt("stream index", format!("{pages} pages for {streams} streams")));
+        if pages != (streams as usize).div_ceil(STREAMS_PER_PAGE)
+            || pages * DIRECTORY_ENTRY_LEN > section.len() - reader.offset
+        {
+            return Err(corrupt("stream index", format!("invalid page count {pages} for {streams} streams")));
         }
         let mut directory = Vec::with_capacity(pages);
         let mut lengths = Vec::with_capacity(pages);
         for _ in 0..pages {
-            let first_row = f.u32()?;
-            lengths.push((f.u32()? as usize, f.u32()? as usize));
-            let (min_ts, max_ts) = (f.u64()? as i64, f.u64()? as i64);
-            directory.push(Directory { page: 0..0, filter: 0..0, first_row, min_ts, max_ts });
+            let first_row = reader.u32()?;
+            lengths.push((reader.u32()? as usize, reader.u32()? as usize));
+            let (min_ts, max_ts) = (reader.u64()? as i64, reader.u64()? as i64);
+            directory.push(DirectoryEntry { page: 0..0, filter: 0..0, first_row, min_ts, max_ts });
         }
-        let mut at = f.at;
-        for (d, (_, filter)) in directory.iter_mut().zip(&lengths) {
-            d.filter = at..at + filter;
-            at += filter;
+        let mut offset = reader.offset;
+        for (entry, (_, filter_len)) in directory.iter_mut().zip(&lengths) {
+            entry.filter = offset..offset + filter_len;
+            offset += filter_len;
         }
-        for (d, (page, _)) in directory.iter_mut().zip(&lengths) {
-            d.page = at..at + page;
-            at += page;
+        for (entry, (page_len, _)) in directory.iter_mut().zip(&lengths) {
+            entry.page = offset..offset + page_len;
+            offset += page_len;
         }
-        if at != section.len() {
-            return Err(corrupt("stream index", format!("{} bytes where {at} were expected", section.len())));
+        if offset != section.len() {
+            return Err(corrupt("stream index", format!("expected {offset} bytes, got {}", section.len())));
         }
         let pages = std::iter::repeat_with(OnceLock::new).take(pages).collect();
         Ok(Self { section, totals, directory, pages, metadata_sizes: None })
     }
 }
 
-/// Reads fixed numbers one after the other.
-pub(super) struct Fields<'a> {
+/// Bounds-checked sequential reader of little-endian integers and varints.
+pub(super) struct ByteReader<'a> {
     pub(super) bytes: &'a [u8],
-    pub(super) at: usize,
+    pub(super) offset: usize,
 }
 
-impl<'a> Fields<'a> {
-    pub(super) fn take(&mut self, n: usize) -> Result<&'a [u8]> {
-        let s = self.at.checked_add(n).and_then(|end| self.bytes.get(self.at..end));
-        let s = s.ok_or_else(|| corrupt("stream index", "cut short"))?;
-        self.at += n;
-        Ok(s)
+impl<'a> ByteReader<'a> {
+    pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8]> {
+        let bytes = self.offset.checked_add(len).and_then(|end| self.bytes.get(self.offset..end));
+        let bytes = bytes.ok_or_else(|| corrupt("stream index", "unexpected end of data"))?;
+        self.offset += len;
+        Ok(bytes)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        Ok(self.take(N)?.try_into().expect("as many bytes as were asked for"))
+        Ok(self.take(N)?.try_into().expect("`take` returns exactly N bytes"))
     }
 
     pub(super) fn u32(&mut self) -> Result<u32> {
@@ -91,10 +93,10 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn varint(&mut self) -> Result<u64> {
-        let rest = &self.bytes[self.at..];
-        let (v, after) = skald_model::labels::get_varint(rest)
-            .ok_or_else(|| corrupt("stream index", "a number is cut short"))?;
-        self.at += rest.len() - after.len();
-        Ok(v)
+        let rest = &self.bytes[self.offset..];
+        let (value, after) = skald_model::labels::get_varint(rest)
+            .ok_or_else(|| corrupt("stream index", "truncated varint"))?;
+        self.offset += rest.len() - after.len();
+        Ok(value)
     }
 }

@@ -1,4 +1,5 @@
-//! One decoded page of the stream index.
+//! A decoded page of the stream index: a dictionary of label pairs, with a posting list of streams for each
+//! pair.
 
 use std::ops::Range;
 
@@ -8,22 +9,23 @@ use crate::block::error::{Result, corrupt};
 use crate::block::page::Decompressor;
 use crate::block::thrift::unzigzag;
 
-use super::decode::Fields;
-use super::{PAGE_STREAMS, StreamExtent, StreamInfo};
+use super::decode::ByteReader;
+use super::{STREAMS_PER_PAGE, StreamExtent, StreamInfo};
 
-/// A set of streams of one page, by their place in it.
-type StreamSet = [u64; PAGE_STREAMS / 64];
+/// A bitset of stream indexes within one page.
+type StreamSet = [u64; STREAMS_PER_PAGE / 64];
 
-/// Up to [`PAGE_STREAMS`] streams, their labels as numbers of pairs, and for each pair its streams.
+/// Up to [`STREAMS_PER_PAGE`] streams, with a forward and an inverted index of their labels.
 #[derive(Debug)]
 pub(super) struct StreamPage {
-    /// Packed pairs, sorted by name and value; the i-th ends at `pair_ends[i]`.
+    /// The dictionary: packed label pairs, sorted by name and value. The pair with ID `i` ends at
+    /// `pair_ends[i]`.
     pairs: Vec<u8>,
     pair_ends: Vec<u32>,
-    /// The pairs of all streams; those of the i-th end at `stream_ends[i]`.
-    numbers: Vec<u32>,
+    /// The forward index: the pair IDs of all streams. Those of stream `i` end at `stream_ends[i]`.
+    pair_ids: Vec<u32>,
     stream_ends: Vec<u32>,
-    /// The streams of all pairs; those of the i-th end at `posting_ends[i]`.
+    /// The inverted index: the posting lists of all pairs. That of pair `i` ends at `posting_ends[i]`.
     postings: Vec<u16>,
     posting_ends: Vec<u32>,
     streams: Vec<Stream>,
@@ -41,81 +43,90 @@ struct Stream {
 }
 
 impl StreamPage {
-    pub(super) fn decode(bytes: &[u8], n: usize, first_row: u32, min_ts: Timestamp) -> Result<Self> {
-        let mut f = Fields { bytes, at: 0 };
-        let (pair_count, raw_len, stored_len) = (f.u32()? as usize, f.u32()? as usize, f.u32()? as usize);
-        let mut text = Vec::new();
-        Decompressor::default().decompress(f.take(stored_len)?, raw_len, &mut text)?;
-        let mut page = Self::decode_labels(text, pair_count, n)?;
-        page.streams = decode_streams(&mut f, n, first_row, min_ts)?;
+    pub(super) fn decode(
+        bytes: &[u8],
+        stream_count: usize,
+        first_row: u32,
+        min_ts: Timestamp,
+    ) -> Result<Self> {
+        let mut reader = ByteReader { bytes, offset: 0 };
+        let (pair_count, raw_len, stored_len) =
+            (reader.u32()? as usize, reader.u32()? as usize, reader.u32()? as usize);
+        let mut raw = Vec::new();
+        Decompressor::default().decompress(reader.take(stored_len)?, raw_len, &mut raw)?;
+        let mut page = Self::decode_labels(raw, pair_count, stream_count)?;
+        page.streams = decode_streams(&mut reader, stream_count, first_row, min_ts)?;
         Ok(page)
     }
 
-    fn decode_labels(mut text: Vec<u8>, pair_count: usize, n: usize) -> Result<Self> {
-        let bad = || corrupt("stream index", "malformed labels");
-        let mut f = Fields { bytes: &text, at: 0 };
-        if pair_count > text.len() {
-            return Err(bad());
+    fn decode_labels(mut raw: Vec<u8>, pair_count: usize, stream_count: usize) -> Result<Self> {
+        let malformed = || corrupt("stream index", "malformed labels");
+        let mut reader = ByteReader { bytes: &raw, offset: 0 };
+        if pair_count > raw.len() {
+            return Err(malformed());
         }
         let mut pair_ends = Vec::with_capacity(pair_count);
         for _ in 0..pair_count {
             for _ in 0..2 {
-                let len = usize::try_from(f.varint()?).map_err(|_| bad())?;
-                std::str::from_utf8(f.take(len)?).map_err(|_| bad())?;
+                let len = usize::try_from(reader.varint()?).map_err(|_| malformed())?;
+                std::str::from_utf8(reader.take(len)?).map_err(|_| malformed())?;
             }
-            pair_ends.push(f.at as u32);
+            pair_ends.push(reader.offset as u32);
         }
-        let pairs_len = f.at;
-        let (mut numbers, mut stream_ends) = (Vec::with_capacity(n * 8), Vec::with_capacity(n));
+        let pairs_len = reader.offset;
+        let (mut pair_ids, mut stream_ends) =
+            (Vec::with_capacity(stream_count * 8), Vec::with_capacity(stream_count));
         let mut counts = vec![0u32; pair_count];
-        for _ in 0..n {
-            for _ in 0..f.varint()? {
-                let number = f.varint()?;
-                *counts.get_mut(number as usize).ok_or_else(bad)? += 1;
-                numbers.push(number as u32);
+        for _ in 0..stream_count {
+            for _ in 0..reader.varint()? {
+                let pair_id = reader.varint()?;
+                *counts.get_mut(pair_id as usize).ok_or_else(malformed)? += 1;
+                pair_ids.push(pair_id as u32);
             }
-            stream_ends.push(numbers.len() as u32);
+            stream_ends.push(pair_ids.len() as u32);
         }
-        text.truncate(pairs_len);
-        text.shrink_to_fit();
+        raw.truncate(pairs_len);
+        raw.shrink_to_fit();
         let mut page = Self {
-            pairs: text,
+            pairs: raw,
             pair_ends,
-            numbers,
+            pair_ids,
             stream_ends,
             postings: vec![],
             posting_ends: counts,
             streams: vec![],
         };
-        page.post();
+        page.build_postings();
         Ok(page)
     }
 
-    /// Turns the pairs of streams, counted in `posting_ends`, into the streams of pairs.
-    fn post(&mut self) {
+    /// Inverts the forward index by counting sort. On entry, `posting_ends` holds the length of each posting
+    /// list.
+    fn build_postings(&mut self) {
         let mut sum = 0;
         for end in &mut self.posting_ends {
-            // This is the start for now. Each posting moves it on, until it is the end.
+            // Store the start offset. Each inserted posting advances it, so it finishes as the end offset.
             let count = *end;
             *end = sum;
             sum += count;
         }
-        self.postings = vec![0; self.numbers.len()];
+        self.postings = vec![0; self.pair_ids.len()];
         for i in 0..self.stream_ends.len() {
-            for number in &self.numbers[span(&self.stream_ends, i)] {
-                let at = &mut self.posting_ends[*number as usize];
-                self.postings[*at as usize] = i as u16;
-                *at += 1;
+            for pair_id in &self.pair_ids[element_range(&self.stream_ends, i)] {
+                let position = &mut self.posting_ends[*pair_id as usize];
+                self.postings[*position as usize] = i as u16;
+                *position += 1;
             }
         }
     }
 
-    /// Appends the streams that pass; `base` is the number of the page's first.
+    /// Appends the ordinals of the streams that match `selector` and overlap `range`. `base` is the ordinal
+    /// of the page's first stream.
     pub(super) fn select(&self, selector: &Selector, range: TimeRange, base: u32, out: &mut Vec<u32>) {
-        let mut set: StreamSet = [u64::MAX; PAGE_STREAMS / 64];
-        for m in &selector.matchers {
-            let passing = self.matching(m);
-            set.iter_mut().zip(passing).for_each(|(s, p)| *s &= p);
+        let mut set: StreamSet = [u64::MAX; STREAMS_PER_PAGE / 64];
+        for matcher in &selector.matchers {
+            let matched = self.matching_streams(matcher);
+            set.iter_mut().zip(matched).for_each(|(s, p)| *s &= p);
         }
         for (word, bits) in set.iter().enumerate() {
             let mut bits = *bits;
@@ -130,35 +141,35 @@ impl StreamPage {
         }
     }
 
-    /// The streams that one matcher matches. Each value is tested once, not once per stream.
-    fn matching(&self, m: &Matcher) -> StreamSet {
-        let of_name = self.pairs_named(&m.name);
-        let (mut passing, mut labelled): (StreamSet, StreamSet) =
-            ([0; PAGE_STREAMS / 64], [0; PAGE_STREAMS / 64]);
-        let empty_passes = m.matches_empty();
-        for number in of_name {
-            let passes = self.pair(number).is_some_and(|(_, value)| m.matches(value));
-            if !passes && !empty_passes {
+    /// Returns the streams that match `matcher`. Each distinct value is tested only once.
+    fn matching_streams(&self, matcher: &Matcher) -> StreamSet {
+        let pair_ids = self.pair_ids_for_name(&matcher.name);
+        let mut matched: StreamSet = [0; STREAMS_PER_PAGE / 64];
+        let mut has_label: StreamSet = [0; STREAMS_PER_PAGE / 64];
+        let matches_empty = matcher.matches_empty();
+        for pair_id in pair_ids {
+            let is_match = self.pair(pair_id).is_some_and(|(_, value)| matcher.matches(value));
+            if !is_match && !matches_empty {
                 continue;
             }
-            for i in &self.postings[span(&self.posting_ends, number)] {
+            for i in &self.postings[element_range(&self.posting_ends, pair_id)] {
                 let bit = 1 << (i % 64);
                 let word = usize::from(i / 64);
-                labelled[word] |= bit;
-                if passes {
-                    passing[word] |= bit;
+                has_label[word] |= bit;
+                if is_match {
+                    matched[word] |= bit;
                 }
             }
         }
-        if empty_passes {
-            passing.iter_mut().zip(labelled).for_each(|(p, l)| *p |= !l);
+        if matches_empty {
+            matched.iter_mut().zip(has_label).for_each(|(p, l)| *p |= !l);
         }
-        passing
+        matched
     }
 
-    /// The numbers of the pairs with this name.
-    fn pairs_named(&self, name: &str) -> Range<usize> {
-        let before = |strict: bool| {
+    /// Returns the IDs of the pairs with label name `name`, by binary search.
+    fn pair_ids_for_name(&self, name: &str) -> Range<usize> {
+        let partition_point = |strict: bool| {
             let (mut low, mut high) = (0, self.pair_ends.len());
             while low < high {
                 let middle = (low + high) / 2;
@@ -167,38 +178,38 @@ impl StreamPage {
             }
             low
         };
-        before(true)..before(false)
+        partition_point(true)..partition_point(false)
     }
 
-    fn pair(&self, number: usize) -> Option<(&str, &str)> {
-        let packed = &self.pairs[span(&self.pair_ends, number)];
+    fn pair(&self, pair_id: usize) -> Option<(&str, &str)> {
+        let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
         skald_model::LabelsRef::from_trusted(packed).iter().next()
     }
 
-    pub(super) fn for_each_pair(&self, each: &mut impl FnMut(&str, &str)) {
-        (0..self.pair_ends.len()).filter_map(|i| self.pair(i)).for_each(|(n, v)| each(n, v));
+    pub(super) fn for_each_pair(&self, visit: &mut impl FnMut(&str, &str)) {
+        (0..self.pair_ends.len()).filter_map(|i| self.pair(i)).for_each(|(n, v)| visit(n, v));
     }
 
     pub(super) fn info(&self, i: usize, ordinal: u32) -> StreamInfo {
         let mut packed = Vec::with_capacity(256);
-        self.pairs_of(i).for_each(|pair| packed.extend_from_slice(pair));
-        // The pairs were checked when the page was decoded.
-        self.info_with(i, ordinal, LabelsRef::from_trusted(&packed).to_owned())
+        self.stream_pairs(i).for_each(|pair| packed.extend_from_slice(pair));
+        // The pairs were validated when the page was decoded.
+        self.build_info(i, ordinal, LabelsRef::from_trusted(&packed).to_owned())
     }
 
-    /// Returns a stream if `labels` are its labels.
-    pub(super) fn info_of(&self, i: usize, ordinal: u32, labels: &Labels) -> Option<StreamInfo> {
-        let rest = self.pairs_of(i).try_fold(labels.packed(), |rest, pair| rest.strip_prefix(pair));
-        rest.is_some_and(<[u8]>::is_empty).then(|| self.info_with(i, ordinal, labels.clone()))
+    /// Returns stream `i` if its labels equal `labels`.
+    pub(super) fn info_if_labels_match(&self, i: usize, ordinal: u32, labels: &Labels) -> Option<StreamInfo> {
+        let rest = self.stream_pairs(i).try_fold(labels.packed(), |rest, pair| rest.strip_prefix(pair));
+        rest.is_some_and(<[u8]>::is_empty).then(|| self.build_info(i, ordinal, labels.clone()))
     }
 
-    /// The packed pairs of a stream, in order.
-    fn pairs_of(&self, i: usize) -> impl Iterator<Item = &[u8]> {
-        let numbers = &self.numbers[span(&self.stream_ends, i)];
-        numbers.iter().map(|number| &self.pairs[span(&self.pair_ends, *number as usize)])
+    /// Returns the packed label pairs of stream `i`, in order.
+    fn stream_pairs(&self, i: usize) -> impl Iterator<Item = &[u8]> {
+        let pair_ids = &self.pair_ids[element_range(&self.stream_ends, i)];
+        pair_ids.iter().map(|pair_id| &self.pairs[element_range(&self.pair_ends, *pair_id as usize)])
     }
 
-    fn info_with(&self, i: usize, ordinal: u32, labels: Labels) -> StreamInfo {
+    fn build_info(&self, i: usize, ordinal: u32, labels: Labels) -> StreamInfo {
         let s = &self.streams[i];
         StreamInfo {
             ordinal,
@@ -213,12 +224,12 @@ impl StreamPage {
         }
     }
 
-    /// The value that a stream has of the label `name`.
-    pub(super) fn value(&self, i: usize, name: &str) -> Option<&str> {
-        let named = self.pairs_named(name);
-        let numbers = &self.numbers[span(&self.stream_ends, i)];
-        let number = numbers.iter().find(|number| named.contains(&(**number as usize)))?;
-        self.pair(*number as usize).map(|(_, value)| value)
+    /// Returns the value of label `name` of stream `i`.
+    pub(super) fn label_value(&self, i: usize, name: &str) -> Option<&str> {
+        let named = self.pair_ids_for_name(name);
+        let pair_ids = &self.pair_ids[element_range(&self.stream_ends, i)];
+        let pair_id = pair_ids.iter().find(|pair_id| named.contains(&(**pair_id as usize)))?;
+        self.pair(*pair_id as usize).map(|(_, value)| value)
     }
 
     pub(super) fn extent(&self, i: usize) -> StreamExtent {
@@ -231,22 +242,27 @@ impl StreamPage {
     }
 }
 
-fn span(ends: &[u32], i: usize) -> Range<usize> {
+fn element_range(ends: &[u32], i: usize) -> Range<usize> {
     let start = if i == 0 { 0 } else { ends[i - 1] };
     start as usize..ends[i] as usize
 }
 
-fn decode_streams(f: &mut Fields<'_>, n: usize, first_row: u32, min_ts: Timestamp) -> Result<Vec<Stream>> {
-    let mut streams = Vec::with_capacity(n);
+fn decode_streams(
+    reader: &mut ByteReader<'_>,
+    stream_count: usize,
+    first_row: u32,
+    min_ts: Timestamp,
+) -> Result<Vec<Stream>> {
+    let mut streams = Vec::with_capacity(stream_count);
     let mut row = first_row;
-    for _ in 0..n {
-        let rows = u32::try_from(f.varint()?).ok();
+    for _ in 0..stream_count {
+        let rows = u32::try_from(reader.varint()?).ok();
         let rows = rows.filter(|r| row.checked_add(*r).is_some());
-        let rows = rows.ok_or_else(|| corrupt("stream index", "more rows than a block can hold"))?;
-        let first = min_ts.wrapping_add(f.varint()? as i64);
-        let last = first.wrapping_add(f.varint()? as i64);
-        let bytes = f.varint()?;
-        let count = i64::from(rows).wrapping_add(unzigzag(f.varint()?)) as u64;
+        let rows = rows.ok_or_else(|| corrupt("stream index", "row count exceeds the block limit"))?;
+        let first = min_ts.wrapping_add(reader.varint()? as i64);
+        let last = first.wrapping_add(reader.varint()? as i64);
+        let bytes = reader.varint()?;
+        let count = i64::from(rows).wrapping_add(unzigzag(reader.varint()?)) as u64;
         streams.push(Stream {
             id: StreamId(0),
             first_row: row,
@@ -259,13 +275,13 @@ fn decode_streams(f: &mut Fields<'_>, n: usize, first_row: u32, min_ts: Timestam
         row += rows;
     }
     for s in &mut streams {
-        s.id = StreamId(f.u64()?);
+        s.id = StreamId(reader.u64()?);
     }
     for s in &mut streams {
-        s.digest.sum = u128::from_le_bytes(f.array()?);
+        s.digest.sum = u128::from_le_bytes(reader.array()?);
     }
-    if f.at != f.bytes.len() {
-        return Err(corrupt("stream index", "a page is longer than its streams"));
+    if reader.offset != reader.bytes.len() {
+        return Err(corrupt("stream index", "trailing bytes in page"));
     }
     Ok(streams)
 }

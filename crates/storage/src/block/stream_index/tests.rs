@@ -5,32 +5,33 @@ use super::build::BuiltStream;
 use super::*;
 
 fn build(streams: &[(Labels, i64, i64)]) -> StreamIndex {
-    let mut b = StreamIndexBuilder::default();
+    let mut builder = StreamIndexBuilder::default();
     for (i, (labels, min_ts, max_ts)) in streams.iter().enumerate() {
         let mut digest = Digest::default();
-        digest.add(EntryHash::of(*min_ts, b"x", LabelsRef::EMPTY));
+        digest.add(EntryHash::new(*min_ts, b"x", LabelsRef::EMPTY));
         let id = StreamId(i as u64 * 7919);
-        b.add(BuiltStream {
-            labels: labels.clone(),
-            id,
-            rows: i as u32 % 5 + 1,
-            min_ts: *min_ts,
-            max_ts: *max_ts,
-            bytes: i as u64,
-            digest,
-        })
-        .unwrap();
+        builder
+            .add(BuiltStream {
+                labels: labels.clone(),
+                id,
+                rows: i as u32 % 5 + 1,
+                min_ts: *min_ts,
+                max_ts: *max_ts,
+                bytes: i as u64,
+                digest,
+            })
+            .unwrap();
     }
-    let (section, _) = b.finish(3).unwrap();
+    let (section, _) = builder.finish(3).unwrap();
     StreamIndex::open(section.into()).unwrap()
 }
 
-fn some_labels() -> impl Strategy<Value = Labels> {
+fn arb_labels() -> impl Strategy<Value = Labels> {
     proptest::collection::btree_map("[a-c]", "[x-z]{1,2}", 0..4)
         .prop_map(|m| Labels::from_pairs(m.iter().map(|(k, v)| (k.as_str(), v.as_str()))))
 }
 
-fn some_matcher() -> impl Strategy<Value = Matcher> {
+fn arb_matcher() -> impl Strategy<Value = Matcher> {
     let op = prop_oneof![
         Just(MatchOp::Equal),
         Just(MatchOp::NotEqual),
@@ -45,9 +46,9 @@ fn some_matcher() -> impl Strategy<Value = Matcher> {
 
 proptest! {
     #[test]
-    fn selection_is_what_matching_each_stream_gives(
-        mut labels in proptest::collection::vec((some_labels(), 0i64..100, 0i64..50), 0..40),
-        matchers in proptest::collection::vec(some_matcher(), 0..3),
+    fn select_matches_linear_scan(
+        mut labels in proptest::collection::vec((arb_labels(), 0i64..100, 0i64..50), 0..40),
+        matchers in proptest::collection::vec(arb_matcher(), 0..3),
         start in 0i64..120, len in 0i64..60,
     ) {
         labels.sort();
@@ -67,7 +68,7 @@ proptest! {
 }
 
 #[test]
-fn pages_that_cannot_match_are_not_decoded() {
+fn prunes_pages_without_decoding() {
     let streams: Vec<_> = (0..3000)
         .map(|i| {
             let (pod, app) = (format!("p{i:05}"), format!("a{}", i / 1024));

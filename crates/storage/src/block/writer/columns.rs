@@ -1,64 +1,71 @@
-//! Writes the columns beside `line`, which are kept in memory until their row group is complete.
+//! Encodes the fixed columns other than `line`, buffering them until the row group is complete.
 
 use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 
 use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
-use crate::block::footer::{Bounds, WrittenChunk, WrittenPage};
+use crate::block::footer::{Bounds, ColumnChunkMeta, PageLocation};
 use crate::block::format::{Column, Encoding};
 use crate::block::hybrid;
 use crate::block::page::{self, Compressor};
 
-/// Bytes of metadata in one page at most.
-const METADATA_PAGE_BYTES: usize = 1 << 20;
-/// Length of the longest bound of labels that is kept in full.
-const BOUND_BYTES: usize = 48;
-const UNSEEN: u16 = u16::MAX;
+/// A metadata page is flushed early when it exceeds this size.
+const MAX_METADATA_PAGE_BYTES: usize = 1 << 20;
+/// Min/max statistics of `labels` are truncated to this many bytes.
+const STATISTICS_TRUNCATE_LEN: usize = 48;
+const NOT_IN_DICTIONARY: u16 = u16::MAX;
 
-/// A column chunk that is being written.
+/// The encoded pages of a column chunk.
 #[derive(Default)]
-struct Chunk {
+struct ChunkBuffer {
     bytes: Vec<u8>,
-    pages: Vec<WrittenPage>,
+    pages: Vec<PageLocation>,
     bounds: Vec<Bounds>,
-    values: u64,
-    raw_bytes: u64,
+    num_values: u64,
+    uncompressed_size: u64,
 }
 
-impl Chunk {
-    /// Adds a page of `values` values from `first_row` on.
-    fn page(&mut self, encoding: Encoding, values: usize, first_row: u64, raw_len: usize, body: &[u8]) {
+impl ChunkBuffer {
+    /// Appends a data page that starts at `first_row`.
+    fn add_page(
+        &mut self,
+        encoding: Encoding,
+        num_values: usize,
+        first_row: u64,
+        uncompressed_size: usize,
+        body: &[u8],
+    ) {
         let offset = self.bytes.len() as u64;
-        let size = page::write(&mut self.bytes, false, encoding, values, raw_len, body);
-        self.pages.push(WrittenPage { offset, size: size as u32, first_row });
-        self.values += values as u64;
-        self.raw_bytes += (size - body.len() + raw_len) as u64;
+        let size = page::write(&mut self.bytes, false, encoding, num_values, uncompressed_size, body);
+        self.pages.push(PageLocation { offset, size: size as u32, first_row });
+        self.num_values += num_values as u64;
+        self.uncompressed_size += (size - body.len() + uncompressed_size) as u64;
     }
 }
 
-/// The chunks of a complete row group.
-pub(super) struct FinishedGroup {
-    /// The bytes of all chunks, one after the other.
+/// The encoded fixed columns of a row group.
+pub(super) struct EncodedRowGroup {
+    /// The concatenated column chunks.
     pub(super) bytes: Vec<u8>,
-    /// Their descriptions for the footer, in the order of the schema.
-    pub(super) written: Vec<WrittenChunk>,
+    /// Footer metadata of each chunk, in schema order.
+    pub(super) metadata: Vec<ColumnChunkMeta>,
 }
 
-/// The streams of the current row group: the dictionaries of `stream_id` and `labels`.
+/// The `stream_id` and `labels` dictionaries of the current row group.
 #[derive(Default)]
-struct Streams {
+struct StreamDictionary {
     ids: Vec<i64>,
-    /// JSON texts, each with its length before it.
+    /// Length-prefixed JSON objects (`PLAIN` encoding).
     labels: Vec<u8>,
     label_ends: Vec<usize>,
-    /// True if the stream to which rows are being added has its place in the dictionaries.
-    known: bool,
-    /// The runs of the current page: the number of a stream, and of its rows.
+    /// The current stream is already in the dictionaries.
+    has_current: bool,
+    /// RLE runs of the current page: dictionary index and row count.
     runs: Vec<(u32, u32)>,
 }
 
-impl Streams {
+impl StreamDictionary {
     fn json(&self, i: u32) -> &[u8] {
         let i = i as usize;
         let start = if i == 0 { 0 } else { self.label_ends[i - 1] };
@@ -66,17 +73,17 @@ impl Streams {
     }
 }
 
-/// The columns beside `line` of the current row group.
+/// Buffers the current row group's fixed columns other than `line`.
 pub(super) struct FixedColumns {
     page_rows: usize,
     timestamps: Vec<i64>,
-    nanos: Vec<u32>,
-    nanos_numbers: [u16; 1000],
-    nanos_values: Vec<i32>,
-    streams: Streams,
+    nanos_indices: Vec<u32>,
+    nanos_index_by_value: [u16; 1000],
+    nanos_dictionary: Vec<i32>,
+    streams: StreamDictionary,
     metadata: MetadataPage,
     rows: u64,
-    chunks: [Chunk; 7],
+    chunks: [ChunkBuffer; 7],
     scratch: Vec<u8>,
 }
 
@@ -85,10 +92,10 @@ impl FixedColumns {
         Self {
             page_rows,
             timestamps: Vec::with_capacity(page_rows),
-            nanos: Vec::with_capacity(page_rows),
-            nanos_numbers: [UNSEEN; 1000],
-            nanos_values: vec![],
-            streams: Streams::default(),
+            nanos_indices: Vec::with_capacity(page_rows),
+            nanos_index_by_value: [NOT_IN_DICTIONARY; 1000],
+            nanos_dictionary: vec![],
+            streams: StreamDictionary::default(),
             metadata: MetadataPage::default(),
             rows: 0,
             chunks: Default::default(),
@@ -96,21 +103,21 @@ impl FixedColumns {
         }
     }
 
-    /// Bytes of memory, about, that the columns take.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         self.chunks.iter().map(|c| c.bytes.capacity()).sum::<usize>()
             + self.streams.labels.capacity()
             + self.streams.ids.capacity() * 16
-            + self.metadata.bytes()
+            + self.metadata.data_bytes()
     }
 
-    /// Ends the current stream: the next row belongs to another one.
+    /// Marks the next row as the start of a new stream.
     pub(super) fn begin_stream(&mut self) {
-        self.streams.known = false;
+        self.streams.has_current = false;
     }
 
     #[inline]
-    pub(super) fn row(
+    pub(super) fn add_row(
         &mut self,
         timestamp: Timestamp,
         labels: &Labels,
@@ -120,39 +127,39 @@ impl FixedColumns {
     ) -> Result<()> {
         self.timestamps.push(timestamp.div_euclid(1000));
         let nanos = timestamp.rem_euclid(1000);
-        let number = &mut self.nanos_numbers[nanos as usize];
-        if *number == UNSEEN {
-            *number = self.nanos_values.len() as u16;
-            self.nanos_values.push(nanos as i32);
+        let index = &mut self.nanos_index_by_value[nanos as usize];
+        if *index == NOT_IN_DICTIONARY {
+            *index = self.nanos_dictionary.len() as u16;
+            self.nanos_dictionary.push(nanos as i32);
         }
-        self.nanos.push(u32::from(*number));
-        if !self.streams.known {
+        self.nanos_indices.push(u32::from(*index));
+        if !self.streams.has_current {
             self.add_stream(labels, id);
         }
         match self.streams.runs.last_mut() {
-            Some((number, n)) if *number as usize + 1 == self.streams.ids.len() => *n += 1,
+            Some((index, n)) if *index as usize + 1 == self.streams.ids.len() => *n += 1,
             _ => self.streams.runs.push((self.streams.ids.len() as u32 - 1, 1)),
         }
-        self.metadata.row(metadata);
+        self.metadata.add_row(metadata);
         self.rows += 1;
         if self.timestamps.len() == self.page_rows {
             self.flush_page(compressor)?;
-        } else if self.metadata.bytes() > METADATA_PAGE_BYTES {
+        } else if self.metadata.data_bytes() > MAX_METADATA_PAGE_BYTES {
             self.flush_metadata(compressor)?;
         }
         Ok(())
     }
 
     fn add_stream(&mut self, labels: &Labels, id: StreamId) {
-        let s = &mut self.streams;
-        s.known = true;
-        s.ids.push(id.0 as i64);
-        let at = s.labels.len();
-        s.labels.extend_from_slice(&[0; 4]);
-        write_json(labels, &mut s.labels);
-        let len = (s.labels.len() - at - 4) as u32;
-        s.labels[at..at + 4].copy_from_slice(&len.to_le_bytes());
-        s.label_ends.push(s.labels.len());
+        let streams = &mut self.streams;
+        streams.has_current = true;
+        streams.ids.push(id.0 as i64);
+        let start = streams.labels.len();
+        streams.labels.extend_from_slice(&[0; 4]);
+        write_json(labels, &mut streams.labels);
+        let len = (streams.labels.len() - start - 4) as u32;
+        streams.labels[start..start + 4].copy_from_slice(&len.to_le_bytes());
+        streams.label_ends.push(streams.labels.len());
     }
 
     fn flush_page(&mut self, compressor: &mut Compressor) -> Result<()> {
@@ -165,33 +172,33 @@ impl FixedColumns {
         self.scratch.clear();
         delta::encode(self.timestamps.iter().copied(), &mut self.scratch);
         let chunk = &mut self.chunks[Column::Timestamp as usize];
-        chunk.page(Encoding::DeltaBinaryPacked, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.add_page(Encoding::DeltaBinaryPacked, n, first_row, self.scratch.len(), &self.scratch);
         chunk.bounds.push(int_bounds(self.timestamps.iter().copied()));
 
-        let width = hybrid::width_for(self.nanos_values.len() as u32 - 1);
+        let width = hybrid::bit_width(self.nanos_dictionary.len() as u32 - 1);
         self.scratch.clear();
         self.scratch.push(width as u8);
-        hybrid::encode(&self.nanos, width, &mut self.scratch);
+        hybrid::encode(&self.nanos_indices, width, &mut self.scratch);
         let chunk = &mut self.chunks[Column::Nanos as usize];
-        chunk.page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
 
-        let s = &self.streams;
-        let width = hybrid::width_for(s.ids.len() as u32 - 1);
+        let streams = &self.streams;
+        let width = hybrid::bit_width(streams.ids.len() as u32 - 1);
         self.scratch.clear();
         self.scratch.push(width as u8);
-        for (number, rows) in &s.runs {
-            hybrid::encode_run(*number, *rows as usize, width, &mut self.scratch);
+        for (index, rows) in &streams.runs {
+            hybrid::encode_run(*index, *rows as usize, width, &mut self.scratch);
         }
         let chunk = &mut self.chunks[Column::StreamId as usize];
-        chunk.page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
-        chunk.bounds.push(int_bounds(s.runs.iter().map(|(i, _)| s.ids[*i as usize])));
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), &self.scratch);
+        chunk.bounds.push(int_bounds(streams.runs.iter().map(|(i, _)| streams.ids[*i as usize])));
         let chunk = &mut self.chunks[Column::Labels as usize];
-        let stored = compressor.compress(&self.scratch)?;
-        chunk.page(Encoding::RleDictionary, n, first_row, self.scratch.len(), stored);
-        chunk.bounds.push(text_bounds(s.runs.iter().map(|(i, _)| s.json(*i))));
+        let compressed = compressor.compress(&self.scratch)?;
+        chunk.add_page(Encoding::RleDictionary, n, first_row, self.scratch.len(), compressed);
+        chunk.bounds.push(string_bounds(streams.runs.iter().map(|(i, _)| streams.json(*i))));
 
         self.timestamps.clear();
-        self.nanos.clear();
+        self.nanos_indices.clear();
         self.streams.runs.clear();
         self.flush_metadata(compressor)
     }
@@ -204,54 +211,60 @@ impl FixedColumns {
         let first_row = self.rows - rows as u64;
         for (column, is_key) in [(Column::MetadataKey, true), (Column::MetadataValue, false)] {
             self.scratch.clear();
-            let (values, texts) = self.metadata.encode(is_key, &mut self.scratch);
-            let stored = compressor.compress_parts(&self.scratch, texts)?;
-            let raw_len = self.scratch.len() + texts.len();
+            let (num_values, strings) = self.metadata.encode(is_key, &mut self.scratch);
+            let compressed = compressor.compress_parts(&self.scratch, strings)?;
+            let uncompressed_size = self.scratch.len() + strings.len();
             let chunk = &mut self.chunks[column as usize];
-            chunk.page(Encoding::DeltaLengthByteArray, values, first_row, raw_len, stored);
+            chunk.add_page(
+                Encoding::DeltaLengthByteArray,
+                num_values,
+                first_row,
+                uncompressed_size,
+                compressed,
+            );
         }
         self.metadata.clear();
         Ok(())
     }
 
-    /// The chunks of the row group, to be written at `position`.
-    pub(super) fn finish_group(
+    /// Finishes the row group and returns its column chunks, to be written at file offset `position`.
+    pub(super) fn finish_row_group(
         &mut self,
         lines: &mut LineColumn,
         position: u64,
         compressor: &mut Compressor,
-    ) -> Result<FinishedGroup> {
+    ) -> Result<EncodedRowGroup> {
         self.flush_page(compressor)?;
-        let mut group = FinishedGroup { bytes: vec![], written: vec![] };
+        let mut group = EncodedRowGroup { bytes: vec![], metadata: vec![] };
         let chunks = std::mem::take(&mut self.chunks);
         for (column, chunk) in Column::ALL.into_iter().zip(chunks) {
             if column == Column::Line {
-                group.written.push(lines.finish_group(&mut group.bytes, position));
+                group.metadata.push(lines.finish_row_group(&mut group.bytes, position));
                 continue;
             }
             let start = group.bytes.len();
-            let dictionary_raw = self.write_dictionary(column, &mut group.bytes, compressor)?;
+            let dictionary_size = self.write_dictionary(column, &mut group.bytes, compressor)?;
             let base = position + group.bytes.len() as u64;
             group.bytes.extend_from_slice(&chunk.bytes);
-            let pages = chunk.pages.iter().map(|p| WrittenPage { offset: base + p.offset, ..*p }).collect();
-            group.written.push(WrittenChunk {
+            let pages = chunk.pages.iter().map(|p| PageLocation { offset: base + p.offset, ..*p }).collect();
+            group.metadata.push(ColumnChunkMeta {
                 column,
-                values: chunk.values,
-                raw_bytes: chunk.raw_bytes + dictionary_raw,
-                stored_bytes: (group.bytes.len() - start) as u64,
+                num_values: chunk.num_values,
+                uncompressed_size: chunk.uncompressed_size + dictionary_size,
+                compressed_size: (group.bytes.len() - start) as u64,
                 dictionary_offset: column.has_dictionary().then_some(position + start as u64),
                 pages,
-                bounds: whole(&chunk.bounds, column).map(|all| (all, chunk.bounds)),
+                bounds: chunk_bounds(&chunk.bounds, column).map(|bounds| (bounds, chunk.bounds)),
             });
         }
-        self.nanos_numbers = [UNSEEN; 1000];
-        self.nanos_values.clear();
-        self.streams = Streams::default();
+        self.nanos_index_by_value = [NOT_IN_DICTIONARY; 1000];
+        self.nanos_dictionary.clear();
+        self.streams = StreamDictionary::default();
         self.rows = 0;
         Ok(group)
     }
 
-    /// Appends the dictionary page of `column`, if it has one; returns its raw size.
+    /// Appends the dictionary page of `column`, if it has one. Returns its uncompressed size.
     fn write_dictionary(
         &self,
         column: Column,
@@ -259,10 +272,10 @@ impl FixedColumns {
         compressor: &mut Compressor,
     ) -> Result<u64> {
         let plain: Vec<u8>;
-        let (raw, values): (&[u8], usize) = match column {
+        let (raw, num_values): (&[u8], usize) = match column {
             Column::Nanos => {
-                plain = self.nanos_values.iter().flat_map(|v| v.to_le_bytes()).collect();
-                (&plain, self.nanos_values.len())
+                plain = self.nanos_dictionary.iter().flat_map(|v| v.to_le_bytes()).collect();
+                (&plain, self.nanos_dictionary.len())
             }
             Column::StreamId => {
                 plain = self.streams.ids.iter().flat_map(|v| v.to_le_bytes()).collect();
@@ -272,43 +285,47 @@ impl FixedColumns {
             _ => return Ok(0),
         };
         let body = if column.is_compressed() { compressor.compress(raw)? } else { raw };
-        let size = page::write(out, true, Encoding::Plain, values, raw.len(), body);
+        let size = page::write(out, true, Encoding::Plain, num_values, raw.len(), body);
         Ok((size - body.len() + raw.len()) as u64)
     }
 }
 
 fn int_bounds(values: impl Iterator<Item = i64> + Clone) -> Bounds {
     let (min, max) = (values.clone().min().unwrap_or(0), values.max().unwrap_or(0));
-    Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), exact: true }
+    Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true }
 }
 
-/// Bounds of texts, cut short, because a bound only has to be outside. Most texts here begin with ASCII.
-fn text_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
+/// Returns min/max statistics for strings. Long bounds are truncated if their prefix is ASCII, which is the
+/// common case. A truncated maximum is incremented to remain an upper bound.
+fn string_bounds<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> Bounds {
     let (min, max) = (values.clone().min().unwrap_or_default(), values.max().unwrap_or_default());
-    let mut bounds = Bounds { min: min.into(), max: max.into(), exact: true };
-    if min.len() > BOUND_BYTES && min[..BOUND_BYTES].is_ascii() {
-        bounds.min.truncate(BOUND_BYTES);
-        bounds.exact = false;
+    let mut bounds = Bounds { min: min.into(), max: max.into(), is_exact: true };
+    if min.len() > STATISTICS_TRUNCATE_LEN && min[..STATISTICS_TRUNCATE_LEN].is_ascii() {
+        bounds.min.truncate(STATISTICS_TRUNCATE_LEN);
+        bounds.is_exact = false;
     }
-    if max.len() > BOUND_BYTES && max[..BOUND_BYTES].is_ascii() && max[BOUND_BYTES - 1] < 0x7e {
-        bounds.max.truncate(BOUND_BYTES);
-        bounds.max[BOUND_BYTES - 1] += 1;
-        bounds.exact = false;
+    if max.len() > STATISTICS_TRUNCATE_LEN
+        && max[..STATISTICS_TRUNCATE_LEN].is_ascii()
+        && max[STATISTICS_TRUNCATE_LEN - 1] < 0x7e
+    {
+        bounds.max.truncate(STATISTICS_TRUNCATE_LEN);
+        bounds.max[STATISTICS_TRUNCATE_LEN - 1] += 1;
+        bounds.is_exact = false;
     }
     bounds
 }
 
-/// The bounds of a chunk from those of its pages.
-fn whole(pages: &[Bounds], column: Column) -> Option<Bounds> {
-    let number = |b: &[u8]| i64::from_le_bytes(b.try_into().unwrap_or_default());
+/// Merges page statistics into column chunk statistics.
+fn chunk_bounds(pages: &[Bounds], column: Column) -> Option<Bounds> {
+    let read_i64 = |b: &[u8]| i64::from_le_bytes(b.try_into().unwrap_or_default());
     if column == Column::Labels {
         let min = pages.iter().map(|b| &b.min).min()?.clone();
         let max = pages.iter().map(|b| &b.max).max()?.clone();
-        return Some(Bounds { min, max, exact: pages.iter().all(|b| b.exact) });
+        return Some(Bounds { min, max, is_exact: pages.iter().all(|b| b.is_exact) });
     }
-    let min = pages.iter().map(|b| number(&b.min)).min()?;
-    let max = pages.iter().map(|b| number(&b.max)).max()?;
-    Some(Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), exact: true })
+    let min = pages.iter().map(|b| read_i64(&b.min)).min()?;
+    let max = pages.iter().map(|b| read_i64(&b.max)).max()?;
+    Some(Bounds { min: min.to_le_bytes().into(), max: max.to_le_bytes().into(), is_exact: true })
 }
 
 /// Appends the labels as a JSON object.
@@ -318,75 +335,76 @@ fn write_json(labels: &Labels, out: &mut Vec<u8>) {
         if i > 0 {
             out.push(b',');
         }
-        write_json_text(name, out);
+        write_json_string(name, out);
         out.push(b':');
-        write_json_text(value, out);
+        write_json_string(value, out);
     }
     out.push(b'}');
 }
 
-fn write_json_text(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("writing text to memory does not fail");
+fn write_json_string(value: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("writing to a Vec cannot fail");
 }
 
 /// The structured metadata of the current page.
 #[derive(Default)]
 struct MetadataPage {
     rows: usize,
-    /// Empty as long as no row has metadata, because then all levels are zero.
+    /// Repetition and definition levels. Empty until a row has metadata, because all levels are zero until
+    /// then.
     levels: Vec<(u32, u32)>,
-    keys: Texts,
-    values: Texts,
+    keys: StringBuffer,
+    values: StringBuffer,
 }
 
 #[derive(Default)]
-struct Texts {
+struct StringBuffer {
     bytes: Vec<u8>,
     lengths: Vec<u32>,
 }
 
-impl Texts {
-    fn push(&mut self, text: &str) {
-        self.bytes.extend_from_slice(text.as_bytes());
-        self.lengths.push(text.len() as u32);
+impl StringBuffer {
+    fn push(&mut self, value: &str) {
+        self.bytes.extend_from_slice(value.as_bytes());
+        self.lengths.push(value.len() as u32);
     }
 }
 
 impl MetadataPage {
     #[inline]
-    fn row(&mut self, metadata: LabelsRef<'_>) {
+    fn add_row(&mut self, metadata: LabelsRef<'_>) {
         if metadata.is_empty() {
             if !self.levels.is_empty() {
                 self.levels.push((0, 0));
             }
         } else {
-            self.pairs(metadata);
+            self.add_pairs(metadata);
         }
         self.rows += 1;
     }
 
-    fn pairs(&mut self, metadata: LabelsRef<'_>) {
+    fn add_pairs(&mut self, metadata: LabelsRef<'_>) {
         if self.levels.is_empty() {
             self.levels.resize(self.rows, (0, 0));
         }
-        let before = self.levels.len();
+        let previous_len = self.levels.len();
         for (i, (key, value)) in metadata.iter().enumerate() {
             self.levels.push((u32::from(i > 0), 1));
             self.keys.push(key);
             self.values.push(value);
         }
-        if self.levels.len() == before {
+        if self.levels.len() == previous_len {
             self.levels.push((0, 0));
         }
     }
 
-    fn bytes(&self) -> usize {
+    fn data_bytes(&self) -> usize {
         self.keys.bytes.len() + self.values.bytes.len()
     }
 
-    /// Appends repetition levels, definition levels and lengths of one column; returns the number of values, places
-    /// without one included, and the texts that follow.
-    fn encode(&self, keys: bool, out: &mut Vec<u8>) -> (usize, &[u8]) {
+    /// Appends the repetition levels, definition levels and string lengths of the key or value column.
+    /// Returns the page's `num_values`, which includes empty maps, and the string data that must follow.
+    fn encode(&self, is_key: bool, out: &mut Vec<u8>) -> (usize, &[u8]) {
         if self.levels.is_empty() {
             for _ in 0..2 {
                 hybrid::put_levels(out, |out| hybrid::encode_run(0, self.rows, 1, out));
@@ -397,18 +415,18 @@ impl MetadataPage {
             hybrid::put_levels(out, |out| hybrid::encode(&repetition, 1, out));
             hybrid::put_levels(out, |out| hybrid::encode(&definition, 1, out));
         }
-        let texts = if keys { &self.keys } else { &self.values };
-        delta::encode(texts.lengths.iter().map(|l| i64::from(*l)), out);
-        let values = if self.levels.is_empty() { self.rows } else { self.levels.len() };
-        (values, &texts.bytes)
+        let strings = if is_key { &self.keys } else { &self.values };
+        delta::encode(strings.lengths.iter().map(|l| i64::from(*l)), out);
+        let num_values = if self.levels.is_empty() { self.rows } else { self.levels.len() };
+        (num_values, &strings.bytes)
     }
 
     fn clear(&mut self) {
         self.rows = 0;
         self.levels.clear();
-        for texts in [&mut self.keys, &mut self.values] {
-            texts.bytes.clear();
-            texts.lengths.clear();
+        for strings in [&mut self.keys, &mut self.values] {
+            strings.bytes.clear();
+            strings.lengths.clear();
         }
     }
 }

@@ -4,74 +4,81 @@ use std::io::Write;
 
 use super::{BlockWriter, RowTotals};
 use crate::block::error::{Error, Result, corrupt};
-use crate::block::footer::WrittenRowGroup;
-use crate::block::format::BLOCK_ROWS;
-use crate::block::groups::StoredGroup;
+use crate::block::footer::RowGroupMeta;
+use crate::block::format::MAX_BLOCK_ROWS;
 use crate::block::meta::BlockMeta;
+use crate::block::row_groups::RowGroupLayout;
 
 impl<W: Write> BlockWriter<W> {
-    /// Begins a copy of the row group `group` of the block `from`, whose filters have been read. The caller then hands
-    /// in its bytes by [`BlockWriter::copy_bytes`], and the totals of its rows by [`BlockWriter::copied_rows`].
-    pub(crate) fn copy_group(&mut self, group: &StoredGroup, from: &BlockMeta) -> Result<()> {
-        self.flush_group()?;
-        let rows = group.written.rows;
-        if self.rows + rows > BLOCK_ROWS {
-            let (what, value) = ("the number of rows", self.rows + rows);
-            return Err(Error::TooLarge { what, value, limit: BLOCK_ROWS });
+    /// Starts copying row group `group` of block `source`, whose indexes must be loaded. The caller then
+    /// supplies the bytes with [`BlockWriter::copy_bytes`] and the row totals with
+    /// [`BlockWriter::add_copied_rows`].
+    pub(crate) fn copy_row_group(&mut self, group: &RowGroupLayout, source: &BlockMeta) -> Result<()> {
+        self.flush_row_group()?;
+        let rows = group.meta.num_rows;
+        if self.rows + rows > MAX_BLOCK_ROWS {
+            return Err(Error::TooLarge {
+                what: "row count",
+                value: self.rows + rows,
+                limit: MAX_BLOCK_ROWS,
+            });
         }
         let pages = group.line_pages.clone();
-        if let Some(filter) = &mut self.filter {
-            let source = from.filter().ok_or_else(|| corrupt("id filter", "it was not read"))?;
-            filter.add_pages(source, pages.clone());
+        if let Some(filter) = &mut self.id_filter {
+            let source_filter = source.id_filter().ok_or_else(|| corrupt("id filter", "not loaded"))?;
+            filter.copy_pages(source_filter, pages.clone());
         }
-        if let Some(words) = &mut self.words {
-            let source = from.words().ok_or_else(|| corrupt("word index", "it was not read"))?;
-            words.add_pages(source, pages);
+        if let Some(words) = &mut self.word_index {
+            let source_words = source.word_index().ok_or_else(|| corrupt("word index", "not loaded"))?;
+            words.copy_pages(source_words, pages);
         }
-        self.sets.copy_group(from.sets().map_or(&[], |sets| sets.part_bytes(group.number)));
-        self.minutes.copy_group(from.minutes().map_or(&[], |minutes| minutes.part_bytes(group.number)));
-        self.fields.copy_group(from.fields().map_or(&[], |fields| fields.part_bytes(group.number)));
-        // The count index can't be copied by row groups.
+        self.metadata_sets
+            .copy_group(source.metadata_sets().map_or(&[], |sets| sets.part_bytes(group.ordinal)));
+        self.minute_index
+            .copy_group(source.minute_index().map_or(&[], |minutes| minutes.part_bytes(group.ordinal)));
+        self.fields
+            .copy_row_group(source.field_index().map_or(&[], |fields| fields.part_bytes(group.ordinal)));
+        // The count index is not partitioned by row group, so it cannot be copied.
         if let Some(counts) = &mut self.counts {
-            counts.give_up();
+            counts.disable();
         }
-        let shift = |offset: u64| offset - group.bytes.start + self.position;
-        let mut chunks = group.written.chunks.clone();
+        let relocate = |offset: u64| offset - group.bytes.start + self.position;
+        let mut chunks = group.meta.chunks.clone();
         for chunk in &mut chunks {
-            chunk.dictionary_offset = chunk.dictionary_offset.map(shift);
-            chunk.pages.iter_mut().for_each(|page| page.offset = shift(page.offset));
+            chunk.dictionary_offset = chunk.dictionary_offset.map(relocate);
+            chunk.pages.iter_mut().for_each(|page| page.offset = relocate(page.offset));
         }
-        self.groups.push(WrittenRowGroup { rows, chunks });
+        self.row_groups.push(RowGroupMeta { num_rows: rows, chunks });
         self.rows += rows;
         Ok(())
     }
 
-    /// Adds rows of the current stream that are in the copied row group.
-    pub(crate) fn copied_rows(&mut self, part: &RowTotals) -> Result<()> {
+    /// Accounts for the current stream's rows in the copied row group.
+    pub(crate) fn add_copied_rows(&mut self, totals: &RowTotals) -> Result<()> {
         let stream = self.stream.as_mut();
-        let stream = stream.ok_or_else(|| Error::Order("rows before the first stream".into()))?;
-        stream.part.add(part);
+        let stream = stream.ok_or_else(|| Error::OutOfOrder("rows before the first stream".into()))?;
+        stream.added.merge(totals);
         Ok(())
     }
 
-    /// Sets the totals of the whole current stream as the input had them. So the writer does not need the hashes of its
-    /// rows, and only their number for copied rows. If rows are [subtracted](BlockWriter::subtract_rows), it also needs
-    /// the times of the others.
-    pub(crate) fn set_whole_totals(&mut self, whole: RowTotals) {
+    /// Sets the current stream's totals from the source block. The writer then needs no entry hashes, and
+    /// only a row count for copied rows. If rows are [subtracted](BlockWriter::subtract_rows), it also needs
+    /// the timestamps of the remaining rows.
+    pub(crate) fn set_stream_totals(&mut self, totals: RowTotals) {
         if let Some(stream) = &mut self.stream {
-            stream.whole = Some(whole);
+            stream.precomputed = Some(totals);
         }
     }
 
-    /// Subtracts rows that go from the totals set by [`BlockWriter::set_whole_totals`].
-    pub(crate) fn subtract_rows(&mut self, gone: &RowTotals) {
+    /// Subtracts removed rows from the totals set by [`BlockWriter::set_stream_totals`].
+    pub(crate) fn subtract_rows(&mut self, removed: &RowTotals) {
         if let Some(stream) = &mut self.stream {
-            stream.whole = stream.whole.map(|whole| whole.without(gone, &stream.part));
+            stream.precomputed = stream.precomputed.map(|totals| totals.without(removed, &stream.added));
         }
     }
 
-    /// Writes the next bytes of the copied row group. `metadata_bytes` is the packed size of the structured metadata in
-    /// them.
+    /// Writes the next bytes of the copied row group. `metadata_bytes` is the packed size of the structured
+    /// metadata that they contain.
     pub(crate) fn copy_bytes(&mut self, bytes: &[u8], metadata_bytes: u64) -> Result<()> {
         self.output.write_all(bytes)?;
         self.position += bytes.len() as u64;

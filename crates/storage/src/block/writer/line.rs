@@ -1,26 +1,26 @@
-//! Writes the column of lines, in pages of a fixed number of raw bytes.
+//! Encodes the `line` column as `DELTA_LENGTH_BYTE_ARRAY` pages of bounded uncompressed size.
 
 use crate::block::delta;
 use crate::block::error::Result;
-use crate::block::footer::{WrittenChunk, WrittenPage};
+use crate::block::footer::{ColumnChunkMeta, PageLocation};
 use crate::block::format::{Column, Encoding};
 use crate::block::page::{self, Compressor};
 
-/// Number of rows in a page at most. Pages of empty lines need this limit.
-const ROWS: usize = 12 << 10;
+/// Bounds pages of very short or empty lines, which would not reach the size limit.
+const MAX_PAGE_ROWS: usize = 12 << 10;
 
-/// Collects lines of the current page and the pages of the current row group.
+/// Buffers the lines of the current page and the pages of the current row group.
 pub(super) struct LineColumn {
     page_bytes: usize,
-    /// The lines of the current page, one after the other.
+    /// Concatenated lines of the current page.
     data: Vec<u8>,
     lengths: Vec<u32>,
     packed_lengths: Vec<u8>,
     /// The compressed pages of the current row group.
     chunk: Vec<u8>,
-    pages: Vec<WrittenPage>,
+    pages: Vec<PageLocation>,
     rows: u64,
-    raw_bytes: u64,
+    uncompressed_size: u64,
 }
 
 impl LineColumn {
@@ -33,7 +33,7 @@ impl LineColumn {
             chunk: vec![],
             pages: vec![],
             rows: 0,
-            raw_bytes: 0,
+            uncompressed_size: 0,
         }
     }
 
@@ -41,19 +41,20 @@ impl LineColumn {
         self.lengths.is_empty()
     }
 
-    /// The lines of the current page, one after the other.
+    /// Returns the concatenated lines of the current page.
     pub(super) fn data(&self) -> &[u8] {
         &self.data
     }
 
-    /// Their lengths.
+    /// Returns the line lengths of the current page.
     pub(super) fn lengths(&self) -> &[u32] {
         &self.lengths
     }
 
-    /// Returns true if a line of `len` bytes fits into the current page. An empty page takes a line of any length.
-    pub(super) fn has_room(&self, len: usize) -> bool {
-        self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < ROWS)
+    /// Returns `true` if a line of `len` bytes fits in the current page. An empty page accepts a line of any
+    /// length.
+    pub(super) fn has_capacity(&self, len: usize) -> bool {
+        self.is_empty() || (self.data.len() + len <= self.page_bytes && self.lengths.len() < MAX_PAGE_ROWS)
     }
 
     pub(super) fn push(&mut self, line: &[u8]) {
@@ -74,30 +75,37 @@ impl LineColumn {
         let offset = self.chunk.len() as u64;
         self.packed_lengths.clear();
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
-        let raw_len = self.packed_lengths.len() + self.data.len();
-        let stored = compressor.compress_parts(&self.packed_lengths, &self.data)?;
+        let uncompressed_size = self.packed_lengths.len() + self.data.len();
+        let compressed = compressor.compress_parts(&self.packed_lengths, &self.data)?;
         let n = self.lengths.len();
-        let size = page::write(&mut self.chunk, false, Encoding::DeltaLengthByteArray, n, raw_len, stored);
-        self.pages.push(WrittenPage { offset, size: size as u32, first_row: self.rows });
+        let size = page::write(
+            &mut self.chunk,
+            false,
+            Encoding::DeltaLengthByteArray,
+            n,
+            uncompressed_size,
+            compressed,
+        );
+        self.pages.push(PageLocation { offset, size: size as u32, first_row: self.rows });
         self.rows += n as u64;
-        self.raw_bytes += (size - stored.len() + raw_len) as u64;
+        self.uncompressed_size += (size - compressed.len() + uncompressed_size) as u64;
         self.data.clear();
         self.lengths.clear();
-        // One very long line must not hold its memory until the end of the block.
+        // Release the capacity that an oversized line has added.
         self.data.shrink_to(self.page_bytes);
         Ok(())
     }
 
     /// Appends the column chunk to `out`, which starts at file offset `position`. The last page must be finished.
-    pub(super) fn finish_group(&mut self, out: &mut Vec<u8>, position: u64) -> WrittenChunk {
-        let (start, stored_bytes) = (position + out.len() as u64, self.chunk.len() as u64);
+    pub(super) fn finish_row_group(&mut self, out: &mut Vec<u8>, position: u64) -> ColumnChunkMeta {
+        let (start, compressed_size) = (position + out.len() as u64, self.chunk.len() as u64);
         self.pages.iter_mut().for_each(|page| page.offset += start);
         out.append(&mut self.chunk);
-        WrittenChunk {
+        ColumnChunkMeta {
             column: Column::Line,
-            values: std::mem::take(&mut self.rows),
-            raw_bytes: std::mem::take(&mut self.raw_bytes),
-            stored_bytes,
+            num_values: std::mem::take(&mut self.rows),
+            uncompressed_size: std::mem::take(&mut self.uncompressed_size),
+            compressed_size,
             dictionary_offset: None,
             pages: std::mem::take(&mut self.pages),
             bounds: None,

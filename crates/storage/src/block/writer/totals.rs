@@ -1,25 +1,25 @@
-//! Totals over some rows of one stream.
+//! Per-stream row statistics for the stream index.
 
 use skald_model::volume::metadata_text_bytes;
 use skald_model::{Digest, EntryHash, LabelsRef, Timestamp};
 
 use crate::block::stream_index::StreamInfo;
 
-/// Totals over some rows of one stream, as the stream index has them.
+/// Statistics over some or all rows of one stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowTotals {
     pub(crate) rows: u32,
     pub(crate) min_ts: Timestamp,
     pub(crate) max_ts: Timestamp,
-    /// Bytes of the lines.
+    /// Total length of the lines.
     pub(crate) bytes: u64,
-    /// Bytes of the names and values of the structured metadata.
+    /// Total length of the structured metadata names and values.
     pub(crate) metadata_bytes: u64,
     pub(crate) digest: Digest,
 }
 
 impl Default for RowTotals {
-    /// The totals of no rows.
+    /// Returns the totals of zero rows.
     fn default() -> Self {
         Self {
             rows: 0,
@@ -33,8 +33,8 @@ impl Default for RowTotals {
 }
 
 impl RowTotals {
-    /// The totals of all rows of a stream.
-    pub(crate) fn of(info: &StreamInfo) -> Self {
+    /// Returns the totals of a whole stream.
+    pub(crate) fn from_stream(info: &StreamInfo) -> Self {
         Self {
             rows: info.rows.len() as u32,
             min_ts: info.min_ts,
@@ -45,14 +45,13 @@ impl RowTotals {
         }
     }
 
-    /// Totals that only have the number of rows.
-    pub(crate) fn of_rows(rows: u32) -> Self {
+    /// Returns totals that contain only a row count.
+    pub(crate) fn with_row_count(rows: u32) -> Self {
         Self { rows, ..Self::default() }
     }
 
-    /// Adds a row.
     #[inline]
-    pub(crate) fn row(
+    pub(crate) fn add_row(
         &mut self,
         timestamp: Timestamp,
         line: &[u8],
@@ -60,30 +59,30 @@ impl RowTotals {
         hash: EntryHash,
     ) {
         self.rows += 1;
-        self.time(timestamp);
+        self.add_timestamp(timestamp);
         self.bytes += line.len() as u64;
         self.metadata_bytes += metadata_text_bytes(metadata);
         self.digest.add(hash);
     }
 
-    /// Adds only the time of a row. The row itself is counted elsewhere.
+    /// Extends the time range without counting a row.
     #[inline]
-    pub(crate) fn time(&mut self, timestamp: Timestamp) {
+    pub(crate) fn add_timestamp(&mut self, timestamp: Timestamp) {
         self.min_ts = self.min_ts.min(timestamp);
         self.max_ts = self.max_ts.max(timestamp);
     }
 
-    /// The totals without the rows of `gone`. Times can't be subtracted; they are taken from `left`.
-    pub(crate) fn without(mut self, gone: &Self, left: &Self) -> Self {
-        self.rows = self.rows.saturating_sub(gone.rows);
-        self.bytes = self.bytes.saturating_sub(gone.bytes);
-        self.metadata_bytes = self.metadata_bytes.saturating_sub(gone.metadata_bytes);
-        self.digest.take_away(&gone.digest);
-        Self { min_ts: left.min_ts, max_ts: left.max_ts, ..self }
+    /// Subtracts `removed`. The time range cannot be subtracted, so it is taken from `remaining`.
+    pub(crate) fn without(mut self, removed: &Self, remaining: &Self) -> Self {
+        self.rows = self.rows.saturating_sub(removed.rows);
+        self.bytes = self.bytes.saturating_sub(removed.bytes);
+        self.metadata_bytes = self.metadata_bytes.saturating_sub(removed.metadata_bytes);
+        self.digest.subtract(&removed.digest);
+        Self { min_ts: remaining.min_ts, max_ts: remaining.max_ts, ..self }
     }
 
-    /// Adds the totals of other rows.
-    pub(crate) fn add(&mut self, other: &Self) {
+    /// Adds the totals of a disjoint set of rows.
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.rows += other.rows;
         self.min_ts = self.min_ts.min(other.min_ts);
         self.max_ts = self.max_ts.max(other.max_ts);

@@ -1,4 +1,4 @@
-//! Reading checkpoints, whoever wrote them.
+//! Reads checkpoints written by Skald or by other Delta writers.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::table::action::{self, Action};
 use crate::table::error::LogError;
 use crate::table::replay::Replay;
 
-/// The actions and their fields that a snapshot is made from.
+/// The actions and fields needed to build a snapshot.
 const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
     ("txn", &["appId", "version"]),
     ("add", &["path", "partitionValues", "tags"]),
@@ -33,14 +33,15 @@ const SNAPSHOT_FIELDS: [(&str, &[&str]); 4] = [
     ("protocol", &["minReaderVersion", "minWriterVersion"]),
 ];
 
-/// Reads the file of a checkpoint, or of a part of one, into `replay`. Columns that snapshots do not need are not read.
+/// Applies a checkpoint file (or one part of a multi-part checkpoint) to `replay`. Reads only the columns
+/// that snapshots need.
 pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), LogError> {
-    let is_read = |action: &str, field: &str| {
+    let is_projected = |action: &str, field: &str| {
         SNAPSHOT_FIELDS.iter().any(|(name, fields)| *name == action && fields.contains(&field))
     };
-    let has_checksum = checksum::verify(&file, replay.changes.version).map_err(damaged)?;
+    let has_checksum = checksum::verify(&file, replay.changes.version).map_err(corrupt)?;
     let (mut foreign, mut is_skald_table) = (None, false);
-    for_each_action(file, is_read, |action| {
+    for_each_action(file, is_projected, |action| {
         is_skald_table |= matches!(&action, Action::MetaData(metadata) if metadata.has_known_format());
         match replay.apply(action) {
             Err(LogError::Foreign(reason)) => drop(foreign.get_or_insert(reason)),
@@ -57,41 +58,41 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
     }
 }
 
-/// Hands every action of a checkpoint's file to `apply`, with the fields that Skald writes.
-pub(in crate::table) fn read_whole(
+/// Calls `apply` for every action in a checkpoint file. Reads all the fields that Skald writes.
+pub(in crate::table) fn read_actions(
     file: Bytes,
     apply: impl FnMut(Action) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
-    let schema = schema().map_err(damaged)?;
-    let is_read = |action: &str, field: &str| {
+    let schema = schema().map_err(corrupt)?;
+    let is_projected = |action: &str, field: &str| {
         let action = schema.get_fields().iter().find(|column| column.name() == action);
         action.is_some_and(|action| action.get_fields().iter().any(|f| f.name() == field))
     };
-    for_each_action(file, is_read, apply)
+    for_each_action(file, is_projected, apply)
 }
 
-/// Reads the fields for which `is_read`, called with the names of action and field, returns true.
+/// Calls `apply` for every action, reading only the columns selected by `is_projected(action, field)`.
 fn for_each_action(
     file: Bytes,
-    is_read: impl Fn(&str, &str) -> bool,
+    is_projected: impl Fn(&str, &str) -> bool,
     mut apply: impl FnMut(Action) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
-    let reader = SerializedFileReader::new(file).map_err(damaged)?;
-    let projection = projection(reader.metadata().file_metadata().schema(), is_read).map_err(damaged)?;
-    for row in reader.get_row_iter(Some(projection)).map_err(damaged)? {
-        let row = row.map_err(damaged)?.to_json_value();
-        if let Some(action) = action::from_row(row).map_err(damaged)? {
+    let reader = SerializedFileReader::new(file).map_err(corrupt)?;
+    let projection = projection(reader.metadata().file_metadata().schema(), is_projected).map_err(corrupt)?;
+    for row in reader.get_row_iter(Some(projection)).map_err(corrupt)? {
+        let row = row.map_err(corrupt)?.to_json_value();
+        if let Some(action) = action::from_row(row).map_err(corrupt)? {
             apply(action)?;
         }
     }
     Ok(())
 }
 
-/// The part of `schema` for which `is_read` returns true.
-fn projection(schema: &Type, is_read: impl Fn(&str, &str) -> bool) -> Result<Type, ParquetError> {
+/// Returns the subset of `schema` selected by `is_projected(action, field)`.
+fn projection(schema: &Type, is_projected: impl Fn(&str, &str) -> bool) -> Result<Type, ParquetError> {
     let mut columns = Vec::new();
     for column in schema.get_fields().iter().filter(|column| column.is_group()) {
-        let fields = column.get_fields().iter().filter(|f| is_read(column.name(), f.name()));
+        let fields = column.get_fields().iter().filter(|f| is_projected(column.name(), f.name()));
         let fields: Vec<_> = fields.cloned().collect();
         if !fields.is_empty() {
             let group = Type::group_type_builder(column.name())
@@ -104,6 +105,6 @@ fn projection(schema: &Type, is_read: impl Fn(&str, &str) -> bool) -> Result<Typ
     Type::group_type_builder(schema.name()).with_fields(columns).build()
 }
 
-fn damaged(error: impl std::fmt::Display) -> LogError {
-    LogError::Damaged(format!("checkpoint: {error}"))
+fn corrupt(error: impl std::fmt::Display) -> LogError {
+    LogError::Corrupt(format!("checkpoint: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Writing actions as rows of a Parquet file.
+//! Writes Delta actions as the rows of a Parquet checkpoint file.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::table::action::Action;
 
-/// The columns, as the Delta protocol names them.
+/// The checkpoint schema, as defined by the Delta protocol.
 const SCHEMA: &str = "
 message checkpoint {
   optional group txn {
@@ -70,25 +70,24 @@ message checkpoint {
   }
 }";
 
-/// Bytes of text that are gathered for one row group. Writers and readers hold about one in memory.
+/// String bytes buffered per row group. Writers and readers hold about one row group in memory.
 const ROW_GROUP_BYTES: usize = 8 << 20;
 
-/// The schema of the file.
+/// Parses the checkpoint schema.
 pub(super) fn schema() -> Result<Type> {
     parse_message_type(SCHEMA)
 }
 
-/// Writes a file action by action. Holds the file, which is compressed, and one row group.
+/// Streaming checkpoint writer. Buffers the compressed file and one uncompressed row group.
 pub(super) struct ActionWriter {
     file: SerializedFileWriter<Vec<u8>>,
     schema: Arc<Type>,
     columns: Vec<Column>,
-    /// Bytes of text in `columns`.
-    gathered: usize,
+    /// String bytes buffered in `columns`.
+    buffered_bytes: usize,
 }
 
 impl ActionWriter {
-    /// Begins a file.
     pub(super) fn new() -> Result<Self> {
         let schema = Arc::new(schema()?);
         let checksum = KeyValue::new("skald.checksum".to_owned(), crate::checksum::unsealed_field());
@@ -99,29 +98,29 @@ impl ActionWriter {
         let file = SerializedFileWriter::new(Vec::new(), Arc::clone(&schema), Arc::new(properties))?;
         let columns = file.schema_descr().columns().iter().map(|c| Column::new(c.physical_type()));
         let columns = columns.collect::<Result<_>>()?;
-        Ok(Self { file, schema, columns, gathered: 0 })
+        Ok(Self { file, schema, columns, buffered_bytes: 0 })
     }
 
-    /// Adds a row.
+    /// Appends `action` as a row.
     pub(super) fn write(&mut self, action: &Action) -> Result<()> {
         let row = serde_json::to_value(action).map_err(|e| ParquetError::External(Box::new(e)))?;
-        let mut shredder = Shredder { columns: &mut self.columns, text_bytes: 0 };
+        let mut shredder = Shredder { columns: &mut self.columns, string_bytes: 0 };
         shredder.shred_fields(&self.schema, Some(row), 0, Levels::default())?;
-        self.gathered += shredder.text_bytes;
-        if self.gathered >= ROW_GROUP_BYTES {
-            self.end_row_group()?;
+        self.buffered_bytes += shredder.string_bytes;
+        if self.buffered_bytes >= ROW_GROUP_BYTES {
+            self.flush_row_group()?;
         }
         Ok(())
     }
 
-    /// Ends the file and returns it.
+    /// Flushes the last row group and returns the encoded file.
     pub(super) fn finish(mut self) -> Result<Vec<u8>> {
-        self.end_row_group()?;
+        self.flush_row_group()?;
         self.file.into_inner()
     }
 
-    fn end_row_group(&mut self) -> Result<()> {
-        self.gathered = 0;
+    fn flush_row_group(&mut self) -> Result<()> {
+        self.buffered_bytes = 0;
         let mut group = self.file.next_row_group()?;
         for column in &mut self.columns {
             let Some(mut writer) = group.next_column()? else { break };
@@ -133,7 +132,7 @@ impl ActionWriter {
     }
 }
 
-/// The gathered values of a column, with the levels by which Parquet tells where they belong.
+/// The buffered values of a leaf column, with their definition and repetition levels.
 struct Column {
     values: Values,
     definition_levels: Vec<i16>,
@@ -144,16 +143,16 @@ enum Values {
     Bool(Vec<bool>),
     Int32(Vec<i32>),
     Int64(Vec<i64>),
-    Text(Vec<ByteArray>),
+    ByteArray(Vec<ByteArray>),
 }
 
 impl Column {
-    fn new(kind: PhysicalType) -> Result<Self> {
-        let values = match kind {
+    fn new(physical_type: PhysicalType) -> Result<Self> {
+        let values = match physical_type {
             PhysicalType::BOOLEAN => Values::Bool(Vec::new()),
             PhysicalType::INT32 => Values::Int32(Vec::new()),
             PhysicalType::INT64 => Values::Int64(Vec::new()),
-            PhysicalType::BYTE_ARRAY => Values::Text(Vec::new()),
+            PhysicalType::BYTE_ARRAY => Values::ByteArray(Vec::new()),
             other => return Err(ParquetError::NYI(format!("columns of type {other}"))),
         };
         Ok(Self { values, definition_levels: Vec::new(), repetition_levels: Vec::new() })
@@ -162,10 +161,12 @@ impl Column {
     fn push(&mut self, name: &str, value: Value) -> Result<()> {
         match (&mut self.values, value) {
             (Values::Bool(values), Value::Bool(value)) => values.push(value),
-            (Values::Text(values), Value::String(value)) => values.push(value.into_bytes().into()),
+            (Values::ByteArray(values), Value::String(value)) => values.push(value.into_bytes().into()),
             (Values::Int32(values), Value::Number(n)) => values.extend(n.as_i64().map(|n| n as i32)),
             (Values::Int64(values), Value::Number(n)) => values.extend(n.as_i64()),
-            (_, value) => return Err(ParquetError::General(format!("field {name} can't be {value}"))),
+            (_, value) => {
+                return Err(ParquetError::General(format!("invalid value for field {name}: {value}")));
+            }
         }
         Ok(())
     }
@@ -176,7 +177,9 @@ impl Column {
             Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, levels.0, levels.1),
             Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, levels.0, levels.1),
             Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, levels.0, levels.1),
-            Values::Text(values) => writer.typed::<ByteArrayType>().write_batch(values, levels.0, levels.1),
+            Values::ByteArray(values) => {
+                writer.typed::<ByteArrayType>().write_batch(values, levels.0, levels.1)
+            }
         }
         .map(drop)
     }
@@ -186,81 +189,92 @@ impl Column {
             Values::Bool(values) => values.clear(),
             Values::Int32(values) => values.clear(),
             Values::Int64(values) => values.clear(),
-            Values::Text(values) => values.clear(),
+            Values::ByteArray(values) => values.clear(),
         }
         self.definition_levels.clear();
         self.repetition_levels.clear();
     }
 }
 
-/// The place of a value in a row, as Parquet's levels describe it.
+/// The Parquet (Dremel) levels of a value, which encode its position in a nested row.
 #[derive(Clone, Copy, Default)]
 struct Levels {
-    /// Number of optional and repeated fields on the way to the value that are there.
+    /// The number of optional and repeated fields in the value's path that are present.
     definition: i16,
-    /// Number of the repeated field on the way that begins a new element with this value; 0 if a new row begins.
+    /// The depth of the repeated field in which this value starts a new element; 0 if it starts a new row.
     repetition: i16,
-    /// Number of repeated fields on the way.
+    /// The number of repeated fields in the value's path.
     depth: i16,
 }
 
-/// Takes a row in its JSON form apart into columns.
+/// Shreds a JSON row into leaf columns. Each method writes to the columns starting at `column_index` and
+/// returns the index of the next column.
 struct Shredder<'a> {
     columns: &'a mut [Column],
-    text_bytes: usize,
+    string_bytes: usize,
 }
 
 impl Shredder<'_> {
-    /// Adds the fields of a group (`None`: the group is missing) to the columns from number `at` on. Returns the number of
-    /// the column behind them, as all functions here do.
+    /// Shreds the fields of a group. `value` is `None` if the group is null.
     fn shred_fields(
         &mut self,
         group: &Type,
         value: Option<Value>,
-        at: usize,
+        column_index: usize,
         levels: Levels,
     ) -> Result<usize> {
         let mut fields = match value {
             Some(Value::Object(fields)) => Some(fields),
-            Some(other) => return Err(ParquetError::General(format!("{} can't be {other}", group.name()))),
+            Some(other) => {
+                return Err(ParquetError::General(format!(
+                    "invalid value for group {}: {other}",
+                    group.name()
+                )));
+            }
             None => None,
         };
-        let mut at = at;
+        let mut column_index = column_index;
         for field in group.get_fields() {
             let value = fields.as_mut().and_then(|f| f.remove(field.name())).filter(|v| !v.is_null());
-            at = match fields {
-                Some(_) => self.shred(field, value, at, levels)?,
-                None => self.shred_missing(field, at, levels),
+            column_index = match fields {
+                Some(_) => self.shred(field, value, column_index, levels)?,
+                None => self.shred_null(field, column_index, levels),
             };
         }
-        Ok(at)
+        Ok(column_index)
     }
 
-    /// Adds a field of a group that is there.
-    fn shred(&mut self, field: &Type, value: Option<Value>, at: usize, mut levels: Levels) -> Result<usize> {
+    /// Shreds one field of a non-null group.
+    fn shred(
+        &mut self,
+        field: &Type,
+        value: Option<Value>,
+        column_index: usize,
+        mut levels: Levels,
+    ) -> Result<usize> {
         let is_optional = field.get_basic_info().repetition() == Repetition::OPTIONAL;
         let value = match value {
             Some(value) => value,
-            None if is_optional => return Ok(self.shred_missing(field, at, levels)),
+            None if is_optional => return Ok(self.shred_null(field, column_index, levels)),
             None => return Err(ParquetError::General(format!("field {} is missing", field.name()))),
         };
         levels.definition += i16::from(is_optional);
         if field.is_primitive() {
-            if let Value::String(text) = &value {
-                self.text_bytes += text.len();
+            if let Value::String(string) = &value {
+                self.string_bytes += string.len();
             }
-            let column = &mut self.columns[at];
+            let column = &mut self.columns[column_index];
             column.push(field.name(), value)?;
             column.definition_levels.push(levels.definition);
             column.repetition_levels.push(levels.repetition);
-            return Ok(at + 1);
+            return Ok(column_index + 1);
         }
-        // Lists and maps have one field, which is repeated.
+        // A list or map is a group with a single repeated field.
         match field.get_fields() {
             [elements] if elements.get_basic_info().repetition() == Repetition::REPEATED => {
-                self.shred_elements(elements, elements_of(value), at, levels)
+                self.shred_elements(elements, into_elements(value), column_index, levels)
             }
-            _ => self.shred_fields(field, Some(value), at, levels),
+            _ => self.shred_fields(field, Some(value), column_index, levels),
         }
     }
 
@@ -268,34 +282,43 @@ impl Shredder<'_> {
         &mut self,
         element: &Type,
         values: Vec<Value>,
-        at: usize,
+        column_index: usize,
         levels: Levels,
     ) -> Result<usize> {
         if values.is_empty() {
-            return Ok(self.shred_missing(element, at, levels));
+            return Ok(self.shred_null(element, column_index, levels));
         }
         let (definition, depth) = (levels.definition + 1, levels.depth + 1);
-        let mut end = at;
+        let mut end = column_index;
         for (n, value) in values.into_iter().enumerate() {
             let repetition = if n == 0 { levels.repetition } else { depth };
-            end = self.shred_fields(element, Some(value), at, Levels { definition, repetition, depth })?;
+            end = self.shred_fields(
+                element,
+                Some(value),
+                column_index,
+                Levels { definition, repetition, depth },
+            )?;
         }
         Ok(end)
     }
 
-    /// Notes in all columns below `field` that it is missing.
-    fn shred_missing(&mut self, field: &Type, at: usize, levels: Levels) -> usize {
+    /// Writes a null to every leaf column under `field`.
+    fn shred_null(&mut self, field: &Type, column_index: usize, levels: Levels) -> usize {
         if field.is_primitive() {
-            self.columns[at].definition_levels.push(levels.definition);
-            self.columns[at].repetition_levels.push(levels.repetition);
-            return at + 1;
+            self.columns[column_index].definition_levels.push(levels.definition);
+            self.columns[column_index].repetition_levels.push(levels.repetition);
+            return column_index + 1;
         }
-        field.get_fields().iter().fold(at, |at, field| self.shred_missing(field, at, levels))
+        field
+            .get_fields()
+            .iter()
+            .fold(column_index, |column_index, field| self.shred_null(field, column_index, levels))
     }
 }
 
-/// The elements of a list or a map under the names that Parquet has for their parts.
-fn elements_of(value: Value) -> Vec<Value> {
+/// Converts a JSON array or object to the repeated groups of a Parquet `LIST` (`element`) or `MAP` (`key`,
+/// `value`).
+fn into_elements(value: Value) -> Vec<Value> {
     let group =
         |fields: Vec<(&str, Value)>| fields.into_iter().map(|(name, v)| (name.to_owned(), v)).collect();
     match value {

@@ -1,18 +1,18 @@
-//! Bringing a commit into the table.
+//! The optimistic commit loop, shared by all commit types.
 //!
-//! One loop for all kinds: take the newest snapshot known, ask the commit whether it is done, in conflict or
-//! still open, and if it is open, put it under the next number. After any answer but success, read on and
-//! ask again. A put that was thought lost can only land on the number it was meant for, and that number is
-//! either still free, and then tried again, or taken, and then read.
+//! Each iteration checks the commit against the latest snapshot. If it is neither committed nor in conflict,
+//! the loop writes it as the next version with a put-if-absent. After any failure it refreshes the snapshot
+//! and checks again. A put with an unknown outcome can only create the version that it targeted. That version
+//! is either still free, and is retried, or exists, and is read. A commit is therefore never applied twice.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use object_store::{ObjectStore, PutMode, PutOptions};
 
-use super::{TenantTable, milliseconds, now};
+use super::{TenantTable, now, unix_millis};
 use crate::store::is_full;
-use crate::store::retry::{Retries, RetryPolicy};
+use crate::store::retry::{RetryPolicy, RetryState};
 use crate::table::action::{self, Action, Metadata, Protocol};
 use crate::table::commit::{Commit, CommitReceipt, CommitState};
 use crate::table::entry::NewBlock;
@@ -21,22 +21,22 @@ use crate::table::paths::commit_path;
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 
 impl TenantTable {
-    /// Brings `commit` into the table, within the time that the configuration gives it.
+    /// Validates `commit` and writes it to the Delta log, retrying for up to `commit_timeout`.
     pub(in crate::table) async fn commit(&self, commit: &impl Commit) -> Result<CommitReceipt> {
         for block in commit.adds() {
-            block.check().map_err(|reason| Error::InvalidBlock { path: block.path.clone(), reason })?;
+            block.validate().map_err(|reason| Error::InvalidBlock { path: block.path.clone(), reason })?;
         }
         let timer = self.metrics.commit_seconds.start_timer();
-        let mut last_failure = "other commits took all the time".to_owned();
-        let attempts = self.commit_in_turn(commit, &mut last_failure);
+        let mut last_error = "timed out waiting for other commits of this process".to_owned();
+        let attempts = self.commit_with_retries(commit, &mut last_error);
         let result = match tokio::time::timeout(self.config.commit_timeout, attempts).await {
             Ok(result) => result,
-            Err(_) => Err(self.unconfirmed(last_failure)),
+            Err(_) => Err(self.unconfirmed(last_error)),
         };
         match &result {
             Ok(receipt) => {
                 timer.observe_duration();
-                if !receipt.already {
+                if !receipt.already_committed {
                     self.write_head(&receipt.snapshot).await;
                 }
             }
@@ -50,76 +50,85 @@ impl TenantTable {
         result
     }
 
-    /// Waits for this process's other commits to the table, then tries until the outcome is known. `last_failure` is always the
-    /// latest reason for another try; a caller that gives up reports it.
-    async fn commit_in_turn(&self, commit: &impl Commit, last_failure: &mut String) -> Result<CommitReceipt> {
-        let _turn = self.committing.lock().await;
-        *last_failure = "the store has not answered".to_owned();
-        let policy = RetryPolicy { elapsed_max: self.config.commit_timeout, ..Default::default() };
-        let mut retries = Retries::new(policy);
-        let (mut tried, mut raced) = (false, false);
+    /// Acquires the commit lock, then retries until the outcome is known. Updates `last_error` on every
+    /// failure, so that the caller can report it after a timeout.
+    async fn commit_with_retries(
+        &self,
+        commit: &impl Commit,
+        last_error: &mut String,
+    ) -> Result<CommitReceipt> {
+        let _guard = self.commit_lock.lock().await;
+        *last_error = "no response from the object store".to_owned();
+        let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
+        let mut retries = RetryState::new(policy);
+        let (mut is_retry, mut lost_race) = (false, false);
         loop {
-            let known = self.known().filter(|k| !tried && k.version >= commit.base_version());
-            let snapshot = match known {
-                Some(known) => Ok(known),
+            let cached =
+                self.cached().filter(|snapshot| !is_retry && snapshot.version >= commit.base_version());
+            let snapshot = match cached {
+                Some(cached) => Ok(cached),
                 None => self.refresh().await,
             };
             match snapshot {
-                // Until the log can be read, the state of the commit is not known.
-                Err(e @ Error::Store { .. }) => *last_failure = e.to_string(),
+                // The outcome is unknown until the log can be read, so retry.
+                Err(e @ Error::Store { .. }) => *last_error = e.to_string(),
                 Err(e) => return Err(e),
                 Ok(snapshot) => match commit.state(&snapshot) {
-                    CommitState::Done => return Ok(CommitReceipt { snapshot, already: !tried }),
+                    CommitState::Committed => {
+                        return Ok(CommitReceipt { snapshot, already_committed: !is_retry });
+                    }
                     CommitState::Conflict(reason) => {
                         return Err(Error::Conflict { tenant: self.tenant.clone(), reason });
                     }
-                    CommitState::Open => match self.attempt(commit, &snapshot).await? {
-                        Ok(snapshot) => return Ok(CommitReceipt { snapshot, already: false }),
+                    CommitState::Pending => match self.try_commit(commit, &snapshot).await? {
+                        Ok(snapshot) => return Ok(CommitReceipt { snapshot, already_committed: false }),
                         Err(e) if is_full(&e) => return Err(self.unconfirmed(e.to_string())),
                         Err(e) => {
-                            *last_failure = e.to_string();
-                            raced = matches!(e, object_store::Error::AlreadyExists { .. });
+                            *last_error = e.to_string();
+                            lost_race = matches!(e, object_store::Error::AlreadyExists { .. });
                         }
                     },
                 },
             }
-            let first_race = raced && !tried;
-            tried = true;
+            let is_first_race = lost_race && !is_retry;
+            is_retry = true;
             self.metrics.commit_retries.inc();
-            tracing::debug!(tenant = %self.tenant, reason = %last_failure, "committing again");
-            // Others may have committed since this process last looked; that is no reason to wait yet.
-            if !first_race && !retries.pause().await {
-                return Err(self.unconfirmed(std::mem::take(last_failure)));
+            tracing::debug!(tenant = %self.tenant, reason = %last_error, "retrying commit");
+            // Skip the backoff after the first lost race: the cached snapshot was probably just outdated.
+            if !is_first_race && !retries.backoff().await {
+                return Err(self.unconfirmed(std::mem::take(last_error)));
             }
         }
     }
 
-    /// Puts the commit under the number after `base`. The inner error says that it is not known to have
-    /// happened.
-    async fn attempt(
+    /// Makes one attempt to write the commit as the version after `base`. An inner error means that the put
+    /// failed or its outcome is unknown.
+    async fn try_commit(
         &self,
         commit: &impl Commit,
         base: &Snapshot,
     ) -> Result<std::result::Result<Arc<Snapshot>, object_store::Error>> {
-        let begun = now();
-        let (version, now_ms) = (base.version + 1, milliseconds(begun.1));
-        let known = base.metadata.as_deref();
-        let bytes = self.encode((version, known), commit.actions(base, now_ms), commit.adds(), now_ms)?;
-        // The changes are read from the text that others read.
-        let changes = self.decode(version, &bytes)?.changes;
+        let started_at = now();
+        let (version, now_ms) = (base.version + 1, unix_millis(started_at.1));
+        let actions = commit.actions(base, now_ms);
+        let bytes = self.encode_commit(version, base.metadata.as_deref(), actions, commit.adds(), now_ms)?;
+        // Decode the encoded commit, so that this process applies exactly what other readers will see.
+        let changes = self.decode_commit(version, &bytes)?.changes;
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
         if let Err(e) = self.store.put_opts(&commit_path(&self.path, version), bytes.into(), options).await {
             return Ok(Err(e));
         }
-        // A reader may have been faster and have published a later version; that one has the commit too.
-        Ok(Ok(self.publish(Arc::new(base.after(&[changes])), begun, NO_VERSION)))
+        // A concurrent refresh may already have published a later version, which also includes the commit.
+        Ok(Ok(self.publish(Arc::new(base.apply(&[changes])), started_at, NO_VERSION)))
     }
 
-    /// The text of commit `version` with these actions. The first commit also says what the table is, and a later one does if the
-    /// blocks in `adds` have fields that the table has no columns for. `known` is what the table was before.
-    pub(super) fn encode(
+    /// Encodes the commit file for `version`. Version 0 also gets `protocol` and `metaData` actions. A later
+    /// version gets a `metaData` action if `adds` introduces field columns that are missing from
+    /// `current_metadata`.
+    pub(super) fn encode_commit(
         &self,
-        (version, known): (i64, Option<&Metadata>),
+        version: i64,
+        current_metadata: Option<&Metadata>,
         actions: serde_json::Result<Vec<Action>>,
         adds: &[NewBlock],
         now_ms: i64,
@@ -129,11 +138,12 @@ impl TenantTable {
             let fields = adds.iter().flat_map(|block| &block.summary.fields);
             if version == 0 {
                 let hours = self.config.log_retention.as_secs() / 3600;
-                let metadata = Metadata::of_new_table(hours, now_ms);
+                let metadata = Metadata::for_new_table(hours, now_ms);
                 let metadata = metadata.with_fields(fields)?.unwrap_or(metadata);
                 actions
-                    .splice(1..1, [Action::Protocol(Protocol::of_new_table()), Action::MetaData(metadata)]);
-            } else if let Some(metadata) = known.map(|known| known.with_fields(fields)).transpose()?.flatten()
+                    .splice(1..1, [Action::Protocol(Protocol::for_new_table()), Action::MetaData(metadata)]);
+            } else if let Some(metadata) =
+                current_metadata.map(|current| current.with_fields(fields)).transpose()?.flatten()
             {
                 actions.insert(1, Action::MetaData(metadata));
             }

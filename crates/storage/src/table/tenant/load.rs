@@ -1,4 +1,4 @@
-//! Reading a table's log.
+//! Loads snapshots from the Delta log: full loads from a checkpoint, incremental updates, and time travel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,127 +9,134 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::TenantTable;
-use crate::store::read_if_there;
+use crate::store::read_if_exists;
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
 use crate::table::paths::{
-    CheckpointFiles, LOG_FOLDER, LogFile, checkpoint_path, commit_path, commits_after, last_checkpoint_path,
-    newest_checkpoint,
+    CheckpointFiles, LOG_DIR, LogFile, checkpoint_path, commit_path, commits_after, last_checkpoint_path,
+    latest_checkpoint,
 };
 use crate::table::replay::Replay;
 use crate::table::snapshot::{Changes, Snapshot};
 
-/// Commits read at the same time when there are many to catch up with. There are seldom more since the last checkpoint, so that a bucket
-/// is asked for them in one round.
-const FETCHES_MAX: usize = 64;
-/// Commits that are asked for at the same time without knowing that they are there.
-const GUESSES_MAX: usize = 16;
-/// Number of times that a load begins anew because files of the log were removed meanwhile.
-const LOADS_MAX: usize = 4;
+/// Maximum number of commits fetched concurrently. This exceeds the default checkpoint interval, so a load
+/// usually fetches all commits in one round trip.
+const MAX_CONCURRENT_FETCHES: usize = 64;
+/// Maximum number of commits requested speculatively, without a listing.
+const MAX_PREFETCH_WINDOW: usize = 16;
+/// Maximum number of load attempts. A load is retried if log cleanup deletes files concurrently.
+const MAX_LOAD_ATTEMPTS: usize = 4;
 
-/// The age of a cached snapshot from which a refresh compares it with the head.
+/// A refresh also checks the head file if the cached snapshot was last validated longer ago than this.
 const HEAD_CHECK_AFTER: Duration = Duration::from_secs(10);
 
 impl TenantTable {
-    /// Reads on from `known`. A missing commit looks like the end of the log, so a process that may be far behind also reads the head.
-    pub(super) async fn catch_up(&self, known: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
-        if self.confirmed_within(HEAD_CHECK_AFTER).is_some() {
-            return self.follow(known).await;
+    /// Updates `cached` incrementally. A lost commit looks like the end of the log, so a process that may be
+    /// far behind also checks the head file.
+    pub(super) async fn catch_up(&self, cached: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+        if self.validated_within(HEAD_CHECK_AFTER).is_some() {
+            return self.apply_new_commits(cached).await;
         }
-        let (head, mut snapshot) = futures::try_join!(self.read_head(), self.follow(known))?;
+        let (head, mut snapshot) = futures::try_join!(self.read_head(), self.apply_new_commits(cached))?;
         if head.version > snapshot.version {
             // The commit may have been written between the two reads.
-            snapshot = self.follow(&snapshot).await?;
+            snapshot = self.apply_new_commits(&snapshot).await?;
         }
         if head.version > snapshot.version {
-            return Err(self.damaged(format!("commit {} is missing", snapshot.version + 1)));
+            return Err(self.corrupt(format!("commit {} is missing", snapshot.version + 1)));
         }
         Ok(snapshot)
     }
 
-    /// Reads on from `known`: the next commit, and if there is one, more and more at a time.
-    async fn follow(&self, known: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
+    /// Applies the commits after `cached`. Requests one commit first, and doubles the prefetch window until a
+    /// version is not found.
+    async fn apply_new_commits(&self, cached: &Arc<Snapshot>) -> Result<Arc<Snapshot>> {
         let mut log = Vec::new();
-        let mut next = known.version + 1;
+        let mut next = cached.version + 1;
         let mut window = 1;
-        'news: loop {
+        'fetch: loop {
             let mut fetched = futures::stream::iter(next..next + window as i64)
-                .map(|version| async move { Ok::<_, Error>((version, self.fetch(version).await?)) })
+                .map(|version| async move { Ok::<_, Error>((version, self.fetch_commit(version).await?)) })
                 .buffered(window);
             while let Some((version, bytes)) = fetched.try_next().await? {
-                let Some(bytes) = bytes else { break 'news };
-                log.push(self.changes(version, &bytes)?);
+                let Some(bytes) = bytes else { break 'fetch };
+                log.push(self.decode_changes(version, &bytes)?);
             }
             next += window as i64;
-            window = (window * 2).min(GUESSES_MAX);
+            window = (window * 2).min(MAX_PREFETCH_WINDOW);
         }
-        Ok(if log.is_empty() { Arc::clone(known) } else { Arc::new(known.after(&log)) })
+        Ok(if log.is_empty() { Arc::clone(cached) } else { Arc::new(cached.apply(&log)) })
     }
 
-    /// The table as it was at `version`, with all later commits except rewrites: the rewrites are undone, and entries that were
-    /// flushed since are there. `None` if the log does not reach back so far.
+    /// Returns the snapshot at `version` plus all later commits except rewrites. Returns `None` if the log no
+    /// longer covers `version`.
     pub(in crate::table) async fn without_rewrites_since(&self, version: i64) -> Result<Option<Snapshot>> {
         self.replay_from(version, |later| !later.is_rewrite()).await
     }
 
-    /// The table as it was at `version`. `None` if the log does not reach back so far.
+    /// Time travel: returns the snapshot at `version`, or `None` if the log no longer covers it.
     pub(in crate::table) async fn at_version(&self, version: i64) -> Result<Option<Snapshot>> {
         self.replay_from(version, |_| false).await
     }
 
-    /// The table at `version`, with those later commits that `keeps` selects.
-    async fn replay_from(&self, version: i64, keeps: fn(&Changes) -> bool) -> Result<Option<Snapshot>> {
-        let files = self.list(None).await?;
-        let Some(base) = self.read_checkpoint(newest_checkpoint(&files, version)).await? else {
+    /// Returns the snapshot at `version` plus the later commits selected by `include_later`.
+    async fn replay_from(
+        &self,
+        version: i64,
+        include_later: fn(&Changes) -> bool,
+    ) -> Result<Option<Snapshot>> {
+        let files = self.list_log_files(None).await?;
+        let Some(base) = self.read_checkpoint(latest_checkpoint(&files, version)).await? else {
             return Ok(None);
         };
         let Ok(versions) = commits_after(&files, base.version) else { return Ok(None) };
         if version != base.version && !versions.contains(&version) {
             return Ok(None);
         }
-        let Some(commits) = self.fetch_all(versions).await? else { return Ok(None) };
+        let Some(commits) = self.fetch_commits(versions).await? else { return Ok(None) };
         let mut log = Vec::with_capacity(commits.len());
-        for (number, commit) in (base.version + 1..).zip(commits) {
-            let changes = self.decode(number, &commit)?.changes;
+        for (commit_version, commit) in (base.version + 1..).zip(commits) {
+            let changes = self.decode_commit(commit_version, &commit)?.changes;
             if changes.is_reset() {
                 return Ok(None);
             }
-            if number <= version || keeps(&changes) {
+            if commit_version <= version || include_later(&changes) {
                 log.push(changes);
             }
         }
-        Ok(Some(base.after(&log)))
+        Ok(Some(base.apply(&log)))
     }
 
-    /// Reads the table from its newest checkpoint, or its begin. Returns it with the checkpoint's version.
+    /// Loads the table from its latest checkpoint, or from version 0. Returns the snapshot and the
+    /// checkpoint's version.
     pub(super) async fn load(&self) -> Result<(Arc<Snapshot>, i64)> {
-        for _ in 0..LOADS_MAX {
+        for _ in 0..MAX_LOAD_ATTEMPTS {
             let loaded = self.try_load().await;
-            if matches!(loaded, Err(Error::Damaged { .. } | Error::Modified { .. })) {
+            if matches!(loaded, Err(Error::Corrupt { .. } | Error::Modified { .. })) {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
             }
             if let Some((snapshot, checkpoint)) = loaded? {
                 return Ok((Arc::new(snapshot), checkpoint));
             }
         }
-        Err(self.damaged("commits vanish while it is read".into()))
+        Err(self.corrupt("log files were repeatedly deleted while loading the table".into()))
     }
 
-    /// One try at a load; `None` if a file was gone between listing and reading.
+    /// Makes one load attempt. Returns `None` if a listed file was deleted before it was read.
     async fn try_load(&self) -> Result<Option<(Snapshot, i64)>> {
         // The head is written after its commit, so a later listing must contain that commit.
-        let (hint, head) = futures::try_join!(self.last_checkpoint(), self.read_head())?;
-        let mut files = self.list(hint).await?;
-        if hint.is_some() && newest_checkpoint(&files, i64::MAX).is_none() {
-            files = self.list(None).await?;
+        let (hint, head) = futures::try_join!(self.read_checkpoint_hint(), self.read_head())?;
+        let mut files = self.list_log_files(hint).await?;
+        if hint.is_some() && latest_checkpoint(&files, i64::MAX).is_none() {
+            files = self.list_log_files(None).await?;
         }
-        let (base, damage) = match self.newest_base(&files).await? {
+        let (base, checkpoint_error) = match self.load_base(&files).await? {
             Some((base, None)) => (base, None),
-            // An older checkpoint and the commits since may still be there.
+            // The latest checkpoint is corrupt. List the entire log to fall back to an older one.
             Some((_, Some(_))) => {
-                files = self.list(None).await?;
-                let Some(found) = self.newest_base(&files).await? else { return Ok(None) };
+                files = self.list_log_files(None).await?;
+                let Some(found) = self.load_base(&files).await? else { return Ok(None) };
                 found
             }
             None => return Ok(None),
@@ -139,141 +146,147 @@ impl TenantTable {
             _ => None,
         });
         if let Some(version) = unknown.max().filter(|v| *v > base.version) {
-            let reason = format!("its checkpoint {version} is of a kind that Skald does not use");
-            return Err(self.unusable(LogError::Foreign(reason)));
+            let reason = format!("checkpoint {version} has an unsupported type");
+            return Err(self.log_error(LogError::Foreign(reason)));
         }
-        let newest = files.iter().map(LogFile::version).fold(head.version, i64::max);
+        let latest = files.iter().map(LogFile::version).fold(head.version, i64::max);
         let versions = commits_after(&files, base.version).and_then(|versions| {
             let last = base.version + versions.len() as i64;
-            if last < newest { Err(last + 1) } else { Ok(versions) }
+            if last < latest { Err(last + 1) } else { Ok(versions) }
         });
         let versions = match versions {
             Ok(versions) => versions,
-            // A listing may have missed what was cleaned away meanwhile, but then there is a newer checkpoint.
-            Err(_) if self.last_checkpoint().await? != hint => return Ok(None),
+            // Concurrent log cleanup can cause a gap in the listing, but only after a newer checkpoint was
+            // written.
+            Err(_) if self.read_checkpoint_hint().await? != hint => return Ok(None),
             Err(missing) => {
-                let missing = || self.damaged(format!("commit {missing} is missing"));
-                return Err(damage.unwrap_or_else(missing));
+                let missing = || self.corrupt(format!("commit {missing} is missing"));
+                return Err(checkpoint_error.unwrap_or_else(missing));
             }
         };
-        let Some(commits) = self.fetch_all(versions).await? else { return Ok(None) };
-        let log = (base.version + 1..).zip(commits).map(|(version, commit)| self.changes(version, &commit));
+        let Some(commits) = self.fetch_commits(versions).await? else { return Ok(None) };
+        let log =
+            (base.version + 1..).zip(commits).map(|(version, commit)| self.decode_changes(version, &commit));
         let log: Vec<_> = log.collect::<Result<_>>()?;
         let checkpoint = base.version;
-        if let Some(error) = damage {
+        if let Some(error) = checkpoint_error {
             self.metrics.count_corruption(ObjectKind::DeltaLog);
-            tracing::warn!(%error, "a checkpoint can't be read; an older one and the commits since take its place");
+            tracing::warn!(%error, "failed to read checkpoint, falling back to an older checkpoint and its commits");
         }
-        Ok(Some((base.after(&log), checkpoint)))
+        Ok(Some((base.apply(&log), checkpoint)))
     }
 
-    /// Reads the newest checkpoint among `files` that can be read. Returns it, or an empty table if there is none, and the
-    /// error of the newest one that is damaged. `None` if files are gone.
-    pub(super) async fn newest_base(&self, files: &[LogFile]) -> Result<Option<(Snapshot, Option<Error>)>> {
-        let (mut up_to, mut damage) = (i64::MAX, None);
+    /// Loads the latest readable checkpoint in `files`, or an empty snapshot if there is none. Also returns
+    /// the error of the latest corrupt checkpoint that was skipped. Returns `None` if a file was deleted
+    /// concurrently.
+    pub(super) async fn load_base(&self, files: &[LogFile]) -> Result<Option<(Snapshot, Option<Error>)>> {
+        let (mut max_version, mut checkpoint_error) = (i64::MAX, None);
         loop {
-            let checkpoint = newest_checkpoint(files, up_to);
+            let checkpoint = latest_checkpoint(files, max_version);
             match (self.read_checkpoint(checkpoint).await, checkpoint) {
-                (Err(error @ (Error::Damaged { .. } | Error::Modified { .. })), Some(checkpoint)) => {
-                    damage.get_or_insert(error);
-                    up_to = checkpoint.version - 1;
+                (Err(error @ (Error::Corrupt { .. } | Error::Modified { .. })), Some(checkpoint)) => {
+                    checkpoint_error.get_or_insert(error);
+                    max_version = checkpoint.version - 1;
                 }
-                (base, _) => return Ok(base?.map(|base| (base, damage))),
+                (base, _) => return Ok(base?.map(|base| (base, checkpoint_error))),
             }
         }
     }
 
-    async fn last_checkpoint(&self) -> Result<Option<i64>> {
+    async fn read_checkpoint_hint(&self) -> Result<Option<i64>> {
         let Some(bytes) = self.get(&last_checkpoint_path(&self.path)).await? else { return Ok(None) };
-        // A hint that can't be read is no hint.
+        // `_last_checkpoint` is only a hint, so ignore it if it is malformed.
         Ok(serde_json::from_slice::<LastCheckpoint>(&bytes).ok().map(|hint| hint.version))
     }
 
-    /// The files of the log, from version `from` on if that is given.
-    pub(in crate::table) async fn list(&self, from: Option<i64>) -> Result<Vec<LogFile>> {
+    /// Lists commit and checkpoint files, starting at version `from` if given.
+    pub(in crate::table) async fn list_log_files(&self, from: Option<i64>) -> Result<Vec<LogFile>> {
         let objects = self.list_objects(from).await?;
         Ok(objects.iter().filter_map(|object| LogFile::parse(object.location.filename()?)).collect())
     }
 
-    /// The files of the log as objects of the store, including kinds that do not matter to Skald.
+    /// Lists all objects in the Delta log directory, including file types that Skald ignores.
     pub(super) async fn list_objects(&self, from: Option<i64>) -> Result<Vec<ObjectMeta>> {
-        let folder = self.path.clone().join(LOG_FOLDER);
+        let log_dir = self.path.clone().join(LOG_DIR);
         let listing = match from {
             Some(version) => {
-                self.store.list_with_offset(Some(&folder), &folder.clone().join(format!("{version:020}")))
+                self.store.list_with_offset(Some(&log_dir), &log_dir.clone().join(format!("{version:020}")))
             }
-            None => self.store.list(Some(&folder)),
+            None => self.store.list(Some(&log_dir)),
         };
-        // Listings are recursive, and subfolders are not part of the log.
-        let depth = folder.parts().count() + 1;
+        // Listings are recursive, but subdirectories are not part of the log.
+        let depth = log_dir.parts().count() + 1;
         let listing =
             listing.try_filter(|object| std::future::ready(object.location.parts().count() == depth));
-        listing.try_collect().await.map_err(|e| self.failed("list the log", e))
+        listing.try_collect().await.map_err(|e| self.store_error("list the log", e))
     }
 
-    /// The table as a checkpoint has it; empty if there is no checkpoint, and `None` if its files are gone.
+    /// Loads the snapshot stored in `checkpoint`, or an empty one if there is no checkpoint. Returns `None`
+    /// if a file is missing.
     async fn read_checkpoint(&self, checkpoint: Option<CheckpointFiles>) -> Result<Option<Snapshot>> {
         let Some(checkpoint) = checkpoint else { return Ok(Some(Snapshot::empty())) };
         let mut replay = Replay::new(checkpoint.version);
         for part in 1..=checkpoint.parts {
-            let Some(file) = self.fetch_part(checkpoint, part).await? else { return Ok(None) };
-            checkpoint::read(file, &mut replay).map_err(|e| self.unusable(e))?;
+            let Some(file) = self.fetch_checkpoint_part(checkpoint, part).await? else { return Ok(None) };
+            checkpoint::read(file, &mut replay).map_err(|e| self.log_error(e))?;
         }
         self.check_complete(&replay)?;
-        Ok(Some(Snapshot::empty().after(&[replay.changes])))
+        Ok(Some(Snapshot::empty().apply(&[replay.changes])))
     }
 
-    /// A file of a checkpoint, if it is there.
-    pub(super) async fn fetch_part(&self, checkpoint: CheckpointFiles, part: u32) -> Result<Option<Bytes>> {
+    pub(super) async fn fetch_checkpoint_part(
+        &self,
+        checkpoint: CheckpointFiles,
+        part: u32,
+    ) -> Result<Option<Bytes>> {
         self.get(&checkpoint_path(&self.path, checkpoint.version, part, checkpoint.parts)).await
     }
 
-    /// The commit `version`, if it is there.
-    pub(super) async fn fetch(&self, version: i64) -> Result<Option<Bytes>> {
+    pub(super) async fn fetch_commit(&self, version: i64) -> Result<Option<Bytes>> {
         self.get(&commit_path(&self.path, version)).await
     }
 
-    /// The commits `versions`, several at a time; `None` if one of them is gone.
-    pub(super) async fn fetch_all(&self, versions: Vec<i64>) -> Result<Option<Vec<Bytes>>> {
-        let fetches = futures::stream::iter(versions).map(|version| self.fetch(version));
-        let commits: Vec<Option<Bytes>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+    /// Fetches commit files concurrently. Returns `None` if any of them is missing.
+    pub(super) async fn fetch_commits(&self, versions: Vec<i64>) -> Result<Option<Vec<Bytes>>> {
+        let fetches = futures::stream::iter(versions).map(|version| self.fetch_commit(version));
+        let commits: Vec<Option<Bytes>> = fetches.buffered(MAX_CONCURRENT_FETCHES).try_collect().await?;
         Ok(commits.into_iter().collect())
     }
 
     /// Decodes a commit that is to be applied on top of the previous version.
-    pub(super) fn changes(&self, version: i64, commit: &[u8]) -> Result<Changes> {
-        let changes = self.decode(version, commit)?.changes;
+    pub(super) fn decode_changes(&self, version: i64, commit: &[u8]) -> Result<Changes> {
+        let changes = self.decode_commit(version, commit)?.changes;
         if changes.is_reset() {
-            return Err(self.damaged(format!("checkpoint {version} is missing or corrupt")));
+            return Err(self.corrupt(format!("checkpoint {version} is missing or corrupt")));
         }
         Ok(changes)
     }
 
-    pub(super) fn decode(&self, version: i64, commit: &[u8]) -> Result<Replay> {
-        let replay = Replay::of_commit(version, commit).map_err(|e| self.unusable(e))?;
+    pub(super) fn decode_commit(&self, version: i64, commit: &[u8]) -> Result<Replay> {
+        let replay = Replay::from_commit(version, commit).map_err(|e| self.log_error(e))?;
         if version == 0 {
             self.check_complete(&replay)?;
         }
         Ok(replay)
     }
 
-    /// The begin of a log has to say what the table is.
+    /// Checks that the first commit or checkpoint of a replay has `metaData` and `protocol` actions.
     fn check_complete(&self, replay: &Replay) -> Result<()> {
         if replay.has_metadata && replay.has_protocol {
             return Ok(());
         }
-        Err(self.damaged(format!("version {} has no metadata or no protocol", replay.changes.version)))
+        Err(self.corrupt(format!("version {} has no metadata or no protocol", replay.changes.version)))
     }
 
     pub(super) async fn get(&self, path: &Path) -> Result<Option<Bytes>> {
-        read_if_there(&self.store, path).await.map_err(|e| self.failed("read the table", e))
+        read_if_exists(&self.store, path).await.map_err(|e| self.store_error("read the table", e))
     }
 
-    pub(super) fn damaged(&self, reason: String) -> Error {
-        self.unusable(LogError::Damaged(reason))
+    pub(super) fn corrupt(&self, reason: String) -> Error {
+        self.log_error(LogError::Corrupt(reason))
     }
 
-    pub(super) fn unusable(&self, error: LogError) -> Error {
-        error.at(&self.path)
+    pub(super) fn log_error(&self, error: LogError) -> Error {
+        error.into_error(&self.path)
     }
 }

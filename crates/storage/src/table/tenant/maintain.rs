@@ -1,4 +1,4 @@
-//! Checkpoints, and removing the log behind them: both keep opening a table quick.
+//! Checkpointing and log cleanup (Delta's metadata cleanup), which bound the cost of loading a table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,50 +7,49 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
 
-use super::{TenantTable, Tombstones, milliseconds, now};
+use super::{TenantTable, Tombstones, now, unix_millis};
 use crate::checksum;
-use crate::store::{delete_if_there, put_whole};
+use crate::store::{delete_if_exists, put_object};
 use crate::table::action::{Action, Protocol, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
 use crate::table::commit::txn;
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
-use crate::table::paths::{LogFile, checkpoint_path, commits_after, last_checkpoint_path, newest_checkpoint};
+use crate::table::paths::{LogFile, checkpoint_path, commits_after, last_checkpoint_path, latest_checkpoint};
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 
-/// A commit of this age gets a checkpoint even if few follow it. Old commits hold label values of deleted streams, and can
-/// expire only behind a checkpoint.
-const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(3600);
+/// A commit of this age triggers a checkpoint even before the checkpoint interval is reached. Old commits
+/// contain label values of deleted streams, and can only expire after a checkpoint.
+const MAX_CHECKPOINT_AGE: Duration = Duration::from_secs(3600);
 
-/// The time for which checkpoints remember a removed file. It is Delta's default for `delta.deletedFileRetentionDuration`, which tables
-/// of Skald don't set; other engines' vacuum goes by it.
+/// How long checkpoints retain tombstones. This is the default of `delta.deletedFileRetentionDuration`, which
+/// Skald does not override and which other engines' vacuum relies on.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Files of the log that are removed at the same time.
-const REMOVALS_MAX: usize = 16;
+const MAX_CONCURRENT_DELETES: usize = 16;
 
-/// The outcome of maintaining a table.
+/// The result of [`Catalog::maintain`](crate::table::Catalog::maintain).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Maintenance {
-    /// The version of which a checkpoint was written, if one was due.
+pub struct MaintenanceReport {
+    /// The version of the new checkpoint, if one was due.
     pub checkpoint: Option<i64>,
-    /// Number of files that were removed from the log.
+    /// The number of expired log files that were deleted.
     pub log_files_removed: usize,
 }
 
 impl TenantTable {
-    /// Writes a checkpoint if enough was committed since the last, and then removes the part of the log that has expired.
-    pub(in crate::table) async fn maintain(&self) -> Result<Maintenance> {
+    /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files.
+    pub(in crate::table) async fn maintain(&self) -> Result<MaintenanceReport> {
         let snapshot = self.refresh().await?;
         let version = snapshot.version;
-        let is_due = version - self.checkpoint() >= self.config.checkpoint_interval.max(1) as i64;
+        let is_due = version - self.checkpoint_version() >= self.config.checkpoint_interval.max(1) as i64;
         if version == NO_VERSION || !is_due {
-            return Ok(Maintenance::default());
+            return Ok(MaintenanceReport::default());
         }
         self.write_checkpoint(&snapshot).await?;
         let log_files_removed = self.remove_expired_log().await?;
-        Ok(Maintenance { checkpoint: Some(version), log_files_removed })
+        Ok(MaintenanceReport { checkpoint: Some(version), log_files_removed })
     }
 
     /// See [`Catalog::vacuum_log`](crate::table::Catalog::vacuum_log).
@@ -58,34 +57,35 @@ impl TenantTable {
         let scan = self.scan_log().await?;
         let snapshot = self.refresh().await?;
         if scan.snapshot.version > snapshot.version {
-            self.raise_head(&snapshot, scan.snapshot.version).await;
-            return Err(self.damaged(format!("commit {} is missing", snapshot.version + 1)));
+            self.advance_head(&snapshot, scan.snapshot.version).await;
+            return Err(self.corrupt(format!("commit {} is missing", snapshot.version + 1)));
         }
         if self.read_head().await?.version < snapshot.version {
             self.write_head(&snapshot).await;
         }
-        let idle_since = milliseconds(now().1) - CHECKPOINT_AGE_MAX.as_millis() as i64;
+        let idle_since = unix_millis(now().1) - MAX_CHECKPOINT_AGE.as_millis() as i64;
         let cleaned = async {
-            if let Some(fault) = scan.faults.first() {
+            if let Some(error) = scan.errors.first() {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
-                tracing::error!(tenant = %self.tenant, fault, "corrupt Delta log, writing a checkpoint of the cached snapshot");
+                tracing::error!(tenant = %self.tenant, error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
                 self.checkpoint_snapshot(&snapshot, scan.tombstones.clone()).await?;
             } else if scan.uncheckpointed_since.is_some_and(|since| since <= idle_since) {
                 self.write_checkpoint(&snapshot).await?;
             }
             self.remove_expired_log().await
         };
-        // Vacuum has to go on when the disk is too full for a checkpoint.
+        // Vacuum must continue even if the disk is too full for a checkpoint.
         if let Err(error) = Box::pin(cleaned).await {
             tracing::warn!(tenant = %self.tenant, %error, "failed to clean up the Delta log");
         }
         Ok(scan.tombstones)
     }
 
-    /// Writes a checkpoint from the log, which has more statistics, or from `snapshot` if the log is corrupt.
+    /// Writes a checkpoint built from the log, which preserves more file statistics. Falls back to `snapshot`
+    /// if the log is corrupt.
     async fn write_checkpoint(&self, snapshot: &Arc<Snapshot>) -> Result<()> {
-        match self.sum_up(snapshot.version).await {
-            Err(error @ Error::Damaged { .. }) => {
+        match self.build_checkpoint(snapshot.version).await {
+            Err(error @ Error::Corrupt { .. }) => {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);
                 tracing::error!(tenant = %self.tenant, %error, "corrupt Delta log, writing a checkpoint of the cached snapshot");
                 self.checkpoint_snapshot(snapshot, Box::pin(self.scan_log()).await?.tombstones).await
@@ -100,24 +100,26 @@ impl TenantTable {
         snapshot: &Arc<Snapshot>,
         tombstones: Tombstones,
     ) -> Result<()> {
-        let (state, now_ms) = (snapshot.clone(), milliseconds(now().1));
+        let (state, now_ms) = (snapshot.clone(), unix_millis(now().1));
         let encode = move |since| {
-            let protocol = [Action::Protocol(Protocol::of_new_table())];
+            let protocol = [Action::Protocol(Protocol::for_new_table())];
             let metadata = state.metadata.as_deref().cloned().map(Action::MetaData);
             let txns = state.txns.iter().map(|(id, version)| txn(id, *version, now_ms));
             let removed = tombstones.into_iter().filter(|(path, _)| state.block(path).is_none());
-            let removes = removed.map(|(path, at)| {
-                Action::Remove(Remove { path, deletion_timestamp: Some(at), ..Remove::default() })
+            let removes = removed.map(|(path, deleted_at)| {
+                Action::Remove(Remove { path, deletion_timestamp: Some(deleted_at), ..Remove::default() })
             });
-            let adds =
-                state.blocks.iter().map(|block| NewBlock::from(&**block).add(false, now_ms).map(Action::Add));
+            let adds = state
+                .blocks
+                .iter()
+                .map(|block| NewBlock::from(&**block).to_add_action(false, now_ms).map(Action::Add));
             let others = protocol.into_iter().chain(metadata).chain(txns).chain(removes);
             checkpoint::from_actions(others.map(Ok).chain(adds), since)
         };
         self.put_checkpoint(snapshot.version, self.encode_checkpoint(encode).await?).await
     }
 
-    /// Uploads a checkpoint and names it in `_last_checkpoint`.
+    /// Uploads a checkpoint, then updates `_last_checkpoint`.
     async fn put_checkpoint(&self, version: i64, checkpoint: Checkpoint) -> Result<()> {
         let Checkpoint { file, actions, adds } = checkpoint;
         let mut file = Vec::from(file);
@@ -134,85 +136,88 @@ impl TenantTable {
             reason: e.to_string(),
         })?;
         let written = async {
-            put_whole(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
+            put_object(&self.store, &checkpoint_path(&self.path, version, 1, 1), &file.into()).await?;
             self.store.put(&last_checkpoint_path(&self.path), last.into()).await
         };
-        written.await.map_err(|e| self.failed("write a checkpoint", e))?;
-        self.set_checkpoint(version);
+        written.await.map_err(|e| self.store_error("write a checkpoint", e))?;
+        self.record_checkpoint(version);
         Ok(())
     }
 
-    /// Makes the checkpoint of `version` from the one before and the commits since.
-    async fn sum_up(&self, version: i64) -> Result<Checkpoint> {
-        let gone = || self.damaged(format!("files vanish while checkpoint {version} is made"));
-        let mut files = self.list(None).await?;
+    /// Builds the checkpoint for `version` from the previous checkpoint and the commits after it.
+    async fn build_checkpoint(&self, version: i64) -> Result<Checkpoint> {
+        let deleted_concurrently =
+            || self.corrupt(format!("log files were deleted while building checkpoint {version}"));
+        let mut files = self.list_log_files(None).await?;
         files.retain(|file| file.version() <= version);
-        let older = newest_checkpoint(&files, version);
-        let base = older.map_or(NO_VERSION, |checkpoint| checkpoint.version);
+        let previous = latest_checkpoint(&files, version);
+        let base = previous.map_or(NO_VERSION, |checkpoint| checkpoint.version);
         let mut parts = Vec::new();
-        if let Some(older) = older {
-            for part in 1..=older.parts {
-                parts.push(self.fetch_part(older, part).await?.ok_or_else(gone)?);
+        if let Some(previous) = previous {
+            for part in 1..=previous.parts {
+                parts.push(
+                    self.fetch_checkpoint_part(previous, part).await?.ok_or_else(deleted_concurrently)?,
+                );
             }
         }
         let commits = commits_after(&files, base).unwrap_or_default();
         if commits.len() as i64 != version - base {
-            return Err(self.damaged(format!("not all commits from {base} to {version} are there")));
+            return Err(self.corrupt(format!("missing commits between versions {base} and {version}")));
         }
-        let commits = self.fetch_all(commits).await?.ok_or_else(gone)?;
-        // A new checksum must not vouch for corrupt input.
+        let commits = self.fetch_commits(commits).await?.ok_or_else(deleted_concurrently)?;
+        // Verify the inputs, so that the new checksum does not mask existing corruption.
         for part in &parts {
-            checksum::verify(part, base).map_err(|e| self.damaged(format!("checkpoint {base}: {e}")))?;
+            checksum::verify(part, base).map_err(|e| self.corrupt(format!("checkpoint {base}: {e}")))?;
         }
-        for (number, commit) in (base + 1..).zip(&commits) {
-            self.changes(number, commit)?;
+        for (commit_version, commit) in (base + 1..).zip(&commits) {
+            self.decode_changes(commit_version, commit)?;
         }
-        self.encode_checkpoint(move |since| checkpoint::sum_up(parts, &commits, since)).await
+        self.encode_checkpoint(move |since| checkpoint::from_log(parts, &commits, since)).await
     }
 
-    /// Runs `encode` on a blocking thread. Its argument is the time of the oldest tombstone to keep, in Unix milliseconds.
+    /// Runs `encode` on a blocking thread. Its argument is the tombstone expiry cutoff in Unix milliseconds.
     async fn encode_checkpoint(
         &self,
         encode: impl FnOnce(i64) -> std::result::Result<Checkpoint, LogError> + Send + 'static,
     ) -> Result<Checkpoint> {
-        let since = milliseconds(now().1) - TOMBSTONE_RETENTION.as_millis() as i64;
-        let summed_up = skald_runtime::blocking(move || encode(since)).await;
-        let summed_up = summed_up.map_err(|e| Error::Encode {
+        let since = unix_millis(now().1) - TOMBSTONE_RETENTION.as_millis() as i64;
+        let encoded = skald_runtime::blocking(move || encode(since)).await;
+        let encoded = encoded.map_err(|e| Error::Encode {
             file: "a checkpoint",
             tenant: self.tenant.clone(),
             reason: e.to_string(),
         })?;
-        summed_up.map_err(|e| self.unusable(e))
+        encoded.map_err(|e| self.log_error(e))
     }
 
-    /// Removes files from the log that no version within the log's retention needs. Returns how many.
+    /// Deletes the log files that no version within `log_retention` needs. Returns their count.
     async fn remove_expired_log(&self) -> Result<usize> {
         let objects = self.list_objects(None).await?;
-        let expiry = milliseconds(now().1) - self.config.log_retention.as_millis() as i64;
-        let removals = futures::stream::iter(expired_log(objects, expiry))
-            .map(|path| async move { delete_if_there(&self.store, &path).await });
-        let removed = removals.buffered(REMOVALS_MAX).try_collect::<Vec<()>>().await;
-        removed.map(|removed| removed.len()).map_err(|e| self.failed("clean up the log", e))
+        let expiry = unix_millis(now().1) - self.config.log_retention.as_millis() as i64;
+        let deletes = futures::stream::iter(expired_log_files(objects, expiry))
+            .map(|path| async move { delete_if_exists(&self.store, &path).await });
+        let removed = deletes.buffered(MAX_CONCURRENT_DELETES).try_collect::<Vec<()>>().await;
+        removed.map(|removed| removed.len()).map_err(|e| self.store_error("clean up the log", e))
     }
 }
 
-/// The files of a log that can go, oldest versions first.
+/// Returns the log files that can be deleted, oldest first.
 ///
-/// As the Delta protocol has it: the versions to keep begin with the last that was committed by `expiry` (milliseconds since
-/// the Unix epoch). The newest checkpoint that is not younger than that version is the base of all of them, so it stays with
-/// its commit and everything later.
-fn expired_log(mut objects: Vec<ObjectMeta>, expiry: i64) -> Vec<Path> {
+/// Follows the Delta protocol's "Metadata Cleanup". The oldest retained version is the last one committed at
+/// or before `expiry` (Unix milliseconds). The latest checkpoint at or before that version is retained, along
+/// with its commit and all later files.
+fn expired_log_files(mut objects: Vec<ObjectMeta>, expiry: i64) -> Vec<Path> {
     objects.sort_by(|a, b| a.location.cmp(&b.location));
     let file = |object: &ObjectMeta| LogFile::parse(object.location.filename()?);
     let commits = objects.iter().filter_map(|object| match file(object)? {
         LogFile::Commit { version } => Some((version, object.last_modified.timestamp_millis())),
         _ => None,
     });
-    let Some((oldest_kept, _)) = commits.take_while(|(_, time)| *time <= expiry).last() else {
+    let Some((oldest_retained, _)) = commits.take_while(|(_, time)| *time <= expiry).last() else {
         return Vec::new();
     };
     let files: Vec<LogFile> = objects.iter().filter_map(file).collect();
-    let Some(base) = newest_checkpoint(&files, oldest_kept) else { return Vec::new() };
+    let Some(base) = latest_checkpoint(&files, oldest_retained) else { return Vec::new() };
     let version = |object: &ObjectMeta| {
         file(object).filter(|f| !matches!(f, LogFile::UnknownCheckpoint { .. })).map(|f| f.version())
     };
@@ -227,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_goes_up_to_the_checkpoint_that_kept_versions_begin_with() {
+    fn expires_only_files_before_base_checkpoint() {
         let object = |(name, time): &(&str, i64)| ObjectMeta {
             location: Path::from(format!("t/_delta_log/{name}")),
             last_modified: DateTime::from_timestamp_millis(*time).unwrap(),
@@ -246,7 +251,7 @@ mod tests {
             ("_last_checkpoint", 1),
         ];
         let check = |expiry, expected: &[&str]| {
-            let expired = expired_log(log.iter().map(object).collect(), expiry);
+            let expired = expired_log_files(log.iter().map(object).collect(), expiry);
             assert_eq!(
                 expired.iter().map(|p| p.filename().unwrap()).collect::<Vec<_>>(),
                 expected,
@@ -255,7 +260,7 @@ mod tests {
         };
         check(9, &[]);
         check(10, &[]);
-        // Version 3 is kept, and needs checkpoint 2.
+        // Version 3 is retained and needs checkpoint 2.
         check(39, &["00000000000000000001.json"]);
         check(
             40,

@@ -1,4 +1,5 @@
-//! Detects lost commits, reads a partly corrupt Delta log, and supersedes it with a checkpoint.
+//! Delta log recovery: detects lost commits, scans a partially corrupt log, and supersedes it with a
+//! checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,15 +9,15 @@ use bytes::Bytes;
 use object_store::{ObjectMeta, ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
 
-use super::{TenantTable, milliseconds, now};
+use super::{TenantTable, now, unix_millis};
 use crate::checksum;
-use crate::store::delete_if_there;
+use crate::store::delete_if_exists;
 use crate::table::action::{self, Action, Metadata};
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::commit::reset_actions;
 use crate::table::entry::decode_path;
 use crate::table::error::{Error, Result};
-use crate::table::paths::{LogFile, commit_path, head_path, last_checkpoint_path, newest_checkpoint};
+use crate::table::paths::{LogFile, commit_path, head_path, last_checkpoint_path, latest_checkpoint};
 use crate::table::snapshot::{NO_VERSION, Snapshot};
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,33 +25,35 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Running processes are assumed to lag behind the log by at most this many commits.
 const RECENT_COMMITS: i64 = 64;
 
-/// The files that Skald's commits have removed from a table: path, and time of removal in Unix milliseconds.
+/// The files that Skald's commits have removed from a table, as a map from path to deletion timestamp (Unix
+/// milliseconds).
 pub type Tombstones = BTreeMap<String, i64>;
 
-/// The readable part of a Delta log.
+/// The result of scanning a possibly corrupt Delta log.
 #[derive(Clone, Debug)]
 pub(in crate::table) struct LogScan {
-    /// The state after all readable commits, under the newest version that is known to have existed.
+    /// The state after applying all readable commits. Its version is the latest one known to have existed.
     pub(in crate::table) snapshot: Snapshot,
     pub(in crate::table) tombstones: Tombstones,
-    /// Describes each missing, corrupt or external file.
-    pub(in crate::table) faults: Vec<String>,
+    /// A description of each log file that is missing, corrupt, or from another writer.
+    pub(in crate::table) errors: Vec<String>,
     /// True if a commit could not be applied, so that the table cannot be loaded.
     pub(in crate::table) is_broken: bool,
     /// The number of versions before the first commit that could not be applied.
     pub(in crate::table) intact_versions: i64,
-    /// True if another program has changed the table.
+    /// True if another Delta writer has modified the table.
     pub(in crate::table) is_modified: bool,
-    /// The time of the first commit after the checkpoint, in Unix milliseconds.
+    /// The modification time of the first commit after the checkpoint, in Unix milliseconds.
     pub(super) uncheckpointed_since: Option<i64>,
 }
 
+/// The content of the head file; see [`head_path`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) version: i64,
-    /// The table keeps its id even if the whole log is lost.
+    /// The table ID, which survives even if the entire log is lost.
     id: Option<String>,
-    /// The tenant of the last commit. In a copy of a table's folder it differs from the folder's name.
+    /// The tenant of the latest commit. Differs from the directory name if the directory is a copy.
     #[serde(default)]
     tenant: Option<String>,
 }
@@ -64,13 +67,13 @@ impl LogScan {
         }
     }
 
-    /// Records a corrupt or external file. Returns any other error.
-    fn add_fault(&mut self, error: Error) -> Result<()> {
+    /// Records a corrupt or externally modified log file. Propagates any other error.
+    fn record_error(&mut self, error: Error) -> Result<()> {
         match error {
-            Error::Damaged { reason, .. } => self.faults.push(reason),
+            Error::Corrupt { reason, .. } => self.errors.push(reason),
             Error::Modified { reason, .. } => {
                 self.is_modified = true;
-                self.faults.push(format!("modified by another program: {reason}"));
+                self.errors.push(format!("modified by another Delta writer: {reason}"));
             }
             other => return Err(other),
         }
@@ -79,19 +82,21 @@ impl LogScan {
 }
 
 impl TenantTable {
-    /// Returns a lower bound of the newest committed version.
+    /// Reads the head file, whose version is a lower bound on the latest committed version.
     pub(super) async fn read_head(&self) -> Result<Head> {
         let file = self.get(&head_path(&self.path)).await?;
         let head = file.and_then(|file| checksum::from_json::<Head>(&file, 0).ok());
         Ok(head.unwrap_or(Head { version: NO_VERSION, id: None, tenant: None }))
     }
 
-    /// Returns true if the folder is a copy of another tenant's table, and this tenant has never committed to it.
+    /// Returns true if the directory is a copy of another tenant's table and this tenant has never committed
+    /// to it.
     pub(in crate::table) async fn is_copy(&self) -> Result<bool> {
         Ok(self.read_head().await?.tenant.is_some_and(|tenant| tenant != self.tenant.as_str()))
     }
 
-    /// Records a committed version. This is best effort: after a failure or a race the head is still a lower bound.
+    /// Records a committed version in the head file. Best effort: after a failure or a race, the head is
+    /// still a lower bound.
     pub(super) async fn write_head(&self, snapshot: &Snapshot) {
         let (version, id) = (snapshot.version, snapshot.table_id().map(str::to_owned));
         let Ok(file) = checksum::to_json(&Head { version, id, tenant: Some(self.tenant.to_string()) }, 0)
@@ -101,35 +106,37 @@ impl TenantTable {
         let written =
             tokio::time::timeout(HEAD_TIMEOUT, self.store.put(&head_path(&self.path), file.into())).await;
         if !matches!(written, Ok(Ok(_))) {
-            tracing::debug!(tenant = %self.tenant, version, "failed to record the table's newest version");
+            tracing::debug!(tenant = %self.tenant, version, "failed to write table head file");
         }
     }
 
-    /// Raises the head to a version that is known to have existed, and drops the cached snapshot.
-    pub(in crate::table) async fn raise_head(&self, snapshot: &Snapshot, version: i64) {
+    /// Advances the head to a version that is known to have existed, and invalidates the cached snapshot.
+    pub(in crate::table) async fn advance_head(&self, snapshot: &Snapshot, version: i64) {
         let mut lost = snapshot.clone();
         lost.version = version;
         self.write_head(&lost).await;
-        *self.known.lock() = None;
+        *self.cached.lock() = None;
     }
 
-    /// Reads the log from the newest intact checkpoint on, and skips the commits that cannot be applied.
+    /// Replays the log from the latest intact checkpoint, skipping commits that cannot be applied.
     ///
     /// # Errors
-    /// Fails if the store fails or the table is not Skald's.
+    /// Fails if the store fails or Skald did not create the table.
     pub(in crate::table) async fn scan_log(&self) -> Result<LogScan> {
         let head = self.read_head().await?.version;
         let hint = self.get(&last_checkpoint_path(&self.path)).await?;
         let objects = self.list_objects(None).await?;
         let files: Vec<LogFile> = objects.iter().filter_map(log_file).collect();
-        let changed =
-            || Error::Conflict { tenant: self.tenant.clone(), reason: "its log was cleaned up".into() };
-        let (base, damage) = self.newest_base(&files).await?.ok_or_else(changed)?;
+        let conflict = || Error::Conflict {
+            tenant: self.tenant.clone(),
+            reason: "log files were deleted during the scan".into(),
+        };
+        let (base, checkpoint_error) = self.load_base(&files).await?.ok_or_else(conflict)?;
         let first = commit_path(&self.path, base.version + 1);
         let mut scan = LogScan {
             snapshot: base,
             tombstones: Tombstones::new(),
-            faults: Vec::new(),
+            errors: Vec::new(),
             is_broken: false,
             intact_versions: 0,
             is_modified: false,
@@ -138,23 +145,23 @@ impl TenantTable {
                 .find(|o| o.location == first)
                 .map(|o| o.last_modified.timestamp_millis()),
         };
-        damage.map(|error| scan.add_fault(error)).transpose()?;
-        // Skald loads the table without the hint, but other engines fail if it is wrong.
+        checkpoint_error.map(|error| scan.record_error(error)).transpose()?;
+        // Skald can load the table without `_last_checkpoint`, but other engines fail if it is invalid.
         let is_valid = |hint: Bytes| {
             let version = serde_json::from_slice::<LastCheckpoint>(&hint).ok()?.version;
-            newest_checkpoint(&files, version).filter(|checkpoint| checkpoint.version == version)
+            latest_checkpoint(&files, version).filter(|checkpoint| checkpoint.version == version)
         };
         if hint.is_some_and(|hint| is_valid(hint).is_none()) {
-            scan.faults.push("_last_checkpoint is corrupt or names a missing checkpoint".into());
+            scan.errors.push("_last_checkpoint is corrupt or references a missing checkpoint".into());
         }
-        if let Some(checkpoint) = newest_checkpoint(&files, scan.snapshot.version) {
+        if let Some(checkpoint) = latest_checkpoint(&files, scan.snapshot.version) {
             for part in 1..=checkpoint.parts {
-                let file = self.fetch_part(checkpoint, part).await?.ok_or_else(changed)?;
-                let read = checkpoint::read_whole(file, |action| {
+                let file = self.fetch_checkpoint_part(checkpoint, part).await?.ok_or_else(conflict)?;
+                let read = checkpoint::read_actions(file, |action| {
                     scan.add_tombstone(&action);
                     Ok(())
                 });
-                read.or_else(|e| scan.add_fault(self.unusable(e)))?;
+                read.or_else(|e| scan.record_error(self.log_error(e)))?;
             }
         }
         let versions = files.iter().map(LogFile::version).chain([head]);
@@ -163,18 +170,18 @@ impl TenantTable {
         Ok(scan)
     }
 
-    /// Applies the commits up to the last of `listed`, the versions known to have existed.
+    /// Applies all commits up to the last version in `listed`, the set of versions known to have existed.
     async fn scan_commits(&self, scan: &mut LogScan, listed: BTreeSet<i64>) -> Result<()> {
-        let (mut log, faults_before) = (Vec::new(), scan.faults.len());
+        let (mut log, errors_before) = (Vec::new(), scan.errors.len());
         let mut version = scan.snapshot.version + 1;
         while let Some(&next_listed) = listed.range(version..).next() {
-            if scan.faults.len() == faults_before {
+            if scan.errors.len() == errors_before {
                 scan.intact_versions = version;
             }
-            // A listing can miss a concurrent commit, so the start of a gap is requested too.
-            let Some(commit) = self.fetch(version).await? else {
+            // A listing can miss a concurrent commit, so also fetch the first version of each gap.
+            let Some(commit) = self.fetch_commit(version).await? else {
                 let last = version.max(next_listed - 1);
-                scan.faults.push(if last == version {
+                scan.errors.push(if last == version {
                     format!("commit {version} is missing")
                 } else {
                     format!("commits {version} to {last} are missing")
@@ -182,20 +189,20 @@ impl TenantTable {
                 version = last + 1;
                 continue;
             };
-            match self.decode(version, &commit) {
+            match self.decode_commit(version, &commit) {
                 Ok(replay) => {
                     if replay.changes.is_reset() {
-                        scan.faults.push(format!("checkpoint {version} is missing or corrupt"));
+                        scan.errors.push(format!("checkpoint {version} is missing or corrupt"));
                     }
                     action::decode(&commit).flatten().for_each(|action| scan.add_tombstone(&action));
                     log.push(replay.changes);
                 }
-                Err(error) => scan.add_fault(error)?,
+                Err(error) => scan.record_error(error)?,
             }
             version += 1;
         }
-        scan.is_broken = scan.faults.len() > faults_before;
-        scan.snapshot = scan.snapshot.after(&log);
+        scan.is_broken = scan.errors.len() > errors_before;
+        scan.snapshot = scan.snapshot.apply(&log);
         scan.snapshot.version = version - 1;
         scan.tombstones.retain(|path, removed_at| *removed_at > 0 && scan.snapshot.block(path).is_none());
         Ok(())
@@ -204,7 +211,7 @@ impl TenantTable {
     /// Publishes `snapshot` as a new version that does not depend on earlier log files. Running processes reload the table.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if that version exists already.
+    /// [`Error::Conflict`] if that version already exists.
     pub(in crate::table) async fn reset(&self, mut snapshot: Snapshot, tombstones: Tombstones) -> Result<()> {
         let (mut metadata, version) = (self.metadata_for(&snapshot)?, snapshot.version);
         metadata.id =
@@ -212,11 +219,12 @@ impl TenantTable {
         if !self.put_reset(&metadata, version, PutMode::Create).await? {
             return Err(Error::Conflict {
                 tenant: self.tenant.clone(),
-                reason: format!("version {version} exists"),
+                reason: format!("version {version} already exists"),
             });
         }
-        // A lagging process would take a gap for the end of the log and commit into it.
-        let files = self.list(None).await?;
+        // Fill recent gaps with reset commits. A lagging process would mistake a gap for the end of the log
+        // and commit into it.
+        let files = self.list_log_files(None).await?;
         for version in (version - RECENT_COMMITS).max(0)..version {
             if !files.contains(&LogFile::Commit { version }) {
                 self.put_reset(&metadata, version, PutMode::Create).await?;
@@ -229,16 +237,17 @@ impl TenantTable {
         Ok(())
     }
 
-    /// Replaces the whole log with `snapshot`. No process may use the table. The checkpoint switches versions atomically.
+    /// Replaces the entire log with `snapshot`. The table must not be in use. Writing the checkpoint switches
+    /// versions atomically.
     pub(in crate::table) async fn install(&self, snapshot: &Arc<Snapshot>) -> Result<()> {
         self.checkpoint_snapshot(snapshot, Tombstones::new()).await?;
         self.put_reset(&self.metadata_for(snapshot)?, snapshot.version, PutMode::Overwrite).await?;
         self.write_head(snapshot).await;
         for object in self.list_objects(None).await? {
             if log_file(&object).is_some_and(|file| file.version() < snapshot.version) {
-                delete_if_there(&self.store, &object.location)
+                delete_if_exists(&self.store, &object.location)
                     .await
-                    .map_err(|e| self.failed("clean up the log", e))?;
+                    .map_err(|e| self.store_error("clean up the log", e))?;
             }
         }
         Ok(())
@@ -247,20 +256,20 @@ impl TenantTable {
     /// Returns the snapshot's metadata, or new metadata if it was lost, with the field columns of all blocks.
     fn metadata_for(&self, snapshot: &Snapshot) -> Result<Metadata> {
         let new =
-            || Metadata::of_new_table(self.config.log_retention.as_secs() / 3600, milliseconds(now().1));
+            || Metadata::for_new_table(self.config.log_retention.as_secs() / 3600, unix_millis(now().1));
         let metadata = snapshot.metadata.as_deref().cloned().unwrap_or_else(new);
         let fields = snapshot.blocks.iter().flat_map(|block| &block.summary.fields);
-        Ok(metadata.with_fields(fields).map_err(|e| self.damaged(e.to_string()))?.unwrap_or(metadata))
+        Ok(metadata.with_fields(fields).map_err(|e| self.corrupt(e.to_string()))?.unwrap_or(metadata))
     }
 
-    /// Writes a reset commit. Returns false if `mode` forbids replacing the existing one.
+    /// Writes a reset commit. Returns false if the version exists and `mode` does not allow overwriting.
     async fn put_reset(&self, metadata: &Metadata, version: i64, mode: PutMode) -> Result<bool> {
-        let actions = reset_actions(metadata.clone(), version, milliseconds(now().1));
-        let commit = action::encode(actions, version).map_err(|e| self.damaged(e.to_string()))?;
+        let actions = reset_actions(metadata.clone(), version, unix_millis(now().1));
+        let commit = action::encode(actions, version).map_err(|e| self.corrupt(e.to_string()))?;
         match self.store.put_opts(&commit_path(&self.path, version), commit.into(), mode.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(e) => Err(self.failed("write a commit", e)),
+            Err(e) => Err(self.store_error("write a commit", e)),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A log of version 0.1, whose actions and checkpoint the library `deltalake-core` wrote. Tables out there have such logs.
+//! Compatibility tests against a golden Delta log that Skald 0.1 wrote with delta-rs (`deltalake-core`).
+//! Deployed tables contain such logs.
 
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -18,30 +19,30 @@ const LOG: [(&str, &[u8]); 3] = [
 ];
 
 #[tokio::test]
-async fn logs_with_a_checkpoint_of_the_library_are_read_and_go_on() {
+async fn reads_and_extends_delta_rs_log() {
     let store = Arc::new(InMemory::new());
     for (name, content) in LOG {
         let path = Path::from(format!("tables/fake/_delta_log/{name}"));
         store.put(&path, content.into()).await.unwrap();
     }
     let config = CatalogConfig { checkpoint_interval: 1, ..Default::default() };
-    let catalog = catalog_with(&config, store.clone());
+    let catalog = catalog_with_config(&config, store.clone());
     let snapshot = catalog.snapshot(&tenant()).await.unwrap();
     let expected = ["i-0", "i-3", "j-1", "merged"].map(|name| block(name).path);
     assert_eq!((snapshot.version, paths(&snapshot)), (6, expected.iter().map(String::as_str).collect()));
-    assert_eq!((snapshot.txn("i"), snapshot.txn("j"), snapshot.deletes()), (Some(3), Some(1), 3));
+    assert_eq!((snapshot.txn("i"), snapshot.txn("j"), snapshot.delete_generation()), (Some(3), Some(1), 3));
     assert_eq!(snapshot.blocks[0].summary, block("i-0").summary);
 
     let committed = catalog.commit_flush(&tenant(), &flush("i", 4)).await.unwrap();
     assert_eq!(catalog.maintain(&tenant()).await.unwrap().checkpoint, Some(7));
-    assert_eq!(catalog_on(store).snapshot(&tenant()).await.unwrap(), committed.snapshot);
+    assert_eq!(new_catalog(store).snapshot(&tenant()).await.unwrap(), committed.snapshot);
 }
 
-/// The actions of a commit without fields that are null and what differs from run to run.
-fn normal(commit: &str) -> Vec<Value> {
+/// Parses the actions of a commit, stripping null and nondeterministic fields.
+fn normalize(commit: &str) -> Vec<Value> {
     fn strip(value: &mut Value) {
         if let Value::Object(fields) = value {
-            let varies = [
+            let nondeterministic = [
                 "timestamp",
                 "id",
                 "createdTime",
@@ -51,7 +52,7 @@ fn normal(commit: &str) -> Vec<Value> {
                 "actions",
                 "skaldChecksum",
             ];
-            fields.retain(|name, value| !value.is_null() && !varies.contains(&name.as_str()));
+            fields.retain(|name, value| !value.is_null() && !nondeterministic.contains(&name.as_str()));
             fields.values_mut().for_each(strip);
         }
     }
@@ -61,20 +62,20 @@ fn normal(commit: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn commits_say_what_those_of_the_library_said() {
+async fn commits_match_delta_rs_output() {
     let store = Arc::new(InMemory::new());
-    let catalog = catalog_on(store.clone());
+    let catalog = new_catalog(store.clone());
     for version in 0..4 {
         catalog.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
     let base = catalog.cached(&tenant()).unwrap();
     let removes = vec![block("i-1").path, block("i-2").path];
     let rewrite =
-        RewriteCommit { base, removes, adds: vec![block("merged")], data_change: false, note: None };
+        RewriteCommit { base, removes, adds: vec![block("merged")], data_change: false, extra_txn: None };
     catalog.commit_rewrite(&tenant(), &rewrite).await.unwrap();
     for (version, expected) in [(0, FIRST_COMMIT), (4, REWRITE)] {
         let path = Path::from(format!("tables/fake/_delta_log/{version:020}.json"));
         let commit = store.get(&path).await.unwrap().bytes().await.unwrap();
-        assert_eq!(normal(std::str::from_utf8(&commit).unwrap()), normal(expected));
+        assert_eq!(normalize(std::str::from_utf8(&commit).unwrap()), normalize(expected));
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots: what they cost, how new they are, and what is refused.
+//! Snapshot tests: request cost, freshness, and rejection of foreign or corrupt tables.
 
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
@@ -8,89 +8,89 @@ use super::*;
 use crate::store::instrumented::Operation;
 
 #[tokio::test]
-async fn a_snapshot_without_news_costs_one_small_request() {
-    let rig = rig(FaultConfig::default());
-    let catalog = catalog_on(rig.store.clone());
+async fn unchanged_snapshot_costs_one_request() {
+    let fixture = fixture(FaultConfig::default());
+    let catalog = new_catalog(fixture.store.clone());
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     for _ in 0..3 {
-        let before = rig.metrics.requests_total();
-        let gets = rig.metrics.requests(Operation::Get);
+        let before = fixture.metrics.requests_total();
+        let gets = fixture.metrics.requests(Operation::Get);
         catalog.snapshot(&tenant()).await.unwrap();
-        assert_eq!(rig.metrics.requests_total() - before, 1);
-        assert_eq!(rig.metrics.requests(Operation::Get) - gets, 1);
+        assert_eq!(fixture.metrics.requests_total() - before, 1);
+        assert_eq!(fixture.metrics.requests(Operation::Get) - gets, 1);
     }
-    let before = rig.metrics.requests_total();
+    let before = fixture.metrics.requests_total();
     assert_eq!(catalog.cached(&tenant()).unwrap().version, 0);
-    assert_eq!(rig.metrics.requests_total(), before);
+    assert_eq!(fixture.metrics.requests_total(), before);
 }
 
 #[tokio::test]
-async fn a_snapshot_of_no_table_costs_one_request_after_the_first() {
-    let rig = rig(FaultConfig::default());
-    let catalog = catalog_on(rig.store.clone());
+async fn missing_table_refresh_costs_one_request() {
+    let fixture = fixture(FaultConfig::default());
+    let catalog = new_catalog(fixture.store.clone());
     catalog.snapshot(&tenant()).await.unwrap();
-    let before = rig.metrics.requests_total();
+    let before = fixture.metrics.requests_total();
     assert_eq!(catalog.snapshot(&tenant()).await.unwrap().version, NO_VERSION);
-    assert_eq!(rig.metrics.requests_total() - before, 1);
+    assert_eq!(fixture.metrics.requests_total() - before, 1);
 }
 
 #[tokio::test]
-async fn a_snapshot_with_much_news_reads_each_commit_about_once() {
-    let rig = rig(FaultConfig::default());
-    let (reader, writer) = (catalog_on(rig.store.clone()), catalog_on(rig.store.clone()));
+async fn catch_up_fetches_each_commit_once() {
+    let fixture = fixture(FaultConfig::default());
+    let (reader, writer) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
     reader.snapshot(&tenant()).await.unwrap();
     for version in 0..30 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
-    let before = rig.metrics.requests_total();
+    let before = fixture.metrics.requests_total();
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 29);
-    // Windows of 1, 2, 4, 8, 16: those of the last that follow the end were in vain.
-    assert!(rig.metrics.requests_total() - before <= 31);
+    // Prefetch windows of 1, 2, 4, 8 and 16 commits; the last one extends past the end of the log.
+    assert!(fixture.metrics.requests_total() - before <= 31);
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_asked_for_together_share_a_look() {
-    // Slow, so that they are under way at the same time.
-    let rig = rig(FaultConfig { slow: 1.0, ..Default::default() });
-    let catalog = catalog_on(rig.store.clone());
+async fn coalesces_concurrent_refreshes() {
+    // Add latency so that the calls overlap.
+    let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
+    let catalog = new_catalog(fixture.store.clone());
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let before = rig.metrics.requests_total();
+    let before = fixture.metrics.requests_total();
     let tenant = tenant();
     let all = futures::future::join_all((0..50).map(|_| catalog.snapshot(&tenant))).await;
     assert!(all.into_iter().all(|s| s.unwrap().version == 0));
-    assert!(rig.metrics.requests_total() - before <= 2);
+    assert!(fixture.metrics.requests_total() - before <= 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_may_have_been_cleaned_past_is_loaded_anew() {
-    let rig = rig(FaultConfig::default());
-    let (writer, reader) = (catalog_on(rig.store.clone()), catalog_on(rig.store.clone()));
+async fn reloads_stale_snapshot_after_log_cleanup() {
+    let fixture = fixture(FaultConfig::default());
+    let (writer, reader) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     for version in 2..=4 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
     let config = CatalogConfig { checkpoint_interval: 1, ..Default::default() };
-    let keeper = catalog_with(&config, rig.store.clone());
-    assert_eq!(keeper.maintain(&tenant()).await.unwrap().checkpoint, Some(3));
-    // As the clean-up of another process would a day later.
+    let maintainer = catalog_with_config(&config, fixture.store.clone());
+    assert_eq!(maintainer.maintain(&tenant()).await.unwrap().checkpoint, Some(3));
+    // Simulate log cleanup by another process a day later.
     for version in 0..4 {
         let path = Path::from(format!("tables/fake/_delta_log/{version:020}.json"));
-        rig.memory.delete(&path).await.unwrap();
+        fixture.memory.delete(&path).await.unwrap();
     }
     tokio::time::advance(Duration::from_secs(13 * 3600)).await;
     assert_eq!(reader.cached(&tenant()), None);
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 3);
-    // A writer that slept as long does not take the vanished numbers for free ones.
+    // An equally stale writer must not reuse the deleted versions.
     let committed = writer.commit_flush(&tenant(), &flush("i", 5)).await.unwrap();
     assert_eq!(committed.snapshot.version, 4);
     assert_eq!(paths(&committed.snapshot).len(), 5);
 }
 
 #[tokio::test]
-async fn selection_is_by_time_and_labels() {
-    let rig = rig(FaultConfig::default());
-    let catalog = catalog_on(rig.store);
+async fn prunes_blocks_by_time_and_labels() {
+    let fixture = fixture(FaultConfig::default());
+    let catalog = new_catalog(fixture.store);
     let snapshot = catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap().snapshot;
     let found = |start, end, app| {
         let selector = |app| Selector { matchers: vec![Matcher::new("app", MatchOp::Equal, app).unwrap()] };
@@ -102,13 +102,13 @@ async fn selection_is_by_time_and_labels() {
     assert_eq!(found(summary.min_ts - 5, summary.min_ts, "a"), 0);
     assert_eq!(found(summary.max_ts, i64::MAX, "b"), 1);
     assert_eq!(found(summary.max_ts + 1, i64::MAX, "b"), 0);
-    assert_eq!(snapshot.select(TimeRange::ALL, &[]).count(), 1, "without selectors all are wanted");
+    assert_eq!(snapshot.select(TimeRange::ALL, &[]).count(), 1, "empty selectors must match all blocks");
 }
 
 #[tokio::test]
-async fn tenants_are_those_with_a_folder() {
-    let rig = rig(FaultConfig::default());
-    let catalog = catalog_on(rig.store);
+async fn lists_tenant_directories() {
+    let fixture = fixture(FaultConfig::default());
+    let catalog = new_catalog(fixture.store);
     assert!(catalog.tenants().await.unwrap().is_empty());
     let names = ["!*'()-_.", "a.b", "fake"];
     for name in names {
@@ -120,10 +120,10 @@ async fn tenants_are_those_with_a_folder() {
 }
 
 #[tokio::test]
-async fn tables_push_each_other_out_of_a_small_cache_and_come_back() {
-    let rig = rig(FaultConfig::default());
-    let config = CatalogConfig { snapshots_bytes_max: 8000, ..Default::default() };
-    let catalog = catalog_with(&config, rig.store);
+async fn reloads_evicted_snapshots() {
+    let fixture = fixture(FaultConfig::default());
+    let config = CatalogConfig { snapshot_cache_bytes: 8000, ..Default::default() };
+    let catalog = catalog_with_config(&config, fixture.store);
     let tenants: Vec<_> = (0..20).map(|n| TenantId::new(&format!("t{n}")).unwrap()).collect();
     for round in 0..3 {
         for tenant in &tenants {
@@ -136,15 +136,15 @@ async fn tables_push_each_other_out_of_a_small_cache_and_come_back() {
     }
 }
 
-/// Puts `lines` as version 0 of the tenant's table and checks that every use of it is refused with `words`, and
-/// that nothing is changed.
+/// Writes `lines` as commit 0. Asserts that every operation fails with an error containing `message` and
+/// writes nothing.
 #[track_caller]
-fn check_refused(lines: &[&str], words: &str) {
+fn assert_rejected(lines: &[&str], message: &str) {
     let check = async {
-        let rig = rig(FaultConfig::default());
+        let fixture = fixture(FaultConfig::default());
         let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 0));
-        rig.memory.put(&path, PutPayload::from(lines.join("\n"))).await.unwrap();
-        let catalog = catalog_on(rig.store.clone());
+        fixture.memory.put(&path, PutPayload::from(lines.join("\n"))).await.unwrap();
+        let catalog = new_catalog(fixture.store.clone());
         let block = block("i-1");
         for _ in 0..2 {
             let errors = [
@@ -154,11 +154,11 @@ fn check_refused(lines: &[&str], words: &str) {
                 catalog.maintain(&tenant()).await.unwrap_err(),
             ];
             for error in errors {
-                assert!(error.to_string().contains(words), "{error}");
+                assert!(error.to_string().contains(message), "{error}");
                 assert!(error.to_string().contains("tables/fake"), "{error}");
             }
         }
-        assert_eq!(rig.metrics.requests(Operation::Upload), 0);
+        assert_eq!(fixture.metrics.requests(Operation::Upload), 0);
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(check);
 }
@@ -173,72 +173,79 @@ fn metadata(schema: &str, configuration: &str) -> String {
 }
 
 #[test]
-fn tables_of_something_else_are_refused() {
+fn rejects_foreign_tables() {
     let schema = r#"{"type":"struct","fields":[{"name":"id","type":"long","nullable":true,"metadata":{}}]}"#;
-    check_refused(&[PROTOCOL, &metadata(schema, "{}")], "it has no property skald.format");
-    check_refused(&[PROTOCOL, &metadata(schema, r#"{"skald.format":"2"}"#)], "skald.format is \"2\"");
-    check_refused(&[PROTOCOL, &metadata(schema, r#"{"skald.format":"1"}"#)], "its columns are (id long)");
-    check_refused(&[r#"{"protocol":{"minReaderVersion":3,"minWriterVersion":7}}"#], "raised to reader 3");
-    check_refused(&[PROTOCOL], "no metadata");
-    check_refused(&["{\"meta"], "commit 0");
+    assert_rejected(&[PROTOCOL, &metadata(schema, "{}")], "missing table property skald.format");
+    assert_rejected(
+        &[PROTOCOL, &metadata(schema, r#"{"skald.format":"2"}"#)],
+        "skald.format: expected \"1\", got \"2\"",
+    );
+    assert_rejected(&[PROTOCOL, &metadata(schema, r#"{"skald.format":"1"}"#)], "got (id long)");
+    assert_rejected(
+        &[r#"{"protocol":{"minReaderVersion":3,"minWriterVersion":7}}"#],
+        "unsupported Delta protocol: reader 3",
+    );
+    assert_rejected(&[PROTOCOL], "no metadata");
+    assert_rejected(&["{\"meta"], "commit 0");
 }
 
 #[tokio::test]
-async fn files_of_something_else_in_our_table_are_named() {
-    let rig = rig(FaultConfig::default());
-    let (writer, reader) = (catalog_on(rig.store.clone()), catalog_on(rig.store.clone()));
+async fn reports_file_added_by_other_writer() {
+    let fixture = fixture(FaultConfig::default());
+    let (writer, reader) = (new_catalog(fixture.store.clone()), new_catalog(fixture.store.clone()));
     writer.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     reader.snapshot(&tenant()).await.unwrap();
     let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 1));
     let add = r#"{"add":{"path":"date=2024-10-04/part-0.parquet","partitionValues":{"date":"2024-10-04"},"size":1,"modificationTime":1,"dataChange":true}}"#;
-    rig.memory.put(&path, add.into()).await.unwrap();
+    fixture.memory.put(&path, add.into()).await.unwrap();
     let error = reader.snapshot(&tenant()).await.unwrap_err();
-    assert!(error.to_string().contains("part-0.parquet was written by something else"), "{error}");
+    assert!(error.to_string().contains("part-0.parquet was not written by Skald"), "{error}");
 }
 
 #[tokio::test]
-async fn a_log_with_a_hole_is_called_damaged() {
-    let rig = rig(FaultConfig::default());
-    let writer = catalog_on(rig.store.clone());
+async fn reports_missing_commit() {
+    let fixture = fixture(FaultConfig::default());
+    let writer = new_catalog(fixture.store.clone());
     for version in 0..3 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
     let path = Path::from(format!("tables/fake/_delta_log/{:020}.json", 1));
-    rig.memory.delete(&path).await.unwrap();
-    let error = catalog_on(rig.store).snapshot(&tenant()).await.unwrap_err();
+    fixture.memory.delete(&path).await.unwrap();
+    let error = new_catalog(fixture.store).snapshot(&tenant()).await.unwrap_err();
     assert!(error.to_string().contains("commit 1 is missing"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_of_the_only_user_shares_the_load_of_others() {
-    let rig = rig(FaultConfig { slow: 1.0, ..Default::default() });
-    catalog_on(rig.store.clone()).commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let requests_of = async |queries: usize| {
-        let (own, tenant) = (catalog_on(rig.store.clone()).for_only_user(CODEC), tenant());
-        let before = rig.metrics.requests_total();
-        let queries = futures::future::join_all((0..queries).map(|_| own.snapshot_for_query(&tenant)));
-        let (first, others) = tokio::join!(own.snapshot(&tenant), queries);
+async fn standalone_queries_share_concurrent_load() {
+    let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
+    new_catalog(fixture.store.clone()).commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
+    let count_requests = async |queries: usize| {
+        let (standalone, tenant) = (new_catalog(fixture.store.clone()).into_standalone(CODEC), tenant());
+        let before = fixture.metrics.requests_total();
+        let queries = futures::future::join_all((0..queries).map(|_| standalone.snapshot_for_query(&tenant)));
+        let (first, others) = tokio::join!(standalone.snapshot(&tenant), queries);
         assert!(first.is_ok() && others.into_iter().all(|s| s.unwrap().version == 0));
-        rig.metrics.requests_total() - before
+        fixture.metrics.requests_total() - before
     };
-    assert_eq!(requests_of(3).await, requests_of(0).await);
+    assert_eq!(count_requests(3).await, count_requests(0).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn queries_of_the_only_user_cost_no_request() {
-    let rig = rig(FaultConfig::default());
-    let (own, tool) = (catalog_on(rig.store.clone()).for_only_user(CODEC), catalog_on(rig.store.clone()));
-    own.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let before = rig.metrics.requests_total();
-    assert_eq!(own.snapshot_for_query(&tenant()).await.unwrap().version, 0);
-    assert_eq!(rig.metrics.requests_total(), before);
+async fn standalone_queries_use_cached_snapshot() {
+    let fixture = fixture(FaultConfig::default());
+    let (standalone, tool) =
+        (new_catalog(fixture.store.clone()).into_standalone(CODEC), new_catalog(fixture.store.clone()));
+    standalone.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
+    let before = fixture.metrics.requests_total();
+    assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 0);
+    assert_eq!(fixture.metrics.requests_total(), before);
     tool.commit_flush(&tenant(), &flush("tool", 1)).await.unwrap();
     tokio::time::advance(Duration::from_secs(31)).await;
-    assert_eq!(own.snapshot_for_query(&tenant()).await.unwrap().version, 1);
-    own.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
+    assert_eq!(standalone.snapshot_for_query(&tenant()).await.unwrap().version, 1);
+    standalone.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
     assert_eq!(
-        own.snapshot_for_query(&tenant()).await.unwrap().version,
+        standalone.snapshot_for_query(&tenant()).await.unwrap().version,
         2,
-        "its own commits are known at once"
+        "own commits must be visible immediately"
     );
 }

@@ -1,63 +1,64 @@
-//! Builds the word index, page by page.
+//! Word index builder. Processes one line page at a time.
 
 use std::ops::Range;
 
 use skald_model::labels::put_varint;
 
-use super::{HEAD, LONG, PageSet, WORD_LEN, WordIndex, is_hex};
+use super::{HEADER_LEN, MAX_WORD_LEN, MIN_WORD_LEN, PageSet, WordIndex, is_hex};
 
-use crate::block::line_index::scan::PageMasks;
+use crate::block::line_index::tokenizer::PageMasks;
 
-/// Size of the table of the words seen last, a power of two. Logs repeat few words again and again, and a table of this
-/// size fits into the processor's nearest cache.
-const RECENT: usize = 2048;
-/// Bytes of words for which every block has room.
-const ALLOWANCE: usize = 32 << 10;
-/// Bytes of words for which each page adds room: 0.4 % of a page.
-const ALLOWANCE_PER_PAGE: usize = 1 << 10;
-/// Bytes that a word takes besides its letters, about.
-const WORD_COST: usize = 8;
-/// Marks a word that is not listed, because its letters could all be hexadecimal digits.
-const UNLISTED: u32 = u32::MAX;
-/// Number of unlisted words that the table keeps at most.
-const UNLISTED_MAX: usize = 1 << 14;
+/// Slots in the direct-mapped cache of recently seen words, a power of two. Logs repeat a small vocabulary,
+/// and a cache of this size fits in the CPU's L1 cache.
+const RECENT_CACHE_SLOTS: usize = 2048;
+/// The dictionary's initial size budget.
+const BASE_BUDGET_BYTES: usize = 32 << 10;
+/// The budget that each page adds: 0.4% of the page size.
+const BUDGET_BYTES_PER_PAGE: usize = 1 << 10;
+/// Approximate cost of a word in addition to its letters.
+const WORD_OVERHEAD_BYTES: usize = 8;
+/// Marks a word without a posting list, because it consists only of hexadecimal digits.
+const NOT_INDEXED: u32 = u32::MAX;
+/// Maximum number of such words in the hash table.
+const MAX_UNINDEXED_WORDS: usize = 1 << 14;
 
 /// Builds the word index of a block.
 pub struct WordIndexBuilder {
     recent: Box<[RecentWord]>,
-    /// Positions in `known` plus one, by hash. The length is a power of two, and at most half of it is in use.
+    /// Open-addressing hash table of indexes into `entries`, plus one. Its length is a power of two, and its
+    /// load factor is at most 0.5.
     table: Vec<u32>,
-    known: Vec<KnownWord>,
-    /// The letters of all known words.
-    text: Vec<u8>,
-    lists: Vec<PageList>,
-    open: PageSet,
-    long: PageSet,
+    entries: Vec<WordEntry>,
+    /// The letters of all entries, concatenated.
+    arena: Vec<u8>,
+    lists: Vec<PostingList>,
+    overflow: PageSet,
+    long_word_pages: PageSet,
     pages: u32,
-    allowance: usize,
-    /// Number of pages in all lists, without the first of each.
-    places: usize,
+    budget_bytes: usize,
+    /// Total number of postings, excluding the first of each list.
+    extra_postings: usize,
 }
 
-/// The first sixteen letters of a word and the page, counted from one, in which it was seen last.
+/// The first 16 letters of a word, and the 1-based page in which it last occurred.
 #[derive(Clone, Copy, Default)]
 struct RecentWord {
-    head: (u64, u64),
+    prefix: (u64, u64),
     page: u32,
 }
 
 #[derive(Clone, Copy)]
-struct KnownWord {
-    head: (u64, u64),
+struct WordEntry {
+    prefix: (u64, u64),
     offset: u32,
     len: u32,
-    page: u32,
-    /// The number of its list, or [`UNLISTED`].
+    last_page: u32,
+    /// The index of the word's posting list, or [`NOT_INDEXED`].
     list: u32,
 }
 
-/// The pages of a listed word.
-struct PageList {
+/// The pages that contain an indexed word.
+struct PostingList {
     word: u32,
     pages: Vec<u32>,
 }
@@ -65,89 +66,90 @@ struct PageList {
 impl Default for WordIndexBuilder {
     fn default() -> Self {
         Self {
-            recent: vec![RecentWord::default(); RECENT].into(),
+            recent: vec![RecentWord::default(); RECENT_CACHE_SLOTS].into(),
             table: vec![0; 1 << 12],
-            known: vec![],
-            text: vec![],
+            entries: vec![],
+            arena: vec![],
             lists: vec![],
-            open: PageSet::default(),
-            long: PageSet::default(),
+            overflow: PageSet::default(),
+            long_word_pages: PageSet::default(),
             pages: 0,
-            allowance: ALLOWANCE,
-            places: 0,
+            budget_bytes: BASE_BUDGET_BYTES,
+            extra_postings: 0,
         }
     }
 }
 
 impl WordIndexBuilder {
-    /// Adds the next line page. `masks` has to be filled from `data`.
+    /// Adds the next line page. `masks` must have been filled from `data`.
     pub fn add_page(&mut self, data: &[u8], masks: &PageMasks) {
         self.pages += 1;
-        self.allowance += ALLOWANCE_PER_PAGE;
+        self.budget_bytes += BUDGET_BYTES_PER_PAGE;
         let page = self.pages;
         masks.for_each_word(|start, len| {
-            let head = head(data, start, len);
-            let hash = hash(head);
-            let recent = &mut self.recent[hash as usize % RECENT];
-            if recent.page == page && recent.head == head && len <= 16 {
+            let prefix = load_prefix(data, start, len);
+            let hash = hash_prefix(prefix);
+            let recent = &mut self.recent[hash as usize % RECENT_CACHE_SLOTS];
+            if recent.page == page && recent.prefix == prefix && len <= 16 {
                 return;
             }
-            *recent = RecentWord { head, page: if len <= 16 { page } else { 0 } };
-            self.add(data, start, len, head, hash);
+            *recent = RecentWord { prefix, page: if len <= 16 { page } else { 0 } };
+            self.add_word(data, start, len, prefix, hash);
         });
     }
 
-    /// Adds line pages of another block, which are copied from there.
-    pub(crate) fn add_pages(&mut self, index: &WordIndex, pages: Range<usize>) {
-        let before = self.pages;
-        let here = |page: usize| before + (page - pages.start) as u32;
+    /// Copies the postings of `pages` from another block's index.
+    pub(crate) fn copy_pages(&mut self, index: &WordIndex, pages: Range<usize>) {
+        let first_page = self.pages;
+        let remap = |page: usize| first_page + (page - pages.start) as u32;
         self.pages += pages.len() as u32;
-        self.allowance += ALLOWANCE_PER_PAGE * pages.len();
+        self.budget_bytes += BUDGET_BYTES_PER_PAGE * pages.len();
         for page in pages.clone() {
-            if index.open.contains(page) {
-                self.open.insert(here(page));
+            if index.overflow.contains(page) {
+                self.overflow.insert(remap(page));
             }
-            if index.long.contains(page) {
-                self.long.insert(here(page));
+            if index.long_word_pages.contains(page) {
+                self.long_word_pages.insert(remap(page));
             }
         }
-        let mut with_it = Vec::new();
-        for number in 0..index.words() {
-            with_it.clear();
-            index.for_pages(number, &pages, |page| with_it.push(here(page)));
-            if !with_it.is_empty() {
-                let word = index.word(number);
-                let head = head(word, 0, word.len());
-                self.put(word, head, hash(head), &with_it);
+        let mut word_pages = Vec::new();
+        for word_index in 0..index.word_count() {
+            word_pages.clear();
+            index.for_each_page(word_index, &pages, |page| word_pages.push(remap(page)));
+            if !word_pages.is_empty() {
+                let word = index.word(word_index);
+                let prefix = load_prefix(word, 0, word.len());
+                self.insert(word, prefix, hash_prefix(prefix), &word_pages);
             }
         }
     }
 
     #[inline(never)]
-    fn add(&mut self, data: &[u8], start: usize, len: usize, head: (u64, u64), hash: u64) {
-        if len > LONG {
-            self.long.insert(self.pages - 1);
+    fn add_word(&mut self, data: &[u8], start: usize, len: usize, prefix: (u64, u64), hash: u64) {
+        if len > MAX_WORD_LEN {
+            self.long_word_pages.insert(self.pages - 1);
             return;
         }
-        self.put(&data[start..start + len], head, hash, &[self.pages - 1]);
+        self.insert(&data[start..start + len], prefix, hash, &[self.pages - 1]);
     }
 
-    /// Notes that a word is in `pages`, which ascend. None of them is before a page that the word is known to be in.
-    fn put(&mut self, word: &[u8], head: (u64, u64), hash: u64, pages: &[u32]) {
+    /// Appends `pages` to the word's posting list. They must be sorted, and none may precede a page that is
+    /// already in the list.
+    fn insert(&mut self, word: &[u8], prefix: (u64, u64), hash: u64, pages: &[u32]) {
         let (len, last) = (word.len(), pages.last().map_or(0, |p| p + 1));
         let mask = self.table.len() - 1;
         let mut slot = (hash >> 16) as usize & mask;
-        while let Some(number) = self.table[slot].checked_sub(1) {
-            let e = &mut self.known[number as usize];
-            if e.head == head
-                && e.len as usize == len
-                && (len <= 16 || self.text[e.offset as usize..][..len] == *word)
+        while let Some(index) = self.table[slot].checked_sub(1) {
+            let entry = &mut self.entries[index as usize];
+            if entry.prefix == prefix
+                && entry.len as usize == len
+                && (len <= 16 || self.arena[entry.offset as usize..][..len] == *word)
             {
-                if e.page != last {
-                    e.page = last;
-                    if e.list != UNLISTED {
-                        self.lists[e.list as usize].pages.extend_from_slice(pages);
-                        self.places += pages.len();
+                if entry.last_page != last {
+                    entry.last_page = last;
+                    if entry.list != NOT_INDEXED {
+                        self.lists[entry.list as usize].pages.extend_from_slice(pages);
+                        self.extra_postings += pages.len();
                     }
                 }
                 return;
@@ -155,26 +157,26 @@ impl WordIndexBuilder {
             slot = (slot + 1) & mask;
         }
         let list = if is_hex(word) {
-            // The table knows an unlisted word only to pass over it quickly.
-            if self.known.len() - self.lists.len() == UNLISTED_MAX {
+            // The table holds unindexed words only to skip them quickly.
+            if self.entries.len() - self.lists.len() == MAX_UNINDEXED_WORDS {
                 return;
             }
-            UNLISTED
+            NOT_INDEXED
         } else {
-            let Some(left) = self.allowance.checked_sub(len + WORD_COST) else {
-                pages.iter().for_each(|page| self.open.insert(*page));
+            let Some(remaining) = self.budget_bytes.checked_sub(len + WORD_OVERHEAD_BYTES) else {
+                pages.iter().for_each(|page| self.overflow.insert(*page));
                 return;
             };
-            self.allowance = left;
-            self.lists.push(PageList { word: self.known.len() as u32, pages: pages.to_vec() });
-            self.places += pages.len() - 1;
+            self.budget_bytes = remaining;
+            self.lists.push(PostingList { word: self.entries.len() as u32, pages: pages.to_vec() });
+            self.extra_postings += pages.len() - 1;
             self.lists.len() as u32 - 1
         };
-        let offset = self.text.len() as u32;
-        self.text.extend_from_slice(word);
-        self.known.push(KnownWord { head, offset, len: len as u32, page: last, list });
-        self.table[slot] = self.known.len() as u32;
-        if self.known.len() * 2 > self.table.len() {
+        let offset = self.arena.len() as u32;
+        self.arena.extend_from_slice(word);
+        self.entries.push(WordEntry { prefix, offset, len: len as u32, last_page: last, list });
+        self.table[slot] = self.entries.len() as u32;
+        if self.entries.len() * 2 > self.table.len() {
             self.grow();
         }
     }
@@ -183,94 +185,95 @@ impl WordIndexBuilder {
         let mask = self.table.len() * 2 - 1;
         self.table.clear();
         self.table.resize(mask + 1, 0);
-        for (number, e) in self.known.iter().enumerate() {
-            let mut slot = (hash(e.head) >> 16) as usize & mask;
+        for (index, entry) in self.entries.iter().enumerate() {
+            let mut slot = (hash_prefix(entry.prefix) >> 16) as usize & mask;
             while self.table[slot] != 0 {
                 slot = (slot + 1) & mask;
             }
-            self.table[slot] = number as u32 + 1;
+            self.table[slot] = index as u32 + 1;
         }
     }
 
-    /// Bytes of memory, about, that the builder holds.
+    /// Returns the builder's approximate memory usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        // A list that grows has up to twice the room that it needs.
-        self.places * 6
-            + self.lists.len() * (size_of::<PageList>() + 16)
-            + self.known.capacity() * size_of::<KnownWord>()
-            + self.text.capacity()
+        // A growing `Vec` has up to twice the capacity it needs, so count 6 bytes per `u32`.
+        self.extra_postings * 6
+            + self.lists.len() * (size_of::<PostingList>() + 16)
+            + self.entries.capacity() * size_of::<WordEntry>()
+            + self.arena.capacity()
             + self.table.len() * 4
     }
 
-    /// Returns the section.
+    /// Returns the encoded section.
     pub fn finish(self) -> Vec<u8> {
-        let (mut words, mut sets) = (Vec::new(), Vec::new());
+        let (mut words, mut postings) = (Vec::new(), Vec::new());
         for list in &self.lists {
-            let e = &self.known[list.word as usize];
-            words.extend_from_slice(&self.text[e.offset as usize..][..e.len as usize]);
+            let entry = &self.entries[list.word as usize];
+            words.extend_from_slice(&self.arena[entry.offset as usize..][..entry.len as usize]);
             words.push(super::SEPARATOR);
-            write_pages(&list.pages, self.pages, &mut sets);
+            write_posting_list(&list.pages, self.pages, &mut postings);
         }
-        let bitmap = self.pages.div_ceil(8) as usize;
-        let mut out = Vec::with_capacity(HEAD + 2 * bitmap + words.len() + sets.len());
-        for n in [self.pages, self.lists.len() as u32, words.len() as u32, sets.len() as u32] {
+        let bitmap_len = self.pages.div_ceil(8) as usize;
+        let mut out = Vec::with_capacity(HEADER_LEN + 2 * bitmap_len + words.len() + postings.len());
+        for n in [self.pages, self.lists.len() as u32, words.len() as u32, postings.len() as u32] {
             out.extend_from_slice(&n.to_le_bytes());
         }
-        self.open.write(bitmap, &mut out);
-        self.long.write(bitmap, &mut out);
+        self.overflow.write_bitmap(bitmap_len, &mut out);
+        self.long_word_pages.write_bitmap(bitmap_len, &mut out);
         out.extend_from_slice(&words);
-        out.extend_from_slice(&sets);
+        out.extend_from_slice(&postings);
         out
     }
 }
 
-/// Appends a set of pages, ascending, in the shortest of its three forms.
-fn write_pages(pages: &[u32], all: u32, out: &mut Vec<u8>) {
-    if pages.len() == all as usize {
-        out.push(super::ALL);
+/// Appends the sorted `pages` in the smallest of the three posting list encodings.
+fn write_posting_list(pages: &[u32], page_count: u32, out: &mut Vec<u8>) {
+    if pages.len() == page_count as usize {
+        out.push(super::ENCODING_ALL);
         return;
     }
-    let at = out.len();
-    out.push(super::LIST);
+    let start = out.len();
+    out.push(super::ENCODING_DELTAS);
     put_varint(out, pages.len() as u64);
     let mut next = 0;
     for page in pages {
         put_varint(out, u64::from(page - next));
         next = page + 1;
     }
-    let bitmap = all.div_ceil(8) as usize;
-    if out.len() - at > 1 + bitmap {
-        out.truncate(at);
-        out.push(super::BITMAP);
+    let bitmap_len = page_count.div_ceil(8) as usize;
+    if out.len() - start > 1 + bitmap_len {
+        out.truncate(start);
+        out.push(super::ENCODING_BITMAP);
         let mut set = PageSet::default();
         pages.iter().for_each(|p| set.insert(*p));
-        set.write(bitmap, out);
+        set.write_bitmap(bitmap_len, out);
     }
 }
 
-/// The first eight and the next eight letters of a word. No letter is zero, so for words of up to sixteen letters
-/// this is the word.
+/// Loads the first 16 letters of a word as two zero-padded integers. Letters are never zero, so this uniquely
+/// identifies a word of up to 16 letters.
 #[inline]
-fn head(data: &[u8], start: usize, len: usize) -> (u64, u64) {
-    let (first, second) = HEAD_MASKS[len.min(16)];
-    if let Some(sixteen) = data.get(start..start + 16) {
-        let (a, b) = sixteen.split_at(8);
-        let number = |eight: &[u8]| u64::from_le_bytes(eight.try_into().expect("eight bytes"));
-        return (number(a) & first, number(b) & second);
+fn load_prefix(data: &[u8], start: usize, len: usize) -> (u64, u64) {
+    let (first, second) = PREFIX_MASKS[len.min(16)];
+    if let Some(chunk) = data.get(start..start + 16) {
+        let (a, b) = chunk.split_at(8);
+        let to_u64 = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("slice is 8 bytes long"));
+        return (to_u64(a) & first, to_u64(b) & second);
     }
     let mut padded = [0; 16];
     let rest = &data[start..];
     padded[..rest.len()].copy_from_slice(rest);
-    self::head(&padded, 0, len)
+    load_prefix(&padded, 0, len)
 }
 
-const HEAD_MASKS: [(u64, u64); 17] = {
+const PREFIX_MASKS: [(u64, u64); 17] = {
     let mut masks = [(0, 0); 17];
-    let mut len = WORD_LEN;
+    let mut len = MIN_WORD_LEN;
     while len <= 16 {
-        masks[len] = match len <= 8 {
-            true => (u64::MAX >> (64 - 8 * len), 0),
-            false => (u64::MAX, u64::MAX >> (64 - 8 * (len - 8))),
+        masks[len] = if len <= 8 {
+            (u64::MAX >> (64 - 8 * len), 0)
+        } else {
+            (u64::MAX, u64::MAX >> (64 - 8 * (len - 8)))
         };
         len += 1;
     }
@@ -278,7 +281,7 @@ const HEAD_MASKS: [(u64, u64); 17] = {
 };
 
 #[inline]
-fn hash((a, b): (u64, u64)) -> u64 {
-    let x = (a ^ b.rotate_left(29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+fn hash_prefix(prefix: (u64, u64)) -> u64 {
+    let x = (prefix.0 ^ prefix.1.rotate_left(29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x ^ (x >> 32)
 }

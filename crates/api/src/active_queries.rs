@@ -1,0 +1,225 @@
+//! Registry of the queries running in this process, with endpoints to list and cancel them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use skald_model::time::SECOND;
+use skald_model::{Error, Kind, TenantId, Timestamp};
+use skald_rpc::frontend::{InstantQuery, RangeQuery};
+use skald_runtime::CancellationToken;
+
+use crate::error::{ApiError, HandlerResult};
+use crate::query::QueryState;
+use crate::rfc3339;
+use crate::status::json_response;
+use crate::tenant::query_tenant;
+
+/// Listed queries are truncated to this many characters.
+const MAX_QUERY_CHARS: usize = 2000;
+
+/// Tracks running queries. A query is removed when its request completes or its client disconnects.
+#[derive(Default)]
+pub(crate) struct ActiveQueries {
+    last_id: AtomicU64,
+    running: Mutex<BTreeMap<u64, Arc<ActiveQuery>>>,
+}
+
+struct ActiveQuery {
+    route: &'static str,
+    tenant: TenantId,
+    text: String,
+    tags: String,
+    start: Timestamp,
+    end: Timestamp,
+    /// Wall-clock time at which execution started. `start` and `end` are the queried time range.
+    started_at: Timestamp,
+    /// Number of entries sent so far. Only counted for streamed responses.
+    entries_sent: AtomicU64,
+    /// Cancelled by the [`cancel`] endpoint.
+    cancellation: CancellationToken,
+}
+
+/// Keeps a query in [`ActiveQueries`] until dropped.
+pub(crate) struct ActiveQueryGuard {
+    queries: Arc<ActiveQueries>,
+    id: u64,
+    query: Arc<ActiveQuery>,
+}
+
+impl ActiveQueries {
+    /// Registers a range query served by `route`.
+    pub(crate) fn register_range(
+        self: &Arc<Self>,
+        route: &'static str,
+        query: &RangeQuery,
+        now: Timestamp,
+    ) -> ActiveQueryGuard {
+        let RangeQuery { tenant, query: text, start, end, tags, .. } = query;
+        self.register(route, tenant, text, tags, *start..*end, now)
+    }
+
+    /// Registers an instant query.
+    pub(crate) fn register_instant(
+        self: &Arc<Self>,
+        query: &InstantQuery,
+        now: Timestamp,
+    ) -> ActiveQueryGuard {
+        let InstantQuery { tenant, query: text, time, tags, .. } = query;
+        self.register("query", tenant, text, tags, *time..*time, now)
+    }
+
+    fn register(
+        self: &Arc<Self>,
+        route: &'static str,
+        tenant: &TenantId,
+        text: &str,
+        tags: &str,
+        range: Range<Timestamp>,
+        now: Timestamp,
+    ) -> ActiveQueryGuard {
+        let query = Arc::new(ActiveQuery {
+            route,
+            tenant: tenant.clone(),
+            text: text.chars().take(MAX_QUERY_CHARS).collect(),
+            tags: tags.to_owned(),
+            start: range.start,
+            end: range.end,
+            started_at: now,
+            entries_sent: AtomicU64::new(0),
+            cancellation: CancellationToken::new(),
+        });
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        self.running.lock().insert(id, query.clone());
+        ActiveQueryGuard { queries: self.clone(), id, query }
+    }
+
+    /// Lists the queries whose tenant passes `is_visible`, oldest first.
+    fn to_json(&self, now: Timestamp, is_visible: impl Fn(&TenantId) -> bool) -> Value {
+        let running = self.running.lock();
+        let queries = running.iter().filter(|(_, query)| is_visible(&query.tenant));
+        let queries: Vec<Value> = queries.map(|(id, query)| query.to_json(*id, now)).collect();
+        json!({ "queries": queries })
+    }
+}
+
+impl ActiveQuery {
+    fn to_json(&self, id: u64, now: Timestamp) -> Value {
+        json!({
+            "id": id.to_string(),
+            "route": self.route,
+            "tenant": self.tenant.as_str(),
+            "query": self.text,
+            "tags": self.tags,
+            "start": rfc3339::format(self.start),
+            "end": rfc3339::format(self.end),
+            "began": rfc3339::format(self.started_at),
+            "seconds": now.saturating_sub(self.started_at).max(0) as f64 / SECOND as f64,
+            "entries": self.entries_sent.load(Ordering::Relaxed),
+        })
+    }
+}
+
+impl ActiveQueryGuard {
+    /// Awaits `work`, or fails as soon as the query is cancelled.
+    pub(crate) async fn run<T>(
+        &self,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        tokio::select! {
+            biased;
+            () = self.query.cancellation.cancelled() => Err(cancelled_error()),
+            result = work => result,
+        }
+    }
+
+    /// Fails if the query has been cancelled.
+    pub(crate) fn check_cancelled(&self) -> Result<(), ApiError> {
+        if self.query.cancellation.is_cancelled() { Err(cancelled_error()) } else { Ok(()) }
+    }
+
+    /// Counts entries that are about to be sent.
+    pub(crate) fn add_entries(&self, count: usize) {
+        self.query.entries_sent.fetch_add(count as u64, Ordering::Relaxed);
+    }
+}
+
+fn cancelled_error() -> ApiError {
+    Error::new(Kind::Cancelled, "query cancelled by an administrator").into()
+}
+
+impl Drop for ActiveQueryGuard {
+    fn drop(&mut self) {
+        self.queries.running.lock().remove(&self.id);
+    }
+}
+
+/// `GET /api/v1/active-queries`: lists the queries of the request's tenant.
+pub(crate) async fn list_for_tenant(State(state): State<QueryState>, request: Request) -> HandlerResult {
+    let tenant = query_tenant(request.headers(), &state.config)?;
+    let is_own = |other: &TenantId| other.tenants().all(|id| tenant.tenants().any(|own| own == id));
+    Ok(json_response(&state.active.to_json(state.clock.now(), is_own)))
+}
+
+/// `GET /api/v1/active-queries/all`: lists the queries of all tenants.
+pub(crate) async fn list_all(State(state): State<QueryState>) -> Response {
+    json_response(&state.active.to_json(state.clock.now(), |_| true))
+}
+
+/// `DELETE /api/v1/active-queries/{id}`: cancels a query of any tenant.
+pub(crate) async fn cancel(State(state): State<QueryState>, Path(id): Path<String>) -> HandlerResult {
+    // Remove the query now: if its client is not reading the response, the handler never observes the
+    // cancellation.
+    let query = id.parse().ok().and_then(|id: u64| state.active.running.lock().remove(&id));
+    let Some(query) = query else {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no active query with ID {id:?}")));
+    };
+    query.cancellation.cancel();
+    let mut response = Response::default();
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query(tenant: &str) -> InstantQuery {
+        InstantQuery {
+            tenant: TenantId::parse_multi(tenant).unwrap(),
+            query: "x".into(),
+            time: 0,
+            limit: 1,
+            direction: skald_model::Direction::Forward,
+            tags: "a=b".into(),
+        }
+    }
+
+    #[tokio::test]
+    async fn tracks_queries_until_finished_or_cancelled() {
+        let queries = Arc::new(ActiveQueries::default());
+        let first = queries.register_instant(&query("a"), 5 * SECOND);
+        let second = queries.register_instant(&query("b"), 5 * SECOND);
+        first.add_entries(3);
+        let tenant_queries =
+            |own: &str| queries.to_json(7 * SECOND, |tenant| tenant.as_str() == own)["queries"].clone();
+        assert_eq!(tenant_queries("a").as_array().map(Vec::len), Some(1));
+        let active = &tenant_queries("a")[0];
+        assert_eq!(
+            (&active["id"], &active["seconds"], &active["entries"]),
+            (&json!("1"), &json!(2.0), &json!(3))
+        );
+
+        second.query.cancellation.cancel();
+        let error = second.run(std::future::pending::<Result<(), ApiError>>()).await.unwrap_err();
+        assert_eq!(error.status.as_u16(), 499);
+        drop((first, second));
+        assert!(queries.running.lock().is_empty());
+    }
+}

@@ -1,0 +1,247 @@
+//! Cursor-based pagination of log queries. Each entry is returned exactly once, even if many entries share a
+//! timestamp.
+
+use std::fmt;
+use std::str::FromStr;
+
+use skald_model::{Direction, LogEntry, Timestamp};
+use skald_rpc::frontend::RangeQuery;
+
+/// A page may exceed its limit by this many entries in order to end on a timestamp boundary. Larger groups of
+/// entries with equal timestamps (ties) are split across pages.
+const MAX_EXTRA_TIES: usize = if cfg!(test) { 5 } else { 1000 };
+
+/// A position between two entries in timestamp order. Clients receive its string form, `<timestamp>[.<key>]`.
+///
+/// Without a key, the cursor is just before the first entry at `timestamp`, so it is also a valid start or
+/// end of a time range. With a key, it is just after the entries at `timestamp` whose [`tie_break_key`] is at
+/// most `key`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cursor {
+    timestamp: Timestamp,
+    key: Option<u128>,
+}
+
+/// Returns the key that splits entries with equal timestamps. It depends only on the entry, so it is stable
+/// across requests.
+fn tie_break_key(entry: &LogEntry) -> u128 {
+    entry.identity.0 ^ u128::from(entry.stream.0)
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.key {
+            None => write!(f, "{}", self.timestamp),
+            Some(key) => write!(f, "{}.{key:032x}", self.timestamp),
+        }
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (timestamp, key) = match text.split_once('.') {
+            None => (text, None),
+            Some((timestamp, key)) => (timestamp, Some(u128::from_str_radix(key, 16))),
+        };
+        match (timestamp.parse(), key.transpose()) {
+            (Ok(timestamp), Ok(key)) => Ok(Self { timestamp, key }),
+            _ => Err(format!(
+                "invalid cursor {text:?}: expected the x-next-cursor header of a previous response"
+            )),
+        }
+    }
+}
+
+/// Splits a range query into a sequence of page queries.
+#[derive(Debug)]
+pub(super) struct Paginator {
+    /// The query for the next page.
+    query: RangeQuery,
+    /// The start of the next page, if it splits entries with equal timestamps.
+    split_at: Option<Cursor>,
+    is_done: bool,
+}
+
+impl Paginator {
+    /// Starts at the beginning of the query's time range, or at its end for backward queries.
+    pub(super) fn new(query: RangeQuery) -> Self {
+        Self { query: RangeQuery { with_ties: true, ..query }, split_at: None, is_done: false }
+    }
+
+    /// Resumes at `cursor`.
+    pub(super) fn seek(&mut self, cursor: Cursor) {
+        let RangeQuery { start, end, direction, .. } = &mut self.query;
+        match direction {
+            Direction::Forward => *start = cursor.timestamp.max(*start),
+            Direction::Backward if cursor.key.is_none() => *end = cursor.timestamp.min(*end),
+            Direction::Backward => *end = cursor.timestamp.saturating_add(1).min(*end),
+        }
+        self.split_at = Some(cursor).filter(|cursor| cursor.key.is_some());
+        // Stop here, because the frontend widens an empty range to one nanosecond.
+        self.is_done = start >= end;
+    }
+
+    /// Returns the query for the next page, or `None` when done.
+    pub(super) fn next_query(&self) -> Option<&RangeQuery> {
+        (!self.is_done).then_some(&self.query)
+    }
+
+    /// Stops after the current page.
+    pub(super) fn finish(&mut self) {
+        self.is_done = true;
+    }
+
+    /// Sets the entry limit of subsequent pages.
+    pub(super) fn set_limit(&mut self, limit: usize) {
+        self.query.limit = limit;
+    }
+
+    /// Returns the start of the next page, or `None` when done.
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        let RangeQuery { start, end, direction, .. } = self.query;
+        let timestamp = if direction == Direction::Forward { start } else { end };
+        (!self.is_done).then(|| self.split_at.unwrap_or(Cursor { timestamp, key: None }))
+    }
+
+    /// Consumes the result of [`Self::next_query`] and returns the entries of the page. A page can be empty
+    /// even if more pages follow.
+    pub(super) fn advance(&mut self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
+        let limit = self.query.limit;
+        let is_forward = self.query.direction == Direction::Forward;
+        let Some(last_timestamp) = entries.last().map(|e| e.timestamp).filter(|_| entries.len() >= limit)
+        else {
+            self.is_done = true;
+            return self.skip_already_returned(entries);
+        };
+        entries = self.skip_already_returned(entries);
+        let first_tie = entries.partition_point(|e| e.timestamp != last_timestamp);
+        if entries.len() <= limit + MAX_EXTRA_TIES {
+            let timestamp = if is_forward { last_timestamp.saturating_add(1) } else { last_timestamp };
+            self.seek(Cursor { timestamp, key: None });
+            return entries;
+        }
+        // Too many entries share the last timestamp. Keep those with the next tie-break keys, preserving
+        // their order.
+        let remaining = limit.saturating_sub(first_tie).max(1);
+        let mut keys: Vec<u128> = entries[first_tie..].iter().map(tie_break_key).collect();
+        keys.sort_unstable();
+        let key = if is_forward { keys[remaining - 1] } else { keys[keys.len() - remaining - 1] };
+        entries.retain(|e| e.timestamp != last_timestamp || (tie_break_key(e) <= key) == is_forward);
+        self.seek(Cursor { timestamp: last_timestamp, key: Some(key) });
+        entries
+    }
+
+    /// Drops the entries at the split timestamp that earlier pages already returned.
+    fn skip_already_returned(&self, mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
+        let is_forward = self.query.direction == Direction::Forward;
+        if let Some(Cursor { timestamp, key: Some(key) }) = self.split_at {
+            entries.retain(|e| e.timestamp != timestamp || (tie_break_key(e) > key) == is_forward);
+        }
+        entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+    use skald_model::{EntryHash, EntryLabels, Labels, LabelsRef, StreamId, TenantId, page_length};
+
+    use super::*;
+
+    fn entry(timestamp: Timestamp, index: u32) -> LogEntry {
+        let line = index.to_le_bytes();
+        let labels = EntryLabels {
+            stream: Labels::empty(),
+            structured_metadata: Labels::empty(),
+            parsed: Labels::empty(),
+        };
+        LogEntry {
+            timestamp,
+            line: line.to_vec().into(),
+            labels: Arc::new(labels),
+            stream: StreamId(u64::from(index % 3)),
+            identity: EntryHash::new(timestamp, &line, LabelsRef::EMPTY),
+        }
+    }
+
+    fn query(direction: Direction, limit: usize) -> RangeQuery {
+        RangeQuery {
+            tenant: TenantId::new("t").unwrap(),
+            query: "{}".into(),
+            start: 0,
+            end: 100,
+            step: 1,
+            interval: 0,
+            limit,
+            direction,
+            with_ties: false,
+            tags: String::new(),
+        }
+    }
+
+    /// Models the frontend: returns up to `limit` entries, plus all ties with the last one.
+    fn execute(all: &[LogEntry], query: &RangeQuery) -> Vec<LogEntry> {
+        let mut entries: Vec<_> =
+            all.iter().filter(|e| (query.start..query.end).contains(&e.timestamp)).cloned().collect();
+        if query.direction == Direction::Backward {
+            entries.sort_by_key(|e| std::cmp::Reverse(e.timestamp));
+        }
+        entries.truncate(page_length(&entries, query.limit));
+        entries
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(300))]
+
+        #[test]
+        fn returns_each_entry_exactly_once(
+            counts in prop::collection::vec(0u32..30, 0..6),
+            limit in 1usize..12, backward in any::<bool>(), resume_from_cursor in any::<bool>(),
+        ) {
+            let all: Vec<_> = counts.iter().enumerate().flat_map(|(t, n)| (0..*n).map(move |i| entry(t as i64, i))).collect();
+            let direction = if backward { Direction::Backward } else { Direction::Forward };
+            let mut paginator = Paginator::new(query(direction, limit));
+            let mut received = Vec::new();
+            while let Some(page_query) = paginator.next_query() {
+                let entries = execute(&all, page_query);
+                let page = paginator.advance(entries);
+                prop_assert!(page.len() <= limit + MAX_EXTRA_TIES);
+                received.extend(page);
+                // Simulate a client that passes the cursor to a new request.
+                if resume_from_cursor && let Some(cursor) = paginator.cursor() {
+                    paginator = Paginator::new(query(direction, limit));
+                    paginator.seek(cursor.to_string().parse().unwrap());
+                }
+            }
+            let mut times: Vec<_> = received.iter().map(|e| e.timestamp).collect();
+            if backward {
+                times.reverse();
+            }
+            prop_assert!(times.is_sorted());
+            let mut keys: Vec<_> = received.iter().map(|e| (e.timestamp, e.line.clone())).collect();
+            keys.sort();
+            keys.dedup();
+            prop_assert_eq!((keys.len(), received.len()), (all.len(), all.len()));
+        }
+    }
+
+    #[test]
+    fn cursor_is_valid_in_both_directions() {
+        let all: Vec<_> = (0..300).map(|i| entry(5, i)).collect();
+        let mut paginator = Paginator::new(query(Direction::Backward, 100));
+        let backward_page = paginator.advance(execute(&all, &query(Direction::Backward, 100)));
+        let cursor = paginator.cursor().unwrap();
+        let mut forward = Paginator::new(query(Direction::Forward, 100));
+        forward.seek(cursor);
+        let forward_page = forward.advance(execute(&all, forward.next_query().unwrap()));
+        let keys = |entries: &[LogEntry]| {
+            entries.iter().map(tie_break_key).collect::<std::collections::BTreeSet<_>>()
+        };
+        assert_eq!(keys(&forward_page), keys(&backward_page));
+        assert!("5.x".parse::<Cursor>().is_err() && "now".parse::<Cursor>().is_err());
+    }
+}

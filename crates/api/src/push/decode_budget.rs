@@ -1,0 +1,79 @@
+//! The memory budget for decoding a push, and the errors that decoders return.
+
+use skald_model::{Error, Limits};
+
+/// Resource limits for decoding one push. The default is unlimited.
+#[derive(Clone, Copy, Debug)]
+pub struct DecodeBudget {
+    /// Memory that the decoder may still allocate, in bytes.
+    pub remaining_bytes: usize,
+    /// Maximum number of label names per stream.
+    pub max_label_names: usize,
+}
+
+/// The decoder needs more memory than its [`DecodeBudget`] allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BudgetExceeded;
+
+/// An error from decoding a push.
+#[derive(Clone, Debug)]
+pub enum DecodeError {
+    /// The memory budget was too small. Decoding can be retried with a larger one.
+    BudgetExceeded,
+    /// The push is invalid.
+    Invalid(Box<Error>),
+}
+
+impl Default for DecodeBudget {
+    fn default() -> Self {
+        Self { remaining_bytes: usize::MAX, max_label_names: usize::MAX }
+    }
+}
+
+impl DecodeBudget {
+    /// Creates a budget from a tenant's limits. The caller must set `remaining_bytes`, which starts at zero.
+    pub(crate) fn from_limits(limits: &Limits) -> Self {
+        Self { remaining_bytes: 0, max_label_names: limits.max_parsed_label_names() }
+    }
+
+    /// Deducts `bytes` from the budget. Call this before allocating them.
+    #[inline]
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> Result<(), BudgetExceeded> {
+        self.remaining_bytes = self.remaining_bytes.checked_sub(bytes).ok_or(BudgetExceeded)?;
+        Ok(())
+    }
+
+    /// Rejects a stream with too many label names early, before all of them are parsed.
+    #[inline]
+    pub(crate) fn check_label_names(&self, count: usize) -> Result<(), Error> {
+        if count <= self.max_label_names {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "stream has more than {} label names (see limits_config.max_label_names_per_series)",
+            self.max_label_names
+        )))
+    }
+}
+
+impl From<BudgetExceeded> for DecodeError {
+    fn from(_: BudgetExceeded) -> Self {
+        DecodeError::BudgetExceeded
+    }
+}
+
+impl From<Error> for DecodeError {
+    fn from(error: Error) -> Self {
+        DecodeError::Invalid(Box::new(error))
+    }
+}
+
+impl From<DecodeError> for Error {
+    /// For callers that decode with an unlimited budget.
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::BudgetExceeded => Error::internal("push decoder exceeded its memory budget"),
+            DecodeError::Invalid(error) => *error,
+        }
+    }
+}

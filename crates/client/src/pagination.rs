@@ -1,0 +1,325 @@
+//! Timestamp-based pagination of log queries, without gaps or duplicates.
+//!
+//! A page can end between entries with the same timestamp, and servers do not guarantee an order for such
+//! ties. The next page therefore starts at that timestamp again, and entries that were already emitted are
+//! deduplicated by fingerprint and count.
+
+use std::collections::HashMap;
+
+use skald_model::{Timestamp, time::Direction};
+
+use crate::response::Entry;
+
+/// The time range and entry limit of one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PageRequest {
+    /// Inclusive.
+    pub(crate) start: Timestamp,
+    /// Exclusive.
+    pub(crate) end: Timestamp,
+    /// Maximum number of entries in the response.
+    pub(crate) limit: u64,
+}
+
+/// Pagination state of one log query. Performs no I/O.
+#[derive(Debug)]
+pub(crate) struct Pager {
+    direction: Direction,
+    start: Timestamp,
+    end: Timestamp,
+    /// Entries to request per page.
+    page_size: u64,
+    /// Entries left until the overall limit is reached.
+    remaining: u64,
+    boundary: Boundary,
+    /// The server's `max_entries_limit_per_query`, or `u64::MAX` until the server reports it.
+    server_limit: u64,
+    exhausted: bool,
+}
+
+/// Pagination cannot advance, because more entries share one timestamp than fit in a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "cannot paginate: at least {entries} entries share the timestamp {timestamp} ns and the server returns no \
+     more per query; narrow the query or raise the server's max_entries_limit_per_query"
+)]
+pub(crate) struct TimestampOverflow {
+    entries: u64,
+    timestamp: Timestamp,
+}
+
+impl TimestampOverflow {
+    pub(crate) fn timestamp(&self) -> Timestamp {
+        self.timestamp
+    }
+}
+
+impl Pager {
+    /// Creates a pager for `start <= t < end` that yields at most `limit` entries in total. A `limit` of 0
+    /// means unlimited.
+    pub(crate) fn new(
+        direction: Direction,
+        start: Timestamp,
+        end: Timestamp,
+        page_size: u64,
+        limit: u64,
+    ) -> Self {
+        let remaining = if limit == 0 { u64::MAX } else { limit };
+        Self {
+            direction,
+            start,
+            end,
+            page_size: page_size.max(1),
+            remaining,
+            boundary: Boundary::default(),
+            server_limit: u64::MAX,
+            exhausted: start >= end,
+        }
+    }
+
+    pub(crate) fn direction(&self) -> Direction {
+        self.direction
+    }
+
+    /// Returns the next request, or `None` after the last page.
+    ///
+    /// If many entries at the boundary timestamp were already emitted, the limit exceeds the page size, so
+    /// that the response can always include a new entry.
+    pub(crate) fn next_request(&self) -> Result<Option<PageRequest>, TimestampOverflow> {
+        if self.exhausted || self.remaining == 0 {
+            return Ok(None);
+        }
+        let seen = self.boundary.seen();
+        if seen >= self.server_limit {
+            return Err(TimestampOverflow {
+                entries: seen,
+                timestamp: self.boundary.timestamp.unwrap_or_default(),
+            });
+        }
+        let limit = self.page_size.max(seen.saturating_mul(2)).min(self.remaining.saturating_add(seen));
+        Ok(Some(PageRequest { start: self.start, end: self.end, limit: limit.min(self.server_limit) }))
+    }
+
+    /// Caps later requests at the `limit` that the server reported. Returns `false` if the cap was already
+    /// that low.
+    pub(crate) fn lower_server_limit(&mut self, limit: u64) -> bool {
+        let is_lower = limit < self.server_limit;
+        self.server_limit = self.server_limit.min(limit);
+        is_lower
+    }
+
+    pub(crate) fn server_limit(&self) -> u64 {
+        self.server_limit
+    }
+
+    pub(crate) fn set_page_size(&mut self, page_size: u64) {
+        self.page_size = page_size.max(1);
+    }
+
+    /// Consumes the response to `page` and advances. Returns the deduplicated entries, sorted in the query
+    /// direction.
+    pub(crate) fn accept(&mut self, page: PageRequest, mut entries: Vec<Entry>) -> Vec<Entry> {
+        let is_full = entries.len() as u64 >= page.limit;
+        match self.direction {
+            Direction::Forward => entries.sort_by_key(|entry| entry.timestamp),
+            Direction::Backward => entries.sort_by_key(|entry| std::cmp::Reverse(entry.timestamp)),
+        }
+        let mut new = self.boundary.deduplicate(entries);
+        new.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
+        self.remaining -= new.len() as u64;
+        self.boundary.advance(&new);
+        self.exhausted = !is_full;
+        if let Some(boundary) = self.boundary.timestamp {
+            match self.direction {
+                Direction::Forward => self.start = boundary,
+                Direction::Backward => self.end = boundary.saturating_add(1),
+            }
+        }
+        new
+    }
+}
+
+/// The entries already emitted at the timestamp where the last page ended.
+#[derive(Debug, Default)]
+struct Boundary {
+    timestamp: Option<Timestamp>,
+    /// Number of emitted entries per fingerprint.
+    counts: HashMap<u128, u64>,
+}
+
+impl Boundary {
+    fn seen(&self) -> u64 {
+        self.counts.values().sum()
+    }
+
+    /// Drops entries that were already emitted. Of identical entries, it drops only as many as were emitted.
+    fn deduplicate(&self, entries: Vec<Entry>) -> Vec<Entry> {
+        let mut duplicates = self.counts.clone();
+        let mut is_new = |entry: &Entry| {
+            if Some(entry.timestamp) != self.timestamp {
+                return true;
+            }
+            match duplicates.get_mut(&entry.fingerprint()) {
+                Some(count) if *count > 0 => {
+                    *count -= 1;
+                    false
+                }
+                _ => true,
+            }
+        };
+        entries.into_iter().filter(|entry| is_new(entry)).collect()
+    }
+
+    /// Moves the boundary to the timestamp of the last emitted entry.
+    fn advance(&mut self, emitted: &[Entry]) {
+        let Some(last) = emitted.last() else { return };
+        if self.timestamp != Some(last.timestamp) {
+            self.timestamp = Some(last.timestamp);
+            self.counts.clear();
+        }
+        for entry in emitted.iter().rev().take_while(|entry| entry.timestamp == last.timestamp) {
+            *self.counts.entry(entry.fingerprint()).or_default() += 1;
+        }
+    }
+}
+
+/// Extracts the server's limit from Loki's error `max entries limit per query exceeded … (5000 > 1000)`.
+pub(crate) fn parse_entry_limit(message: &str) -> Option<u64> {
+    let (_, rest) = message.split_once("max entries limit per query exceeded")?;
+    let (_, rest) = rest.split_once('(')?;
+    let (numbers, _) = rest.split_once(')')?;
+    numbers.split_once('>')?.1.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::response::LabelMap;
+
+    fn entry(timestamp: Timestamp, line: u32) -> Entry {
+        Entry {
+            timestamp,
+            line: line.to_string(),
+            labels: Arc::new(LabelMap::new()),
+            metadata: LabelMap::new(),
+            parsed: LabelMap::new(),
+        }
+    }
+
+    /// Provides only the guarantees of the API: the order of ties changes with every request.
+    struct FakeServer {
+        entries: Vec<Entry>,
+        requests: u64,
+    }
+
+    impl FakeServer {
+        fn query(&mut self, page: PageRequest, direction: Direction) -> Vec<Entry> {
+            self.requests += 1;
+            let mut found: Vec<Entry> = self
+                .entries
+                .iter()
+                .filter(|e| (page.start..page.end).contains(&e.timestamp))
+                .cloned()
+                .collect();
+            let shuffle_key = |e: &Entry| {
+                (e.fingerprint() as u64).wrapping_mul(self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+            };
+            match direction {
+                Direction::Forward => found.sort_by_key(|e| (e.timestamp, shuffle_key(e))),
+                Direction::Backward => {
+                    found.sort_by_key(|e| (std::cmp::Reverse(e.timestamp), shuffle_key(e)))
+                }
+            }
+            found.truncate(page.limit as usize);
+            // Real responses are grouped by stream, so they are not sorted overall.
+            found.sort_by_key(shuffle_key);
+            found
+        }
+    }
+
+    fn fetch_all(server: &mut FakeServer, mut pager: Pager) -> Vec<Entry> {
+        let mut all = Vec::new();
+        while let Some(page) = pager.next_request().unwrap() {
+            let new = pager.accept(page, server.query(page, pager.direction));
+            all.extend(new);
+            assert!(server.requests < 1000, "no progress");
+        }
+        all
+    }
+
+    fn sorted(entries: &[Entry]) -> Vec<(Timestamp, String)> {
+        let mut keys: Vec<_> = entries.iter().map(|e| (e.timestamp, e.line.clone())).collect();
+        keys.sort();
+        keys
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(500))]
+        #[test]
+        fn yields_each_entry_once_in_order(
+            // Small value ranges produce many timestamp ties and some identical entries.
+            entries in prop::collection::vec((0i64..8, 0u32..6), 0..60),
+            page_size in 1u64..12,
+            forward in any::<bool>(),
+            limit in prop_oneof![Just(0u64), 1u64..70],
+        ) {
+            let entries: Vec<_> = entries.into_iter().map(|(t, line)| entry(t, line)).collect();
+            let direction = if forward { Direction::Forward } else { Direction::Backward };
+            let mut server = FakeServer { entries: entries.clone(), requests: 0 };
+            let actual = fetch_all(&mut server, Pager::new(direction, 1, 7, page_size, limit));
+
+            let in_range: Vec<_> = entries.into_iter().filter(|e| (1..7).contains(&e.timestamp)).collect();
+            let times: Vec<_> = actual.iter().map(|e| e.timestamp).collect();
+            let mut ordered = times.clone();
+            ordered.sort_unstable();
+            let mut expected_times: Vec<_> = in_range.iter().map(|e| e.timestamp).collect();
+            expected_times.sort_unstable();
+            if !forward {
+                ordered.reverse();
+                expected_times.reverse();
+            }
+            prop_assert_eq!(&times, &ordered);
+            if limit == 0 || limit as usize >= in_range.len() {
+                prop_assert_eq!(sorted(&actual), sorted(&in_range));
+            } else {
+                // The server may pick any entries at the last timestamp, so only the timestamps are
+                // deterministic.
+                expected_times.truncate(limit as usize);
+                prop_assert_eq!(times, expected_times);
+                let mut unmatched = sorted(&in_range);
+                for key in sorted(&actual) {
+                    let index = unmatched.iter().position(|k| *k == key);
+                    prop_assert!(index.is_some(), "{:?} was returned more often than it occurs", key);
+                    unmatched.remove(index.unwrap());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn shrinks_pages_to_server_limit() {
+        let mut pager = Pager::new(Direction::Backward, 0, 10, 5000, 0);
+        let message =
+            "max entries limit per query exceeded, limit > max_entries_limit_per_query (5000 > 1000)";
+        assert_eq!(parse_entry_limit(message), Some(1000));
+        assert_eq!(parse_entry_limit("parse error (1 > 2)"), None);
+        assert!(pager.lower_server_limit(1000));
+        assert_eq!(pager.next_request().unwrap().unwrap().limit, 1000);
+        assert!(!pager.lower_server_limit(1000), "the limit is unchanged");
+        let page = pager.next_request().unwrap().unwrap();
+        pager.accept(page, (0..1000).map(|line| entry(3 + i64::from(line < 400), line)).collect());
+        assert_eq!(pager.next_request().unwrap().unwrap().limit, 1000, "600 duplicates plus 400 new entries");
+        let page = pager.next_request().unwrap().unwrap();
+        pager.accept(page, (400..1400).map(|line| entry(3, line)).collect());
+        assert_eq!(pager.next_request(), Err(TimestampOverflow { entries: 1000, timestamp: 3 }));
+    }
+
+    #[test]
+    fn empty_range_sends_no_request() {
+        assert_eq!(Pager::new(Direction::Forward, 5, 5, 10, 0).next_request(), Ok(None));
+    }
+}

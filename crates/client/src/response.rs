@@ -1,0 +1,279 @@
+//! Response types of the Loki query API (`/loki/api/v1/query` and `/loki/api/v1/query_range`).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::{Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Serialize};
+use skald_model::Timestamp;
+use xxhash_rust::xxh3::Xxh3;
+
+/// Label names and values, sorted by name.
+pub(crate) type LabelMap = BTreeMap<String, String>;
+
+/// The body of a successful query response.
+#[derive(Debug, Deserialize)]
+pub(crate) struct QueryResponse {
+    pub(crate) data: QueryResult,
+    /// Warnings reported by the server.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A query result, tagged by its `resultType`.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "resultType", content = "result", rename_all = "lowercase")]
+pub(crate) enum QueryResult {
+    /// Result of a log query.
+    Streams(Vec<Stream>),
+    /// Result of a range metric query.
+    Matrix(Vec<RangeSeries>),
+    /// Result of an instant metric query.
+    Vector(Vec<InstantSeries>),
+    /// A single sample without labels.
+    Scalar(Sample),
+}
+
+impl QueryResult {
+    /// Returns `true` if the result contains no streams or series.
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::Streams(streams) => streams.is_empty(),
+            Self::Matrix(series) => series.is_empty(),
+            Self::Vector(series) => series.is_empty(),
+            Self::Scalar(_) => false,
+        }
+    }
+}
+
+/// Log entries that share a label set.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Stream {
+    stream: Arc<LabelMap>,
+    values: Vec<RawEntry>,
+}
+
+/// One series of a matrix result.
+#[derive(Debug, Deserialize)]
+pub(crate) struct RangeSeries {
+    pub(crate) metric: LabelMap,
+    pub(crate) values: Vec<Sample>,
+}
+
+/// One series of a vector result.
+#[derive(Debug, Deserialize)]
+pub(crate) struct InstantSeries {
+    pub(crate) metric: LabelMap,
+    pub(crate) value: Sample,
+}
+
+/// A Unix timestamp in seconds and a value formatted as a string.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Sample(pub(crate) f64, pub(crate) String);
+
+impl Sample {
+    /// Returns the timestamp in nanoseconds. Servers send at most millisecond precision.
+    pub(crate) fn timestamp(&self) -> Timestamp {
+        (self.0 * 1e3).round() as Timestamp * 1_000_000
+    }
+}
+
+/// A log entry together with its stream labels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) timestamp: Timestamp,
+    pub(crate) line: String,
+    /// Stream labels. Includes metadata and parsed labels if the server does not support `categorize-labels`.
+    pub(crate) labels: Arc<LabelMap>,
+    /// Structured metadata.
+    pub(crate) metadata: LabelMap,
+    /// Labels extracted by the query pipeline.
+    pub(crate) parsed: LabelMap,
+}
+
+impl Entry {
+    /// Hashes all fields except the timestamp, for deduplication. Two distinct entries collide with a
+    /// probability of 2^-128.
+    pub(crate) fn fingerprint(&self) -> u128 {
+        let mut hasher = Xxh3::new();
+        let mut write_str = |value: &str| {
+            hasher.update(&(value.len() as u64).to_le_bytes());
+            hasher.update(value.as_bytes());
+        };
+        write_str(&self.line);
+        for labels in [&*self.labels, &self.metadata, &self.parsed] {
+            write_str(&labels.len().to_string());
+            for (name, value) in labels {
+                write_str(name);
+                write_str(value);
+            }
+        }
+        hasher.digest128()
+    }
+
+    /// Iterates over stream labels, structured metadata and parsed labels, in that order.
+    pub(crate) fn all_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        [&*self.labels, &self.metadata, &self.parsed]
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+}
+
+/// Concatenates the entries of all streams without sorting them.
+pub(crate) fn flatten_streams(streams: Vec<Stream>) -> Vec<Entry> {
+    let mut entries = Vec::with_capacity(streams.iter().map(|stream| stream.values.len()).sum());
+    for stream in streams {
+        entries.extend(stream.values.into_iter().map(|value| Entry {
+            timestamp: value.timestamp,
+            line: value.line,
+            labels: stream.stream.clone(),
+            metadata: value.categories.metadata,
+            parsed: value.categories.parsed,
+        }));
+    }
+    entries
+}
+
+/// The wire format of an entry: `["<nanoseconds>", "<line>"]`. `categorize-labels` adds a third element.
+#[derive(Debug)]
+struct RawEntry {
+    timestamp: Timestamp,
+    line: String,
+    categories: CategorizedLabels,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct CategorizedLabels {
+    #[serde(rename = "structuredMetadata")]
+    metadata: LabelMap,
+    parsed: LabelMap,
+}
+
+impl<'de> Deserialize<'de> for RawEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct EntryVisitor;
+        impl<'de> Visitor<'de> for EntryVisitor {
+            type Value = RawEntry;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an array of a nanosecond timestamp string and a log line")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawEntry, A::Error> {
+                let time: String = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
+                let line = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
+                let categories = seq.next_element()?.unwrap_or_default();
+                while seq.next_element::<IgnoredAny>()?.is_some() {}
+                let timestamp = time.parse().map_err(|_| {
+                    A::Error::custom(format!("invalid timestamp {time:?}: expected nanoseconds"))
+                })?;
+                Ok(RawEntry { timestamp, line, categories })
+            }
+        }
+        deserializer.deserialize_seq(EntryVisitor)
+    }
+}
+
+/// Loki's `stats.summary` object, summed over all pages of a query.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct QueryStats {
+    pub(crate) total_bytes_processed: u64,
+    pub(crate) total_lines_processed: u64,
+    /// Lines that passed all filters.
+    pub(crate) total_post_filter_lines: u64,
+    /// Entries or samples that the server returned.
+    pub(crate) total_entries_returned: u64,
+    /// Execution time in seconds.
+    pub(crate) exec_time: f64,
+    /// Time spent queued, in seconds.
+    pub(crate) queue_time: f64,
+}
+
+impl QueryStats {
+    /// Extracts the statistics from a response body. Returns zeros if it has none.
+    pub(crate) fn from_response(body: &[u8]) -> Self {
+        #[derive(Deserialize)]
+        struct Body {
+            data: BodyData,
+        }
+        #[derive(Deserialize)]
+        struct BodyData {
+            stats: BodyStats,
+        }
+        #[derive(Deserialize)]
+        struct BodyStats {
+            summary: QueryStats,
+        }
+        serde_json::from_slice::<Body>(body).map(|body| body.data.stats.summary).unwrap_or_default()
+    }
+
+    /// Accumulates the statistics of another page.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.total_bytes_processed += other.total_bytes_processed;
+        self.total_lines_processed += other.total_lines_processed;
+        self.total_post_filter_lines += other.total_post_filter_lines;
+        self.total_entries_returned += other.total_entries_returned;
+        self.exec_time += other.exec_time;
+        self.queue_time += other.queue_time;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_entries_with_optional_metadata() {
+        let json = r#"{"status":"success","data":{"resultType":"streams","encodingFlags":["categorize-labels"],
+            "result":[{"stream":{"app":"x"},"values":[["5","a",{"structuredMetadata":{"t":"1"},"parsed":{"p":"2"}}],
+            ["6","b",{}],["7","c"]]}],"stats":{"summary":{"totalBytesProcessed":12,"execTime":0.5}}}}"#;
+        let QueryResult::Streams(streams) = serde_json::from_str::<QueryResponse>(json).unwrap().data else {
+            panic!()
+        };
+        let entries = flatten_streams(streams);
+        let lines: Vec<_> = entries.iter().map(|e| (e.timestamp, e.line.as_str())).collect();
+        assert_eq!(lines, [(5, "a"), (6, "b"), (7, "c")]);
+        assert_eq!(entries[0].all_labels().collect::<Vec<_>>(), [("app", "x"), ("t", "1"), ("p", "2")]);
+        let summary = QueryStats::from_response(json.as_bytes());
+        assert_eq!((summary.total_bytes_processed, summary.exec_time), (12, 0.5));
+    }
+
+    #[test]
+    fn parses_metric_results() {
+        let json = r#"{"data":{"resultType":"matrix","result":[{"metric":{"a":"b"},"values":[[1.5,"2"],[3,"NaN"]]}]}}"#;
+        let QueryResult::Matrix(series) = serde_json::from_str::<QueryResponse>(json).unwrap().data else {
+            panic!()
+        };
+        assert_eq!((series[0].values[0].timestamp(), series[0].values[1].1.as_str()), (1_500_000_000, "NaN"));
+        let json = r#"{"data":{"resultType":"scalar","result":[1,"2"]}}"#;
+        let data = serde_json::from_str::<QueryResponse>(json).unwrap().data;
+        assert!(matches!(data, QueryResult::Scalar(Sample(_, v)) if v == "2"));
+    }
+
+    #[test]
+    fn fingerprint_covers_all_but_timestamp() {
+        let pairs = |name: &str, value: &str| LabelMap::from([(name.to_owned(), value.to_owned())]);
+        let base = Entry {
+            timestamp: 1,
+            line: "x".into(),
+            labels: Arc::new(pairs("a", "b")),
+            metadata: LabelMap::new(),
+            parsed: LabelMap::new(),
+        };
+        let others = [
+            Entry { line: "y".into(), ..base.clone() },
+            Entry { labels: Arc::new(pairs("a", "c")), ..base.clone() },
+            Entry { metadata: pairs("a", "b"), ..base.clone() },
+            Entry { parsed: pairs("a", "b"), ..base.clone() },
+        ];
+        let mut fingerprints: Vec<_> = others.iter().chain([&base]).map(Entry::fingerprint).collect();
+        assert_eq!(Entry { timestamp: 2, ..base.clone() }.fingerprint(), base.fingerprint());
+        fingerprints.sort_unstable();
+        fingerprints.dedup();
+        assert_eq!(fingerprints.len(), 5);
+    }
+}

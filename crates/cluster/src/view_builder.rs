@@ -1,0 +1,158 @@
+//! Builds the cluster view in two steps: a pure plan of the reachable members, then the clients for them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use skald_model::ring::{RingMember, generate_tokens};
+use skald_rpc::grpc::{
+    ClientConfig, Connection, IngesterClient, QuerierClient, QueryFrontendClient, Services,
+};
+use skald_rpc::{Ingester, Querier, QueryFrontend};
+use skald_runtime::grpc::MessageLimits;
+use skald_runtime::tls::ClientTls;
+
+use crate::member::{MemberInfo, Role, State};
+use crate::topology::{AbsentIngester, Member, View};
+
+/// The contents of a [`View`], with addresses instead of clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewPlan {
+    /// All reachable ingesters, with their ring tokens and gRPC addresses. Joining and leaving ingesters have
+    /// no tokens.
+    pub ingesters: Vec<(RingMember, String)>,
+    /// Unreachable ingesters that may hold unflushed entries.
+    pub absent: Vec<AbsentIngester>,
+    /// Name and gRPC address of each active querier.
+    pub queriers: Vec<(String, String)>,
+    /// Name and gRPC address of each active query frontend.
+    pub frontends: Vec<(String, String)>,
+    /// Names of the active members, by role.
+    pub active: BTreeMap<Role, Vec<String>>,
+}
+
+impl ViewPlan {
+    /// Plans a view of `members`. `registered` lists the ingesters that may hold unflushed entries.
+    pub fn new(members: &[MemberInfo], registered: &[AbsentIngester]) -> Self {
+        let mut plan = Self::default();
+        for info in members.iter().filter(|n| n.state.is_running()) {
+            let is_active = info.state == State::Active;
+            if info.has_role(Role::Ingester) && !info.grpc_addr.is_empty() {
+                let tokens =
+                    if is_active { generate_tokens(&info.name, info.num_tokens) } else { Vec::new() };
+                let ring_member = RingMember { name: info.name.clone(), zone: info.zone.clone(), tokens };
+                plan.ingesters.push((ring_member, info.grpc_addr.clone()));
+            }
+            if !is_active {
+                continue;
+            }
+            for role in &info.roles {
+                plan.active.entry(*role).or_default().push(info.name.clone());
+            }
+            if info.has_role(Role::Querier) && !info.grpc_addr.is_empty() {
+                plan.queriers.push((info.name.clone(), info.grpc_addr.clone()));
+            }
+            if info.has_role(Role::QueryFrontend) && !info.grpc_addr.is_empty() {
+                plan.frontends.push((info.name.clone(), info.grpc_addr.clone()));
+            }
+        }
+        let is_reachable = |name: &str| plan.ingesters.iter().any(|(m, _)| m.name == name);
+        plan.absent = registered.iter().filter(|r| !is_reachable(&r.name)).cloned().collect();
+        plan
+    }
+}
+
+/// The services of this process, which are called directly instead of over gRPC.
+#[derive(Clone, Default)]
+pub struct LocalServices {
+    /// The member name of this process.
+    pub name: String,
+    /// The services that this process runs.
+    pub services: Services,
+}
+
+/// Builds views. Caches one connection per member and address, until a plan no longer contains that pair.
+pub struct ViewBuilder {
+    config: ClientConfig,
+    limits: MessageLimits,
+    tls: Option<ClientTls>,
+    replication_factor: usize,
+    /// Keyed by member name and address.
+    connections: HashMap<(String, String), Clients>,
+}
+
+/// Clients that share a connection.
+#[derive(Clone)]
+struct Clients {
+    ingester: Arc<dyn Ingester>,
+    querier: Arc<dyn Querier>,
+    frontend: Arc<dyn QueryFrontend>,
+}
+
+impl ViewBuilder {
+    /// Creates a builder whose clients use the given settings.
+    pub fn new(
+        config: ClientConfig,
+        limits: MessageLimits,
+        tls: Option<ClientTls>,
+        replication_factor: usize,
+    ) -> Self {
+        Self { config, limits, tls, replication_factor, connections: HashMap::new() }
+    }
+
+    /// Builds the view for `plan`. An ingester with an invalid address counts as absent.
+    pub fn build(&mut self, plan: &ViewPlan, local: &LocalServices) -> View {
+        let ingesters = plan.ingesters.iter().map(|(ring_member, address)| (&ring_member.name, address));
+        let readers = plan.queriers.iter().chain(&plan.frontends).map(|(name, address)| (name, address));
+        let in_use: BTreeSet<(&String, &String)> = ingesters.chain(readers).collect();
+        self.connections.retain(|(name, address), _| in_use.contains(&(name, address)));
+        let mut absent = plan.absent.clone();
+        let mut ingesters: Vec<(RingMember, Arc<dyn Ingester>)> = Vec::with_capacity(plan.ingesters.len());
+        for (ring_member, address) in &plan.ingesters {
+            let in_process = local.services.ingester.clone().filter(|_| ring_member.name == local.name);
+            match in_process.or_else(|| self.get_or_connect(&ring_member.name, address).map(|c| c.ingester)) {
+                Some(service) => ingesters.push((ring_member.clone(), service)),
+                None => absent
+                    .push(AbsentIngester { name: ring_member.name.clone(), zone: ring_member.zone.clone() }),
+            }
+        }
+        let queriers = plan.queriers.iter().filter_map(|(name, address)| {
+            let in_process = local.services.querier.clone().filter(|_| *name == local.name);
+            let service = in_process.or_else(|| self.get_or_connect(name, address).map(|c| c.querier))?;
+            Some(Member { name: name.clone(), service })
+        });
+        let queriers = queriers.collect();
+        let frontends = plan.frontends.iter().filter_map(|(name, address)| {
+            let in_process = local.services.frontend.clone().filter(|_| *name == local.name);
+            let service = in_process.or_else(|| self.get_or_connect(name, address).map(|c| c.frontend))?;
+            Some(Member { name: name.clone(), service })
+        });
+        let frontends = frontends.collect();
+        let view = View::new(ingesters, queriers, self.replication_factor);
+        let view = view.with_absent(absent).with_frontends(frontends);
+        plan.active.iter().fold(view, |view, (role, names)| view.with_active(*role, names.clone()))
+    }
+
+    fn get_or_connect(&mut self, name: &str, address: &str) -> Option<Clients> {
+        let key = (name.to_owned(), address.to_owned());
+        if let Some(cached) = self.connections.get(&key) {
+            return Some(cached.clone());
+        }
+        let connection = match Connection::new(address, &self.config, self.limits, self.tls.as_ref()) {
+            Ok(connection) => connection,
+            Err(error) => {
+                tracing::error!(address, %error, "member advertises an invalid gRPC address");
+                return None;
+            }
+        };
+        let clients = Clients {
+            ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
+            querier: Arc::new(QuerierClient::new(connection.clone())),
+            frontend: Arc::new(QueryFrontendClient::new(connection)),
+        };
+        self.connections.insert(key, clients.clone());
+        Some(clients)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! Checks, with random and fixed member lists, that writes go only to active ingesters and that reads cover
+//! every ingester that may hold entries.
+
+use proptest::prelude::*;
+use skald_model::StreamId;
+
+use super::*;
+
+fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInfo {
+    MemberInfo {
+        name: name.into(),
+        generation: 1,
+        gossip_addr: ([127, 0, 0, 1], 7946).into(),
+        roles: roles.to_vec(),
+        state,
+        zone: String::new(),
+        grpc_addr: if has_grpc { format!("127.0.0.1:{}", 9000 + name.len()) } else { String::new() },
+        http_addr: String::new(),
+        num_tokens: 16,
+        known_ingesters: None,
+    }
+}
+
+fn any_state() -> impl Strategy<Value = State> {
+    prop::sample::select(vec![State::Joining, State::Active, State::Leaving, State::Stopped, State::Left])
+}
+
+proptest! {
+    #[test]
+    fn registered_ingesters_are_reachable_or_absent(
+        states in prop::collection::vec((any_state(), any::<bool>(), any::<bool>()), 0..8),
+    ) {
+        let mut members = Vec::new();
+        let mut registered = Vec::new();
+        for (i, (state, has_grpc, is_registered)) in states.iter().enumerate() {
+            let name = format!("n{i}");
+            members.push(member(&name, *state, &[Role::Ingester, Role::Querier, Role::Distributor], *has_grpc));
+            if *is_registered {
+                registered.push(AbsentIngester { name, zone: String::new() });
+            }
+        }
+        let plan = ViewPlan::new(&members, &registered);
+        for r in &registered {
+            let is_reachable = plan.ingesters.iter().any(|(m, _)| m.name == r.name);
+            prop_assert_eq!(is_reachable, !plan.absent.contains(r));
+        }
+        for (ring_member, _) in &plan.ingesters {
+            let info = members.iter().find(|n| n.name == ring_member.name).unwrap();
+            prop_assert!(info.state.is_running() && !info.grpc_addr.is_empty());
+            prop_assert_eq!(ring_member.tokens.is_empty(), info.state != State::Active);
+        }
+        let active = |n: &&MemberInfo| n.state == State::Active;
+        prop_assert_eq!(plan.queriers.len(), members.iter().filter(active).filter(|n| !n.grpc_addr.is_empty()).count());
+        let distributors = plan.active.get(&Role::Distributor).map_or(0, Vec::len);
+        prop_assert_eq!(distributors, members.iter().filter(active).count());
+    }
+}
+
+#[tokio::test]
+async fn joining_and_leaving_ingesters_are_read_only() {
+    let members = [
+        member("a", State::Active, &[Role::Ingester], true),
+        member("bb", State::Leaving, &[Role::Ingester], true),
+        member("ccc", State::Active, &[Role::Ingester], true),
+        member("dddd", State::Joining, &[Role::Ingester], true),
+    ];
+    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 3);
+    let view = builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default());
+    assert_eq!(view.ingesters().len(), 4);
+    for stream in 0..50u64 {
+        let replicas = view.replicas(StreamId(stream << 56), None);
+        let names: Vec<_> = replicas.iter().map(|i| view.ingesters()[*i].name.as_str()).collect();
+        assert!(names.iter().all(|n| ["a", "ccc"].contains(n)), "{names:?}");
+    }
+}
+
+/// Query frontends may not have discovered a joining ingester yet, even if it is the only one.
+#[tokio::test]
+async fn sole_ingester_is_writable_only_when_active() {
+    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 1);
+    for (state, writable) in [(State::Joining, 0), (State::Active, 1), (State::Leaving, 0)] {
+        let members = [member("a", state, &[Role::Ingester], true)];
+        let view = builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default());
+        assert_eq!((view.ingesters().len(), view.writable_count()), (1, writable));
+        assert_eq!(view.replicas(StreamId(7), None).len(), writable);
+    }
+}
+
+#[tokio::test]
+async fn lists_active_frontends_and_uses_local_service() {
+    let members = [
+        member("a", State::Active, &[Role::QueryFrontend], true),
+        member("bb", State::Active, &[Role::QueryFrontend, Role::Compactor], true),
+        member("ccc", State::Leaving, &[Role::QueryFrontend, Role::Compactor], true),
+    ];
+    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 1);
+    let plan = ViewPlan::new(&members, &[]);
+    let remote = builder.build(&plan, &LocalServices::default()).frontends()[0].service.clone();
+    let services = Services { frontend: Some(remote.clone()), ..Services::default() };
+    let local = LocalServices { name: "bb".into(), services };
+    let view = builder.build(&plan, &local);
+    let names: Vec<_> = view.frontends().iter().map(|f| f.name.as_str()).collect();
+    assert_eq!(names, ["a", "bb"]);
+    assert!(Arc::ptr_eq(&view.frontends()[1].service, &remote));
+    assert_eq!(view.active(Role::Compactor), ["bb"]);
+}
+
+#[tokio::test]
+async fn reuses_connections_and_evicts_unused() {
+    let members = |with_b: bool| {
+        let mut members = vec![member("a", State::Active, &[Role::Ingester], true)];
+        if with_b {
+            members.push(member("bb", State::Active, &[Role::Ingester, Role::Querier], true));
+        }
+        ViewPlan::new(&members, &[])
+    };
+    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 3);
+    let first = builder.build(&members(true), &LocalServices::default());
+    let second = builder.build(&members(false), &LocalServices::default());
+    assert!(Arc::ptr_eq(&first.ingesters()[0].service, &second.ingesters()[0].service));
+    assert_eq!(builder.connections.len(), 1);
+}

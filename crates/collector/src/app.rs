@@ -1,0 +1,327 @@
+//! Process lifecycle: argument handling, configuration loading and reloading, signals and exit codes.
+
+use std::fs;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::Registry;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
+use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
+use skald_runtime::tls::{ServerTls, ServerTlsConfig, TlsPolicy};
+use skald_runtime::{CancellationToken, Tasks};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use crate::cli::{Arguments, usage};
+use crate::clients::Clients;
+use crate::config::{Config, expand_env};
+use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
+use crate::metrics::Metrics;
+use crate::pipeline::{NameInterner, Pipeline};
+use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
+use crate::status;
+
+/// Looks up an environment variable by name. Returns `None` if it is not set.
+pub type EnvLookup = fn(&str) -> Option<String>;
+
+/// Runs the collector until it receives `SIGTERM` or `SIGINT` or, with `-stdin`, until the input ends.
+///
+/// `arguments` are the command-line arguments without the binary name. The function blocks and starts its own
+/// Tokio runtime. The exit code is 0 on success, 2 for invalid arguments, and 1 for other errors.
+#[expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "command output, on the same streams as Promtail"
+)]
+pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) -> ExitCode {
+    let mut arguments = arguments.into_iter().peekable();
+    if arguments.next_if(|argument| argument == "status").is_some() {
+        return status::run(arguments);
+    }
+    let arguments = match Arguments::parse(arguments) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            eprintln!("{error}\n{}", usage());
+            return ExitCode::from(2);
+        }
+    };
+    if arguments.help {
+        println!("{}", usage());
+        return ExitCode::SUCCESS;
+    }
+    if arguments.version {
+        println!("skald-collector, version {}", env!("CARGO_PKG_VERSION"));
+        return ExitCode::SUCCESS;
+    }
+    let app = App { arguments, environment };
+    let (config, config_text) = match app.load_config() {
+        Ok(loaded) => loaded,
+        Err(error) => {
+            println!("{error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    if app.arguments.print_config {
+        eprintln!("---\n# Loki Config\n{}", config.to_yaml());
+    }
+    if let Err(error) = config.validate() {
+        println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
+        return ExitCode::FAILURE;
+    }
+    if app.arguments.check_syntax {
+        if let Err(error) = validate_pipelines(&config) {
+            println!("Unable to parse config: {}: {error}", app.arguments.config_files.join(","));
+            return ExitCode::FAILURE;
+        }
+        println!("Valid config file! No syntax issues found");
+        return ExitCode::SUCCESS;
+    }
+    raise_file_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let result = match runtime {
+        Ok(runtime) => {
+            let result = runtime.block_on(app.serve(config, config_text));
+            runtime.shutdown_timeout(Duration::from_millis(100));
+            result
+        }
+        Err(error) => Err(format!("failed to start the runtime: {error}")),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error creating promtail: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn validate_pipelines(config: &Config) -> Result<(), String> {
+    let metrics = Metrics::new().map_err(|e| e.to_string())?;
+    for scrape in &config.scrape_configs {
+        Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, false)
+            .map_err(|e| format!("pipeline_stages of job {:?}: {e}", scrape.job_name))?;
+    }
+    Ok(())
+}
+
+/// Raises the soft file descriptor limit to the hard limit, because every tailed file stays open.
+fn raise_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::debug!(%error, "failed to raise open file limit");
+    }
+}
+
+struct App {
+    arguments: Arguments,
+    environment: EnvLookup,
+}
+
+impl App {
+    /// Loads the first configuration file that exists. Returns the parsed configuration and the raw text.
+    fn load_config(&self) -> Result<(Config, String), String> {
+        let files = &self.arguments.config_files;
+        let file = files.iter().find(|file| fs::metadata(file).is_ok());
+        let file = file.ok_or_else(|| {
+            format!("{} does not exist, set config.file for custom config path", files.join(","))
+        })?;
+        let error = |e: String| format!("Unable to parse config: {file}: {e}");
+        let config_text = fs::read_to_string(file).map_err(|e| error(e.to_string()))?;
+        let expanded = if self.arguments.expand_env {
+            expand_env(&config_text, &self.environment).map_err(error)?
+        } else {
+            config_text.clone()
+        };
+        Ok((Config::parse(&expanded, &self.arguments.overrides).map_err(error)?, config_text))
+    }
+
+    /// Runs until a shutdown signal arrives or standard input ends.
+    async fn serve(&self, config: Config, config_text: String) -> Result<(), String> {
+        let registry = Registry::new();
+        let format = if config.server.log_format == "json" { Format::Json } else { Format::Logfmt };
+        let log = LogConfig { level: config.server.log_level.clone(), format };
+        let _telemetry =
+            Telemetry::start(&log, &TracingConfig::default(), &registry).map_err(|e| e.to_string())?;
+        if self.arguments.log_config {
+            config.to_yaml().lines().rev().for_each(|line| tracing::info!(line, "configuration"));
+        }
+        let metrics = Metrics::new().map_err(|e| e.to_string())?;
+        let clients = self.build_clients(&config, &metrics)?;
+        let host_name = skald_runtime::host_name();
+        if self.arguments.stdin || config.target_config.stdin {
+            return Box::pin(self.serve_stdin(config, clients, &metrics, host_name)).await;
+        }
+        let server_metrics = ServerMetrics::new(&registry).map_err(|e| e.to_string())?;
+        let name = (self.environment)("HOSTNAME").filter(|name| !name.is_empty()).unwrap_or(host_name);
+        let process =
+            ProcessContext { metrics, server_metrics, host_name: name, environment: self.environment };
+        Box::pin(self.serve_jobs(config, config_text, clients, process)).await
+    }
+
+    fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients, String> {
+        if self.arguments.dry_run {
+            Clients::dry_run(&config.clients)
+        } else {
+            Clients::new(&config.clients, &metrics.clients)
+        }
+    }
+
+    /// Ships standard input through the pipeline of the first job.
+    async fn serve_stdin(
+        &self,
+        mut config: Config,
+        clients: Clients,
+        metrics: &Metrics,
+        host_name: String,
+    ) -> Result<(), String> {
+        config.scrape_configs.truncate(1);
+        let inspect = self.arguments.inspect;
+        let labels = match config.scrape_configs.first() {
+            Some(scrape) => scrape.static_configs.iter().flat_map(|group| group.labels.clone()).collect(),
+            None => std::collections::BTreeMap::from([
+                ("job".into(), "stdin".into()),
+                ("hostname".into(), host_name),
+            ]),
+        };
+        let plan =
+            ServicePlan::new(config, clients, metrics, RunOptions { keep_internal_labels: true, inspect })?;
+        Box::pin(plan.run_stdin(labels.into_iter().collect())).await
+    }
+
+    async fn serve_jobs(
+        &self,
+        config: Config,
+        config_text: String,
+        clients: Clients,
+        process: ProcessContext,
+    ) -> Result<(), String> {
+        let error = |e: std::io::Error| format!("failed to install signal handler: {e}");
+        let mut terminate = signal(SignalKind::terminate()).map_err(error)?;
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(error)?;
+        let mut hang_up = signal(SignalKind::hangup()).map_err(error)?;
+
+        let server = config.server.clone();
+        let (reloads, mut reload_requests) = mpsc::channel::<ReloadRequest>(1);
+        let prefix = server.http_path_prefix.trim_matches('/');
+        let pages = Arc::new(StatusPages {
+            active_config: Mutex::default(),
+            metrics: process.metrics.clone(),
+            reloads,
+            prefix: if prefix.is_empty() { String::new() } else { format!("/{prefix}") },
+            health_check_target: server.health_check_target.unwrap_or(true),
+        });
+        let listener = if server.disable {
+            None
+        } else {
+            let (address, port) = (&server.http_listen_address, server.http_listen_port);
+            let listener = Server::bind("http", address, port, "server.http_listen_port").await;
+            let listener = listener.map_err(|e| e.to_string())?;
+            Some(
+                listener
+                    .with_tls(load_server_tls("server.http_tls_config", server.http_tls_config.as_ref())?),
+            )
+        };
+        let inspect = self.arguments.inspect;
+        let mut supervisor =
+            Supervisor { process, pages: pages.clone(), config_text, service: None, inspect };
+        Box::pin(supervisor.start(config, clients)).await?;
+        let tasks = Tasks::new();
+        tasks
+            .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
+        if let Some(listener) = listener {
+            let (routes, metrics) = (router(&pages, &server), supervisor.process.server_metrics.clone());
+            tracing::info!(address = %listener.address(), "server listening");
+            tasks.spawn("http server", move |stop: CancellationToken| async move {
+                listener
+                    .serve(routes, ConnectionLimits::default(), metrics, stop, Duration::from_secs(1))
+                    .await;
+            });
+        }
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => break,
+                _ = interrupt.recv() => break,
+                _ = hang_up.recv() => drop(Box::pin(supervisor.reload(self)).await),
+                Some(reply) = reload_requests.recv() => drop(reply.send(Box::pin(supervisor.reload(self)).await)),
+            }
+        }
+        tracing::info!("stopping");
+        if let Some(service) = supervisor.service.take() {
+            service.stop().await;
+        }
+        tasks.shutdown(Duration::from_secs(1)).await;
+        Ok(())
+    }
+}
+
+/// Loads a server's TLS certificates, if configured. `section` names the setting in error messages.
+pub(crate) fn load_server_tls(
+    section: &'static str,
+    config: Option<&ServerTlsConfig>,
+) -> Result<Option<ServerTls>, String> {
+    let config = config.cloned().unwrap_or_default();
+    ServerTls::load(section, &config, &TlsPolicy::default()).map_err(|e| e.to_string())
+}
+
+/// Owns the running [`Service`] and replaces it on a configuration reload.
+struct Supervisor {
+    process: ProcessContext,
+    pages: Arc<StatusPages>,
+    /// The raw text of the active configuration, used to detect changes.
+    config_text: String,
+    service: Option<Service>,
+    /// Whether `-inspect` is set.
+    inspect: bool,
+}
+
+impl Supervisor {
+    async fn start(&mut self, config: Config, clients: Clients) -> Result<(), String> {
+        let config_yaml = config.to_yaml();
+        let options = RunOptions { inspect: self.inspect, ..RunOptions::default() };
+        let plan = ServicePlan::new(config, clients, &self.process.metrics, options)?;
+        // Stop the old service first: two services must not tail the same files.
+        if let Some(previous) = self.service.take() {
+            previous.stop().await;
+        }
+        let service = Box::pin(plan.start(&self.process)).await?;
+        *self.pages.active_config.lock() = ActiveConfig {
+            yaml: config_yaml,
+            registries: service.registries.clone(),
+            has_receivers: service.has_receivers,
+        };
+        self.service = Some(service);
+        Ok(())
+    }
+
+    /// Reloads the configuration. If it fails to parse or its pipelines fail to compile, the old one stays
+    /// active.
+    async fn reload(&mut self, app: &App) -> Result<(), String> {
+        let result = Box::pin(self.try_reload(app)).await;
+        match &result {
+            Ok(()) => {
+                self.process.metrics.reloads.inc();
+                tracing::info!("configuration reloaded");
+            }
+            Err(error) => {
+                self.process.metrics.reload_failures.inc();
+                tracing::error!(error, "failed to reload configuration");
+            }
+        }
+        result
+    }
+
+    async fn try_reload(&mut self, app: &App) -> Result<(), String> {
+        let (config, config_text) = app.load_config()?;
+        if config_text == self.config_text {
+            return Err("config has not changed".into());
+        }
+        config.validate()?;
+        let clients = app.build_clients(&config, &self.process.metrics)?;
+        Box::pin(self.start(config, clients)).await?;
+        self.config_text = config_text;
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! Target groups for the `node`, `service` and `ingress` roles.
+
+use super::{add_metadata_labels, join_host_port, sanitize_label_name, set_meta_label};
+use crate::config::TargetGroup;
+use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
+use crate::relabel::TargetLabels;
+
+fn target_group(address: String, labels: TargetLabels) -> TargetGroup {
+    TargetGroup { targets: vec![address], labels }
+}
+
+/// Node address types, in order of preference.
+const NODE_ADDRESS_TYPES: [&str; 6] =
+    ["InternalIP", "InternalDNS", "ExternalIP", "ExternalDNS", "LegacyHostIP", "Hostname"];
+
+/// Returns the target for a node's kubelet, or no target if the node has no address.
+pub(super) fn node_groups(node: &Node) -> Vec<TargetGroup> {
+    let find = |kind: &str| node.status.addresses.iter().find(|address| address.kind == kind);
+    let Some(host) = NODE_ADDRESS_TYPES.iter().find_map(|kind| find(kind)) else { return vec![] };
+    let mut labels = TargetLabels::new();
+    set_meta_label(&mut labels, "node_name", &node.metadata.name);
+    set_meta_label(&mut labels, "node_provider_id", &node.spec.provider_id);
+    add_metadata_labels(&mut labels, "node", &node.metadata);
+    // Iterate in reverse, so that the first address of each type wins.
+    for address in node.status.addresses.iter().rev() {
+        set_meta_label(
+            &mut labels,
+            &format!("node_address_{}", sanitize_label_name(&address.kind)),
+            &address.address,
+        );
+    }
+    labels.insert("instance".into(), node.metadata.name.clone());
+    vec![target_group(
+        join_host_port(&host.address, node.status.daemon_endpoints.kubelet_endpoint.port),
+        labels,
+    )]
+}
+
+/// Adds the labels shared by all targets of a service.
+pub(super) fn add_service_labels(labels: &mut TargetLabels, service: &Service) {
+    set_meta_label(labels, "namespace", &service.metadata.namespace);
+    set_meta_label(labels, "service_name", &service.metadata.name);
+    add_metadata_labels(labels, "service", &service.metadata);
+}
+
+/// Returns one target per service port.
+pub(super) fn service_groups(service: &Service) -> Vec<TargetGroup> {
+    let host = format!("{}.{}.svc", service.metadata.name, service.metadata.namespace);
+    let target = |port: &ServicePort| {
+        let mut labels = TargetLabels::new();
+        add_service_labels(&mut labels, service);
+        set_meta_label(&mut labels, "service_port_name", &port.name);
+        set_meta_label(&mut labels, "service_port_number", port.port.to_string());
+        set_meta_label(&mut labels, "service_port_protocol", &port.protocol);
+        set_meta_label(&mut labels, "service_type", &service.spec.kind);
+        match service.spec.kind.as_str() {
+            "ExternalName" => {
+                set_meta_label(&mut labels, "service_external_name", &service.spec.external_name)
+            }
+            _ => set_meta_label(&mut labels, "service_cluster_ip", &service.spec.cluster_ip),
+        }
+        if service.spec.kind == "LoadBalancer" {
+            set_meta_label(&mut labels, "service_loadbalancer_ip", &service.spec.load_balancer_ip);
+        }
+        target_group(join_host_port(&host, port.port), labels)
+    };
+    service.spec.ports.iter().map(target).collect()
+}
+
+/// Returns one target per path of each ingress rule.
+pub(super) fn ingress_groups(ingress: &Ingress) -> Vec<TargetGroup> {
+    let mut common_labels = TargetLabels::new();
+    set_meta_label(&mut common_labels, "namespace", &ingress.metadata.namespace);
+    set_meta_label(&mut common_labels, "ingress_name", &ingress.metadata.name);
+    set_meta_label(&mut common_labels, "ingress_class_name", &ingress.spec.ingress_class_name);
+    add_metadata_labels(&mut common_labels, "ingress", &ingress.metadata);
+    let mut groups = vec![];
+    for rule in &ingress.spec.rules {
+        let host = if rule.host.is_empty() { "*" } else { &rule.host };
+        let matches_host = |name: &String| match name.strip_prefix("*.") {
+            Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+            None => name == host,
+        };
+        let has_tls = ingress.spec.tls.iter().any(|tls| tls.hosts.iter().any(matches_host));
+        let paths: Vec<&str> = rule.http.paths.iter().map(|path| path.path.as_str()).collect();
+        for path in if paths.is_empty() { &["/"][..] } else { &paths[..] } {
+            let mut labels = common_labels.clone();
+            set_meta_label(&mut labels, "ingress_scheme", if has_tls { "https" } else { "http" });
+            set_meta_label(&mut labels, "ingress_host", host);
+            set_meta_label(&mut labels, "ingress_path", if path.is_empty() { "/" } else { *path });
+            groups.push(target_group(host.to_owned(), labels));
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn summarize(groups: &[TargetGroup], names: &[&str]) -> Vec<String> {
+        let get =
+            |group: &TargetGroup, name: &&str| group.labels[&format!("__meta_kubernetes_{name}")].clone();
+        let line = |group: &TargetGroup| {
+            let values: Vec<_> = names.iter().map(|name| get(group, name)).collect();
+            format!("{} {}", group.targets[0], values.join(" "))
+        };
+        groups.iter().map(line).collect()
+    }
+
+    #[test]
+    fn builds_node_service_and_ingress_targets() {
+        let node = json!({"metadata": {"name": "one"}, "status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
+            "addresses": [{"type": "Hostname", "address": "one"}, {"type": "InternalIP", "address": "10.0.0.1"}]}});
+        let groups = node_groups(&serde_json::from_value(node).unwrap());
+        assert_eq!(summarize(&groups, &["node_name", "node_address_Hostname"]), ["10.0.0.1:10250 one one"]);
+
+        let service = json!({"metadata": {"name": "web", "namespace": "shop"},
+            "spec": {"type": "ClusterIP", "clusterIP": "10.1.1.1", "ports": [{"port": 80, "protocol": "TCP"}]}});
+        let groups = service_groups(&serde_json::from_value(service).unwrap());
+        let names = ["service_port_number", "service_cluster_ip"];
+        assert_eq!(summarize(&groups, &names), ["web.shop.svc:80 80 10.1.1.1"]);
+
+        let ingress = json!({"metadata": {"name": "i"}, "spec": {"tls": [{"hosts": ["*.x.org"]}], "rules": [
+            {"host": "a.x.org", "http": {"paths": [{"path": "/p"}, {}]}}, {"host": "y.org"}]}});
+        let groups = ingress_groups(&serde_json::from_value(ingress).unwrap());
+        let names = ["ingress_scheme", "ingress_path"];
+        assert_eq!(summarize(&groups, &names), ["a.x.org https /p", "a.x.org https /", "y.org http /"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! Cache of directory listings, validated by mtime, so that glob matching does not list unchanged directories
+//! again.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs::{self, FileType};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// File system timestamps are coarse: two changes within this interval may result in the same mtime.
+const MTIME_GRANULARITY: Duration = Duration::from_secs(2);
+
+/// Cached listings of the directories that scans have visited. A listing is validated at most once per round.
+#[derive(Default)]
+pub(crate) struct DirCache {
+    listings: HashMap<PathBuf, Listing>,
+    round: u64,
+    /// Symlinks found in this round whose targets do not exist yet.
+    dangling_links: Vec<PathBuf>,
+}
+
+struct Listing {
+    /// The directory's mtime, or `None` if it was so recent that a later change might not alter it.
+    modified: Option<SystemTime>,
+    /// Sorted by name.
+    entries: Arc<Vec<(OsString, FileType)>>,
+    /// The round in which the listing was last used.
+    round: u64,
+}
+
+impl DirCache {
+    /// Starts a new round and evicts the listings that the previous round did not use.
+    pub(crate) fn start_round(&mut self) {
+        let round = self.round;
+        self.listings.retain(|_, listing| listing.round == round);
+        self.round += 1;
+        self.dangling_links.clear();
+    }
+
+    /// Records a dangling symlink. It must be polled, because its directory does not change when the target
+    /// appears.
+    pub(super) fn add_dangling_link(&mut self, link: PathBuf) {
+        self.dangling_links.push(link);
+    }
+
+    /// Returns the dangling symlinks found in this round.
+    pub(super) fn dangling_links(&self) -> &[PathBuf] {
+        &self.dangling_links
+    }
+
+    /// Returns the directories visited in this round.
+    pub(crate) fn visited_dirs(&self) -> impl Iterator<Item = &Path> {
+        self.listings
+            .iter()
+            .filter(|(_, listing)| listing.round == self.round)
+            .map(|(path, _)| path.as_path())
+    }
+
+    /// Returns `true` if the directory has definitely not changed since it was listed.
+    pub(super) fn is_unchanged(&self, path: &Path) -> bool {
+        let cached_mtime = self.listings.get(path).and_then(|listing| listing.modified);
+        cached_mtime.is_some()
+            && fs::metadata(path).and_then(|metadata| metadata.modified()).ok() == cached_mtime
+    }
+
+    /// Returns the entries of a directory, sorted by name. A missing or unreadable directory has none.
+    pub(super) fn list(&mut self, path: &Path) -> Arc<Vec<(OsString, FileType)>> {
+        let modified = fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        if let Some(listing) = self.listings.get_mut(path)
+            && (listing.round == self.round || modified.is_some() && listing.modified == modified)
+        {
+            listing.round = self.round;
+            return listing.entries.clone();
+        }
+        let dir_entries = fs::read_dir(path).into_iter().flatten().flatten();
+        let entries = dir_entries.filter_map(|entry| Some((entry.file_name(), entry.file_type().ok()?)));
+        let mut entries: Vec<_> = entries.collect();
+        entries.sort_by(|(name, _), (other, _)| name.cmp(other));
+        let entries = Arc::new(entries);
+        #[expect(clippy::disallowed_methods, reason = "compared with file system timestamps")]
+        let now = SystemTime::now();
+        let is_old = |time: &SystemTime| now.duration_since(*time).is_ok_and(|age| age > MTIME_GRANULARITY);
+        let listing = Listing { modified: modified.filter(is_old), entries, round: self.round };
+        let entries = listing.entries.clone();
+        self.listings.insert(path.to_owned(), listing);
+        entries
+    }
+}

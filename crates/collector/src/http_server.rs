@@ -1,0 +1,249 @@
+//! The collector's HTTP endpoints: the HTML status pages, `/status`, `/ready`, `/metrics` and `/reload`.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::get;
+use http::{HeaderMap, StatusCode, header};
+use parking_lot::Mutex;
+use serde_json::{Value as Json, json};
+use skald_runtime::{Clock as _, SystemClock};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::config::ServerConfig;
+use crate::metrics::{LastError, Metrics};
+use crate::relabel::TargetLabels;
+use crate::status::{ClientError, FileStatus, Status};
+use crate::targets::{FileProgress, TargetRegistry};
+
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
+
+/// A request to reload the configuration. The result is sent back through the channel.
+pub(crate) type ReloadRequest = oneshot::Sender<Result<(), String>>;
+
+/// The active configuration and the target registries of its jobs, by job name. Replaced on reload.
+#[derive(Default)]
+pub(crate) struct ActiveConfig {
+    pub(crate) yaml: String,
+    pub(crate) registries: Vec<(String, Arc<TargetRegistry>)>,
+    pub(crate) has_receivers: bool,
+}
+
+/// State shared by the request handlers.
+pub(crate) struct StatusPages {
+    pub(crate) active_config: Mutex<ActiveConfig>,
+    pub(crate) metrics: Metrics,
+    pub(crate) reloads: mpsc::Sender<ReloadRequest>,
+    pub(crate) prefix: String,
+    pub(crate) health_check_target: bool,
+}
+
+/// Builds the router with the endpoints that `config` enables.
+pub(crate) fn router(pages: &Arc<StatusPages>, config: &ServerConfig) -> Router {
+    let mut routes = Router::new()
+        .route(
+            "/",
+            get(|State(pages): State<Arc<StatusPages>>| async move {
+                Redirect::to(&format!("{}/targets", pages.prefix))
+            }),
+        )
+        .route("/ready", get(ready))
+        .route("/status", get(status))
+        .route("/targets", get(targets))
+        .route("/service-discovery", get(service_discovery))
+        .route("/config", get(show_config));
+    if config.register_instrumentation {
+        routes = routes.route("/metrics", get(metrics));
+    }
+    if config.enable_runtime_reload {
+        routes = routes.route("/reload", get(reload).post(reload));
+    }
+    let routes = routes.with_state(pages.clone());
+    if pages.prefix.is_empty() { routes } else { Router::new().nest(&pages.prefix, routes) }
+}
+
+async fn ready(State(pages): State<Arc<StatusPages>>) -> Response {
+    let active_config = pages.active_config.lock();
+    let is_ready = !pages.health_check_target
+        || active_config.has_receivers
+        || active_config.registries.iter().any(|(_, registry)| registry.is_ready());
+    if is_ready {
+        (StatusCode::OK, "Ready").into_response()
+    } else {
+        let message = "Not ready: Unable to find any logs to tail. Please verify permissions, volumes, scrape_config, etc.";
+        (StatusCode::INTERNAL_SERVER_ERROR, message).into_response()
+    }
+}
+
+async fn metrics(State(pages): State<Arc<StatusPages>>) -> Response {
+    let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    let now = SystemClock.now();
+    let oldest = pages
+        .active_config
+        .lock()
+        .registries
+        .iter()
+        .filter_map(|(_, registry)| registry.unacknowledged_since())
+        .min();
+    pages.metrics.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / NANOS_PER_SECOND));
+    (content_type, pages.metrics.encode_text(now)).into_response()
+}
+
+/// Reports the delivery lag of each file and the last error of each client.
+async fn status(State(pages): State<Arc<StatusPages>>) -> Response {
+    let now = SystemClock.now();
+    let registries = pages.active_config.lock().registries.clone();
+    let files = registries.iter().flat_map(|(job, registry)| {
+        let file = move |(_, path, file): (u64, Arc<str>, FileProgress)| FileStatus {
+            job: job.clone(),
+            behind_bytes: file.size.saturating_sub(file.position),
+            behind_seconds: file
+                .unacknowledged_since
+                .map_or(0, |since| ((now - since) / NANOS_PER_SECOND).unsigned_abs()),
+            path,
+        };
+        registry.snapshot().files.into_iter().map(file)
+    });
+    let errors = pages.metrics.clients.last_errors.lock().clone();
+    let error = |(client, last): (String, LastError)| ClientError {
+        client,
+        seconds_ago: ((now - last.time) / NANOS_PER_SECOND).unsigned_abs(),
+        error: last.message,
+    };
+    let status = Status { files: files.collect(), errors: errors.into_iter().map(error).collect() };
+    let body = serde_json::to_string(&status).unwrap_or_default();
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+async fn reload(State(pages): State<Arc<StatusPages>>) -> Response {
+    let (reply, result) = oneshot::channel();
+    let is_sent = pages.reloads.send(reply).await.is_ok();
+    match result.await {
+        Ok(Ok(())) if is_sent => StatusCode::OK.into_response(),
+        Ok(Err(error)) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {error}")).into_response()
+        }
+        _ => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
+}
+
+async fn show_config(State(pages): State<Arc<StatusPages>>) -> Html<String> {
+    let config = format!("<pre>{}</pre>", escape_html(&pages.active_config.lock().yaml));
+    render_page("Configuration", &config)
+}
+
+fn accepts_json(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|a| a.contains("application/json"))
+}
+
+async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
+    let registries = pages.active_config.lock().registries.clone();
+    let mut body = String::new();
+    let mut jobs = vec![];
+    for (job, registry) in registries {
+        let snapshot = registry.snapshot();
+        let _ = write!(
+            body,
+            "<h2>{}</h2><table><tr><th>Labels</th><th>Path</th><th>Files</th></tr>",
+            escape_html(&job)
+        );
+        let mut json_targets = vec![];
+        for target in snapshot.targets.iter() {
+            let files = snapshot.files_for_target(target.hash);
+            let lines = files.iter().map(|(_, path, file)| {
+                format!("{}: {} of {} bytes", escape_html(path), file.position, file.size)
+            });
+            let lines = lines.collect::<Vec<_>>().join("<br>");
+            let _ = write!(
+                body,
+                "<tr><td>{}</td><td>{}</td><td>{lines}</td></tr>",
+                render_labels(&target.labels),
+                escape_html(&target.path)
+            );
+            let file = |(_, path, file): &(u64, Arc<str>, FileProgress)| json!({"path": path, "position": file.position, "size": file.size});
+            let files = files.iter().map(file);
+            json_targets.push(
+                json!({"labels": target.labels, "path": target.path, "files": files.collect::<Vec<_>>()}),
+            );
+        }
+        body.push_str("</table>");
+        jobs.push(json!({"job": job, "targets": json_targets}));
+    }
+    html_or_json("Targets", &body, jobs, &headers)
+}
+
+async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
+    let registries = pages.active_config.lock().registries.clone();
+    let mut body = String::new();
+    let mut jobs = vec![];
+    for (job, registry) in registries {
+        let snapshot = registry.snapshot();
+        let table_header = "<table><tr><th>Discovered labels</th><th>Target labels</th></tr>";
+        let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
+        let mut json_targets = vec![];
+        for (hash, discovered) in &snapshot.discovered {
+            let target = snapshot
+                .targets
+                .iter()
+                .find(|target| target.hash == *hash)
+                .map(|target| target.labels.clone());
+            let target = target.unwrap_or_default();
+            let _ = write!(
+                body,
+                "<tr><td>{}</td><td>{}</td></tr>",
+                render_labels(discovered),
+                render_labels(&target)
+            );
+            json_targets.push(json!({"discovered": discovered, "labels": target}));
+        }
+        for dropped in &snapshot.dropped {
+            let _ = write!(
+                body,
+                "<tr><td>{}</td><td>{}</td></tr>",
+                render_labels(&dropped.discovered),
+                escape_html(&dropped.reason)
+            );
+            json_targets.push(json!({"discovered": dropped.discovered, "dropped": dropped.reason}));
+        }
+        body.push_str("</table>");
+        jobs.push(json!({"job": job, "targets": json_targets}));
+    }
+    html_or_json("Service discovery", &body, jobs, &headers)
+}
+
+fn html_or_json(title: &str, body: &str, jobs: Vec<Json>, headers: &HeaderMap) -> Response {
+    if accepts_json(headers) {
+        let content_type = [(header::CONTENT_TYPE, "application/json")];
+        (content_type, Json::Array(jobs).to_string()).into_response()
+    } else {
+        render_page(title, body).into_response()
+    }
+}
+
+fn render_page(title: &str, body: &str) -> Html<String> {
+    const STYLE: &str = "body{font:15px sans-serif;margin:2em}table{border-collapse:collapse}\
+        td,th{border:1px solid #ccc;padding:.4em;text-align:left;vertical-align:top}nav a{margin-right:1em}";
+    let links = "<nav><a href=\"targets\">Targets</a><a href=\"service-discovery\">Service discovery</a>\
+        <a href=\"config\">Configuration</a><a href=\"metrics\">Metrics</a></nav>";
+    Html(format!(
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title><style>{STYLE}</style>{links}<h1>{title}</h1>{body}</html>"
+    ))
+}
+
+fn render_labels(labels: &TargetLabels) -> String {
+    labels
+        .iter()
+        .map(|(name, value)| format!("{}=\"{}\"", escape_html(name), escape_html(value)))
+        .collect::<Vec<_>>()
+        .join("<br>")
+}
+
+fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}

@@ -1,0 +1,295 @@
+//! The `timestamp` stage: timestamp parsing, and Promtail's `fudge` fallback for lines without a valid
+//! timestamp.
+
+use chrono_tz::Tz;
+use rustc_hash::FxHashMap;
+use skald_gotext::layout;
+use skald_model::Timestamp;
+
+use super::entry::{Entry, NameId, ValueRef};
+use super::stage::{Context, Flow, Stage};
+
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
+
+/// Go's predefined time layouts, which a config may refer to by name.
+const NAMED_LAYOUTS: [(&str, &str); 8] = [
+    ("ANSIC", "Mon Jan _2 15:04:05 2006"),
+    ("UnixDate", "Mon Jan _2 15:04:05 MST 2006"),
+    ("RubyDate", "Mon Jan 02 15:04:05 -0700 2006"),
+    ("RFC822", "02 Jan 06 15:04 MST"),
+    ("RFC822Z", "02 Jan 06 15:04 -0700"),
+    ("RFC850", "Monday, 02-Jan-06 15:04:05 MST"),
+    ("RFC1123", "Mon, 02 Jan 2006 15:04:05 MST"),
+    ("RFC1123Z", "Mon, 02 Jan 2006 15:04:05 -0700"),
+];
+
+/// The `format` of a `timestamp` stage.
+#[derive(Clone, Debug)]
+pub(super) enum TimeFormat {
+    Rfc3339,
+    /// Seconds since the Unix epoch, with an optional fraction.
+    Unix,
+    /// An integer count of units since the Unix epoch. The field is the unit in nanoseconds.
+    UnixUnits(i64),
+    Layout {
+        layout: String,
+        zone: Tz,
+        has_year: bool,
+    },
+}
+
+impl TimeFormat {
+    pub(super) fn new(name: &str, zone: Tz) -> Self {
+        match name {
+            "RFC3339" | "RFC3339Nano" => return Self::Rfc3339,
+            "Unix" => return Self::Unix,
+            "UnixMs" => return Self::UnixUnits(1_000_000),
+            "UnixUs" => return Self::UnixUnits(1_000),
+            "UnixNs" => return Self::UnixUnits(1),
+            _ => {}
+        }
+        match NAMED_LAYOUTS.iter().find(|(layout_name, _)| *layout_name == name) {
+            Some((_, layout)) => Self::Layout { layout: (*layout).into(), zone: Tz::UTC, has_year: true },
+            None => Self::Layout { layout: name.into(), zone, has_year: name.contains("06") },
+        }
+    }
+
+    pub(super) fn parse(&self, text: &[u8], now: Timestamp) -> Option<Timestamp> {
+        let text = std::str::from_utf8(text).ok()?;
+        match self {
+            Self::Rfc3339 => parse_rfc3339(text.as_bytes()),
+            Self::UnixUnits(nanos) => text.parse::<i64>().ok()?.checked_mul(*nanos),
+            Self::Unix => parse_unix(text),
+            Self::Layout { layout, zone, has_year } => {
+                let time = layout::parse(layout, text, *zone)?;
+                if *has_year {
+                    return Timestamp::try_from(time.unix_nanos()).ok();
+                }
+                parse_without_year(layout, text, *zone, now)
+            }
+        }
+    }
+}
+
+fn parse_unix(text: &str) -> Option<Timestamp> {
+    let (seconds, fraction) = match text.split_once('.') {
+        Some((seconds, fraction)) => (seconds, fraction),
+        None => return text.parse::<i64>().ok()?.checked_mul(NANOS_PER_SECOND),
+    };
+    let digits = fraction.len();
+    if !(1..=18).contains(&digits) || !fraction.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let nanos =
+        fraction.parse::<i64>().ok()? as i128 * i128::from(NANOS_PER_SECOND) / 10i128.pow(digits as u32);
+    seconds.parse::<i64>().ok()?.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos as i64)
+}
+
+/// Parses a timestamp whose layout has no year. Assumes the current year, except that a December timestamp
+/// read in January is in the previous year, and a January timestamp read in December is in the next.
+fn parse_without_year(layout: &str, text: &str, zone: Tz, now: Timestamp) -> Option<Timestamp> {
+    let current = skald_gotext::Time::from_nanos(i128::from(now));
+    let number = |layout: &str| layout::format(&current, layout).parse::<i32>().ok();
+    let (year, month) = (number("2006")?, number("1")?);
+    // Parse the year together with the rest, so that February 29 is accepted in leap years.
+    let parse_in_year = |year: i32| {
+        let time = layout::parse(&format!("2006 {layout}"), &format!("{year:04} {text}"), zone)?;
+        Some((Timestamp::try_from(time.unix_nanos()).ok()?, layout::format(&time, "1").parse::<i32>().ok()?))
+    };
+    let (time, parsed_month) = parse_in_year(year).or_else(|| parse_in_year(year - 1))?;
+    match (month, parsed_month) {
+        (1, 12) => parse_in_year(year - 1).map(|(time, _)| time),
+        (12, 1) => parse_in_year(year + 1).map(|(time, _)| time),
+        _ => Some(time),
+    }
+}
+
+/// Parses an RFC 3339 timestamp (Go layout `2006-01-02T15:04:05.999999999Z07:00`).
+pub(crate) fn parse_rfc3339(text: &[u8]) -> Option<Timestamp> {
+    let number = |from: usize, to: usize| {
+        text.get(from..to)?
+            .iter()
+            .try_fold(0i64, |n, b| b.is_ascii_digit().then(|| n * 10 + i64::from(b - b'0')))
+    };
+    let expect_separator =
+        |offset: usize, separators: &[u8]| text.get(offset).filter(|b| separators.contains(b)).map(|_| ());
+    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
+    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
+    for (offset, separators) in [(4, b"-"), (7, b"-"), (10, b"T"), (13, b":"), (16, b":")] {
+        expect_separator(offset, separators)?;
+    }
+    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    let days_in_month = match month {
+        2 => 28 + i64::from(is_leap_year),
+        4 | 6 | 9 | 11 => 30,
+        1..=12 => 31,
+        _ => return None,
+    };
+    if !(1..=days_in_month).contains(&day) || hour > 23 || minute > 59 || second > 59 {
+        return None;
+    }
+    let mut rest = &text[19..];
+    let mut nanos = 0;
+    if let [b'.' | b',', digits @ ..] = rest {
+        let len = digits.iter().take_while(|b| b.is_ascii_digit()).count();
+        if len == 0 {
+            return None;
+        }
+        for index in 0..9 {
+            nanos = nanos * 10 + digits[..len].get(index).map_or(0, |digit| i64::from(digit - b'0'));
+        }
+        rest = &digits[len..];
+    }
+    let offset = match rest {
+        b"Z" => 0,
+        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2]
+            if [h1, h2, m1, m2].iter().all(|b| b.is_ascii_digit()) =>
+        {
+            let two_digits = |a: &u8, b: &u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
+            let seconds = two_digits(h1, h2) * 3600 + two_digits(m1, m2) * 60;
+            if *sign == b'-' { -seconds } else { seconds }
+        }
+        _ => return None,
+    };
+    // Days since the epoch (`days_from_civil` algorithm). Years start in March, so that the leap day comes
+    // last.
+    let (shifted_year, shifted_month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let (era, year_of_era) = (shifted_year.div_euclid(400), shifted_year.rem_euclid(400));
+    let day_of_era =
+        year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + (153 * shifted_month + 2) / 5 + day - 1;
+    let days = era * 146_097 + day_of_era - 719_468;
+    let seconds = days * 86_400 + hour * 3600 + minute * 60 + second - offset;
+    seconds.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos)
+}
+
+/// The maximum number of label sets in [`LastTimestamps`]. All are evicted when the limit is reached.
+const MAX_TRACKED_LABEL_SETS: usize = 10_000;
+
+/// The last timestamp of each label set, used to fudge the timestamps of lines that have none.
+#[derive(Debug, Default)]
+pub(super) struct LastTimestamps {
+    by_label_set: FxHashMap<Box<[u8]>, Timestamp>,
+    /// The key of the most recent label set. The next line usually has the same labels, so `current` caches
+    /// its timestamp, which is written to the map only when the label set changes.
+    current_key: Vec<u8>,
+    current: Option<Timestamp>,
+    scratch: Vec<u8>,
+}
+
+impl LastTimestamps {
+    /// Sets the entry's timestamp and records it for the entry's label set.
+    pub(super) fn set(&mut self, entry: &mut Entry<'_>, time: Timestamp) {
+        entry.timestamp = time;
+        entry.has_generated_timestamp = false;
+        self.select_label_set(entry);
+        self.current = Some(time);
+    }
+
+    /// Sets the entry's timestamp to 1 ns after the last timestamp of its label set, if there is one.
+    pub(super) fn fudge(&mut self, entry: &mut Entry<'_>) {
+        self.select_label_set(entry);
+        if let Some(time) = &mut self.current {
+            *time += 1;
+            entry.timestamp = *time;
+            entry.has_generated_timestamp = false;
+        }
+    }
+
+    fn select_label_set(&mut self, entry: &Entry<'_>) {
+        entry.write_label_key(&mut self.scratch);
+        if self.scratch == self.current_key {
+            return;
+        }
+        if let Some(time) = self.current.take() {
+            if self.by_label_set.len() >= MAX_TRACKED_LABEL_SETS {
+                // Drop the map instead of clearing it: a large, sparse map would be slow.
+                self.by_label_set = FxHashMap::default();
+            }
+            match self.by_label_set.get_mut(self.current_key.as_slice()) {
+                Some(stored) => *stored = time,
+                None => drop(self.by_label_set.insert(self.current_key.as_slice().into(), time)),
+            }
+        }
+        std::mem::swap(&mut self.scratch, &mut self.current_key);
+        self.current = self.by_label_set.get(self.current_key.as_slice()).copied();
+    }
+}
+
+/// Sets the entry's timestamp from an extracted value.
+pub(super) struct TimestampStage {
+    pub(super) source: NameId,
+    pub(super) formats: Vec<TimeFormat>,
+    /// Whether `action_on_failure` is `fudge`. With `skip`, the entry keeps its timestamp.
+    pub(super) fudge: bool,
+    pub(super) last_timestamps: LastTimestamps,
+}
+
+impl Stage for TimestampStage {
+    fn run(&mut self, entry: &mut Entry<'_>, context: &mut Context<'_>) -> Flow {
+        let parse = |text: &[u8]| self.formats.iter().find_map(|format| format.parse(text, context.now));
+        let time = match entry.value(self.source) {
+            Some(ValueRef::Text(text) | ValueRef::Json(text)) => parse(text),
+            Some(ValueRef::Number(number)) => parse(super::entry::format_number(number).as_bytes()),
+            Some(ValueRef::Null | ValueRef::Bool(_)) | None => None,
+        };
+        match time {
+            Some(time) => self.last_timestamps.set(entry, time),
+            None if self.fudge => self.last_timestamps.fudge(entry),
+            None => {}
+        }
+        Flow::Next
+    }
+
+    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> bool {
+        visit(self.source);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rfc3339_agrees_with_layout_parser() {
+        for text in [
+            "2024-02-29T23:59:59.000000001Z",
+            "1970-01-01T00:00:00Z",
+            "1969-12-31T23:00:00.5-05:30",
+            "2024-04-01T08:00:00.123456789+02:00",
+            "2023-02-29T00:00:00Z",
+            "2024-04-01T24:00:00Z",
+            "2024-04-01 08:00:00Z",
+            "2024-04-01T08:00:00",
+            "2024-04-01T08:00:00.Z",
+        ] {
+            let generic =
+                layout::parse("2006-01-02T15:04:05Z07:00", text, Tz::UTC).map(|t| t.unix_nanos() as i64);
+            let expected = if text.contains(' ') { None } else { generic };
+            assert_eq!(parse_rfc3339(text.as_bytes()), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn parses_fractional_unix_seconds() {
+        for (text, expected) in [
+            ("5.25", Some(5_250_000_000)),
+            ("7", Some(7_000_000_000)),
+            ("5.", None),
+            (".5", None),
+            ("x", None),
+        ] {
+            assert_eq!(TimeFormat::Unix.parse(text.as_bytes(), 0), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn infers_missing_year() {
+        let now = parse_rfc3339(b"2024-01-02T00:00:00Z").unwrap();
+        let format = TimeFormat::new("Jan _2 15:04:05", Tz::UTC);
+        let parse = |text: &str| format.parse(text.as_bytes(), now);
+        assert_eq!(parse("Jan  1 10:00:00"), parse_rfc3339(b"2024-01-01T10:00:00Z"));
+        assert_eq!(parse("Dec 31 10:00:00"), parse_rfc3339(b"2023-12-31T10:00:00Z"));
+        assert_eq!(parse("Feb 29 10:00:00"), parse_rfc3339(b"2024-02-29T10:00:00Z"));
+    }
+}

@@ -1,0 +1,123 @@
+//! Decoder for the log stream of the Docker Engine API.
+//!
+//! Without a TTY, stdout and stderr are multiplexed into frames. A frame header consists of the stream type
+//! (one byte), three zero bytes, and the payload length (big-endian `u32`). Each message starts with a
+//! timestamp. Docker splits long lines into several messages, and only the last one ends with a newline.
+
+use skald_model::Timestamp;
+
+use crate::pipeline::parse_rfc3339;
+
+/// Longer lines are split.
+const MAX_LINE_BYTES: usize = 16 << 20;
+
+const FRAME_HEADER_BYTES: usize = 8;
+
+/// A line written by a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct LogLine {
+    pub(super) is_stderr: bool,
+    pub(super) timestamp: Option<Timestamp>,
+    pub(super) text: Vec<u8>,
+}
+
+/// Incrementally decodes the log stream of one container.
+pub(super) struct LogDecoder {
+    is_multiplexed: bool,
+    buffer: Vec<u8>,
+    /// The unterminated line of stdout and of stderr.
+    partial_lines: [Option<LogLine>; 2],
+}
+
+impl LogDecoder {
+    /// The output of a container with a TTY is not framed.
+    pub(super) fn new(is_tty: bool) -> Self {
+        Self { is_multiplexed: !is_tty, buffer: vec![], partial_lines: [None, None] }
+    }
+
+    /// Consumes `bytes` and returns the lines that they complete. At EOF, also returns the unterminated
+    /// lines.
+    pub(super) fn decode(&mut self, bytes: &[u8], is_eof: bool) -> Vec<LogLine> {
+        self.buffer.extend_from_slice(bytes);
+        let buffer = std::mem::take(&mut self.buffer);
+        let mut rest = buffer.as_slice();
+        let mut lines = vec![];
+        while self.is_multiplexed
+            && let Some(header) = rest.first_chunk::<FRAME_HEADER_BYTES>()
+        {
+            let len = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
+            let Some(message) = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + len) else { break };
+            self.push_message(header[0] == 2, message, &mut lines);
+            rest = &rest[FRAME_HEADER_BYTES + len..];
+        }
+        while !self.is_multiplexed
+            && let Some(end) = rest.iter().position(|byte| *byte == b'\n')
+        {
+            self.push_message(false, &rest[..=end], &mut lines);
+            rest = &rest[end + 1..];
+        }
+        self.buffer = rest.to_vec();
+        if is_eof {
+            lines.extend(self.partial_lines.iter_mut().filter_map(Option::take));
+        }
+        lines
+    }
+
+    fn push_message(&mut self, is_stderr: bool, message: &[u8], lines: &mut Vec<LogLine>) {
+        let end = message.iter().position(|byte| *byte == b' ').unwrap_or_default();
+        let timestamp = parse_rfc3339(&message[..end]);
+        let text = if timestamp.is_some() { &message[end + 1..] } else { message };
+        let partial = &mut self.partial_lines[usize::from(is_stderr)];
+        let line = partial.get_or_insert_with(|| LogLine { is_stderr, timestamp, text: vec![] });
+        line.text.extend_from_slice(text);
+        let is_complete = line.text.last() == Some(&b'\n');
+        if is_complete || line.text.len() > MAX_LINE_BYTES {
+            let text = &mut line.text;
+            if is_complete {
+                text.pop();
+            }
+            if text.last() == Some(&b'\r') {
+                text.pop();
+            }
+            lines.extend(partial.take());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(stream_type: u8, text: &str) -> Vec<u8> {
+        [&[stream_type, 0, 0, 0][..], &(text.len() as u32).to_be_bytes(), text.as_bytes()].concat()
+    }
+
+    fn line(is_stderr: bool, seconds: Timestamp, text: &str) -> LogLine {
+        LogLine { is_stderr, timestamp: Some(seconds * 1_000_000_000), text: text.into() }
+    }
+
+    #[test]
+    fn reassembles_lines_for_any_chunk_size() {
+        let input = [
+            frame(1, "1970-01-01T00:00:01Z long "),
+            frame(2, "1970-01-01T00:00:02Z wrong\n"),
+            frame(1, "1970-01-01T00:00:03Z line\r\n"),
+            frame(1, "1970-01-01T00:00:04Z no end"),
+        ]
+        .concat();
+        let expected = [line(true, 2, "wrong"), line(false, 1, "long line"), line(false, 4, "no end")];
+        for size in [1, 7, 1000] {
+            let mut decoder = LogDecoder::new(false);
+            let mut lines: Vec<_> =
+                input.chunks(size).flat_map(|chunk| decoder.decode(chunk, false)).collect();
+            lines.extend(decoder.decode(b"", true));
+            assert_eq!(lines, expected, "{size}");
+        }
+    }
+
+    #[test]
+    fn decodes_unframed_tty_output() {
+        let lines = LogDecoder::new(true).decode(b"1970-01-01T00:00:01Z a\r\n1970-01-01T00:00:02Z b", false);
+        assert_eq!(lines, [line(false, 1, "a")]);
+    }
+}

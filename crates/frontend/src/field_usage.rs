@@ -1,0 +1,174 @@
+//! Field usage statistics: counts how often queries reference each field. The compactor prefers the most used
+//! fields when it chooses field columns.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _};
+use parking_lot::Mutex;
+use skald_logql::ast::Expr;
+use skald_logql::used_fields;
+use skald_model::TenantId;
+use skald_model::time::SECOND;
+use skald_runtime::CancellationToken;
+use skald_storage::field_usage::{FieldUsageStore, MAX_FIELDS};
+use skald_storage::table::Snapshot;
+
+use crate::Frontend;
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// Timeout of the save at shutdown.
+const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of tenants tracked between two saves.
+const MAX_TENANTS: usize = 1000;
+/// Maximum number of tenants saved concurrently.
+const SAVE_CONCURRENCY: usize = 8;
+/// Longer field names are not counted.
+const MAX_NAME_BYTES: usize = 128;
+/// Number of most recent blocks inspected to decide whether a name is a stream label.
+const LABEL_SAMPLE_BLOCKS: usize = 16;
+
+/// Query counts since the last save, by tenant and field.
+#[derive(Default)]
+pub(crate) struct FieldUsage(Mutex<HashMap<TenantId, Counts>>);
+
+type Counts = HashMap<String, u64>;
+
+impl FieldUsage {
+    /// Increments the count of each field that `query` references.
+    pub(crate) fn record(&self, tenant: &TenantId, query: &Expr) {
+        let fields = used_fields(query);
+        if fields.is_empty() {
+            return;
+        }
+        let mut tenants = self.0.lock();
+        for tenant in tenant.tenants() {
+            if tenants.len() >= MAX_TENANTS && !tenants.contains_key(&tenant) {
+                continue;
+            }
+            let counts = tenants.entry(tenant).or_default();
+            for field in &fields {
+                if let Some(count) = counts.get_mut(*field) {
+                    *count += 1;
+                } else if counts.len() < MAX_FIELDS && field.len() <= MAX_NAME_BYTES {
+                    counts.insert((*field).to_owned(), 1);
+                }
+            }
+        }
+    }
+
+    fn take(&self) -> HashMap<TenantId, Counts> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+impl Frontend {
+    /// Saves field usage counts every 15 minutes, and a final time when `token` is cancelled. `name`
+    /// identifies this frontend in the store.
+    pub async fn run_field_usage_saver(self, name: String, token: CancellationToken) {
+        while token.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_some() {
+            self.save_field_usage(&name).await;
+        }
+        if tokio::time::timeout(FINAL_SAVE_TIMEOUT, self.save_field_usage(&name)).await.is_err() {
+            tracing::debug!("timed out saving field usage at shutdown");
+        }
+    }
+
+    /// Saves and resets the counts. Counts that fail to save are discarded, because later queries yield
+    /// similar ones.
+    async fn save_field_usage(&self, name: &str) {
+        let save = |(tenant, counts)| async move {
+            if let Err(error) = self.save_counts(name, &tenant, counts).await {
+                tracing::warn!(%tenant, error, "failed to save field usage");
+            }
+        };
+        stream::iter(self.field_usage.take()).for_each_concurrent(SAVE_CONCURRENCY, save).await;
+    }
+
+    async fn save_counts(&self, name: &str, tenant: &TenantId, mut counts: Counts) -> Result<(), String> {
+        let snapshot = self.catalog.snapshot_for_query(tenant).await.map_err(|e| e.to_string())?;
+        // Clients can query arbitrary tenant IDs. Do not create objects for tenants without data.
+        if snapshot.blocks.is_empty() {
+            return Ok(());
+        }
+        counts.retain(|field, _| !is_label(&snapshot, field));
+        if counts.is_empty() {
+            return Ok(());
+        }
+        let store = FieldUsageStore::new(self.catalog.store().clone());
+        let now = self.clock.now().div_euclid(SECOND);
+        store.record(tenant, name, counts, now).await.map_err(|e| e.to_string())
+    }
+}
+
+/// Returns `true` if all streams in the most recent blocks have the label `name`. Queries then refer to the
+/// label, not to a field.
+fn is_label(snapshot: &Snapshot, name: &str) -> bool {
+    let mut newest = snapshot.blocks.iter().rev().take(LABEL_SAMPLE_BLOCKS);
+    newest.all(|block| match block.summary.label_values.get(name) {
+        // The empty value represents streams without the label.
+        Some(Some(values)) => !values.contains(""),
+        Some(None) => true,
+        None => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_rpc::QueryFrontend as _;
+    use skald_rpc::frontend::InstantQuery;
+
+    use super::*;
+    use crate::fakes::{FakeEntry, FakeIngester, cluster, tenant};
+
+    #[test]
+    fn counts_are_bounded() {
+        let usage = FieldUsage::default();
+        let record = |tenant: &str, query: &str| {
+            usage.record(&TenantId::new(tenant).unwrap(), &skald_logql::parse(query).unwrap());
+        };
+        for number in 0..2 * MAX_TENANTS {
+            record(&format!("t{number}"), "{a=`b`} | json | x=`1`");
+        }
+        for number in 0..2 * MAX_FIELDS {
+            record("t1", &format!("{{a=`b`}} | json | x=`1` | y{number}=`1`"));
+        }
+        let counts = usage.take();
+        let tenant_counts = &counts[&TenantId::new("t1").unwrap()];
+        assert_eq!((counts.len(), tenant_counts.len()), (MAX_TENANTS, MAX_FIELDS));
+        assert_eq!(tenant_counts["x"], 1 + 2 * MAX_FIELDS as u64);
+        assert!(usage.take().is_empty());
+        record("t1", &format!("{{a=`b`}} | json | {}=`1`", "z".repeat(MAX_NAME_BYTES + 1)));
+        assert!(usage.take().values().all(Counts::is_empty));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn saves_usage_only_for_tenants_with_table() {
+        let block = vec![FakeEntry { stream: 0, timestamp: 5, number: 0 }];
+        let (frontend, _) = cluster(&[FakeIngester::new([])], &[block], 1).await;
+        let [with_table, without_table] = [tenant(), TenantId::new("nobody").unwrap()];
+        for tenant in [&with_table, &with_table, &without_table] {
+            let query = InstantQuery {
+                tenant: tenant.clone(),
+                query: "sum by (app, status) (count_over_time({pod=`x`} | json | level=`error` [1m]))".into(),
+                time: 10,
+                limit: 1,
+                direction: skald_model::Direction::Backward,
+                tags: String::new(),
+            };
+            frontend.query(query).await.unwrap();
+        }
+        let (store, now) =
+            (FieldUsageStore::new(frontend.catalog.store().clone()), frontend.clock.now() / SECOND);
+        let load = async |tenant| {
+            let usage = store.load(tenant, now).await.unwrap();
+            usage.into_iter().map(|(name, count)| (name, count.round() as u64)).collect::<Vec<_>>()
+        };
+        assert_eq!(load(&with_table).await, []);
+        let token = CancellationToken::new();
+        token.cancel();
+        frontend.clone().run_field_usage_saver("f".into(), token).await;
+        assert_eq!(load(&with_table).await, [("level".to_owned(), 2), ("status".to_owned(), 2)]);
+        assert_eq!(load(&without_table).await, []);
+    }
+}

@@ -1,0 +1,64 @@
+//! Entry-level deduplication for metric queries: groups the requests for entry identities, and computes which
+//! duplicates each ingester must exclude.
+
+use std::collections::{BTreeMap, HashSet};
+
+use skald_model::{EntryHash, StreamId, TimeRange};
+
+use super::Source;
+
+/// Maximum number of entries that one query compares. Each takes about 60 bytes of memory.
+pub(crate) const MAX_COMPARED_ENTRIES: usize = 1_000_000;
+
+/// Stream ID and entry hash. Identifies an entry uniquely within a tenant.
+pub(crate) type Identity = (StreamId, EntryHash);
+
+/// The entry identities reported by each source.
+pub(crate) type IdentitiesBySource = BTreeMap<Source, Vec<Identity>>;
+
+/// Groups streams with similar time ranges into one request each. A request has a single range, so a stream
+/// that overlaps for hours must not widen the range of the others.
+pub(crate) fn group_requests(streams: &[(StreamId, TimeRange)]) -> Vec<(TimeRange, Vec<StreamId>)> {
+    let mut by_class: BTreeMap<u32, Vec<(StreamId, TimeRange)>> = BTreeMap::new();
+    for (id, range) in streams {
+        let length = range.end.saturating_sub(range.start).max(1);
+        // Range lengths within a class differ by at most a factor of 16.
+        by_class.entry(length.ilog2() / 4).or_default().push((*id, *range));
+    }
+    let mut requests: Vec<(TimeRange, Vec<StreamId>)> = Vec::new();
+    for (class, mut streams) in by_class {
+        streams.sort_by_key(|(id, range)| (range.start, *id));
+        let max_length = 1i64.checked_shl((class + 1) * 4 + 1).filter(|l| *l > 0).unwrap_or(i64::MAX);
+        let class_start = requests.len();
+        for (id, range) in streams {
+            match requests[class_start..].last_mut() {
+                Some((hull, ids)) if range.end.saturating_sub(hull.start) <= max_length => {
+                    hull.end = hull.end.max(range.end);
+                    ids.push(id);
+                }
+                _ => requests.push((range, vec![id])),
+            }
+        }
+    }
+    requests
+}
+
+/// Returns the entries that each ingester must exclude so that every entry counts exactly once. An entry is
+/// attributed to the table if the table has it, and otherwise to the first ingester in `order` that has it.
+pub(crate) fn exclusions(
+    mut compared: IdentitiesBySource,
+    order: &[usize],
+) -> BTreeMap<usize, HashSet<Identity>> {
+    let mut claimed: HashSet<Identity> =
+        compared.remove(&Source::Table).unwrap_or_default().into_iter().collect();
+    let mut by_ingester: BTreeMap<usize, HashSet<Identity>> = BTreeMap::new();
+    for i in order {
+        let identities = compared.remove(&Source::Ingester(*i)).unwrap_or_default();
+        let excluded: HashSet<_> = identities.iter().filter(|id| claimed.contains(id)).copied().collect();
+        claimed.extend(identities);
+        if !excluded.is_empty() {
+            by_ingester.insert(*i, excluded);
+        }
+    }
+    by_ingester
+}

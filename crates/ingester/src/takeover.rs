@@ -1,0 +1,85 @@
+//! Replica ranking and takeover: decides which replica flushes a stream, and when.
+//!
+//! The replicas of a stream are ranked in ring order. The primary (rank 0) flushes the stream as soon as its
+//! segment is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
+//! that no block's push list contains. An unreplicated ingester has rank 0 for all streams, so it never
+//! waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skald_cluster::Topology;
+use skald_model::{StreamId, TenantId, TenantLimits};
+
+/// Caps the takeover delay during a forced flush, during shutdown, and under memory pressure.
+const MAX_URGENT_DELAY: Duration = Duration::from_secs(5);
+
+/// Determines an ingester's rank among the replicas of each stream.
+pub trait ReplicaRanker: Send + Sync + 'static {
+    /// Returns the ranking of the tenant's streams under the current ring. The primary has rank 0. If this
+    /// ingester is no longer a replica of a stream, its rank is the number of replicas.
+    fn rank_fn(&self, tenant: &TenantId) -> RankFn;
+}
+
+/// Maps a stream to this ingester's rank among its replicas.
+pub type RankFn = Box<dyn Fn(StreamId) -> usize + Send>;
+
+/// Ranks replicas in ring order.
+pub struct RingRanker {
+    /// The cluster membership.
+    pub topology: Arc<Topology>,
+    /// Provides each tenant's shuffle shard size.
+    pub limits: Arc<dyn TenantLimits>,
+    /// This ingester's name on the ring.
+    pub name: String,
+}
+
+impl ReplicaRanker for RingRanker {
+    fn rank_fn(&self, tenant: &TenantId) -> RankFn {
+        let view = self.topology.view();
+        let subset = view.subset(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
+        let own_index = view.ingesters().iter().position(|m| m.name == self.name);
+        Box::new(move |stream| {
+            let replicas = view.replicas(stream, subset.as_ref());
+            replicas.iter().position(|r| Some(*r) == own_index).unwrap_or(replicas.len())
+        })
+    }
+}
+
+/// How long a replica waits per rank before flushing, measured from when the segment was sealed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TakeoverDelay {
+    normal: Duration,
+    urgent: Duration,
+}
+
+impl TakeoverDelay {
+    /// Derives the delays from `takeover_after`. If `is_urgent`, the capped delay applies to all segments.
+    pub(crate) fn new(configured: Duration, is_urgent: bool) -> Self {
+        let urgent = configured.min(MAX_URGENT_DELAY);
+        Self { normal: if is_urgent { urgent } else { configured }, urgent }
+    }
+
+    /// Returns `true` if the replica of `rank` should flush a segment that was sealed `age` ago. `is_urgent`
+    /// selects the capped delay, for a segment that a caller is waiting for.
+    pub(crate) fn has_elapsed(&self, age: Duration, rank: usize, is_urgent: bool) -> bool {
+        let delay = if is_urgent { self.urgent } else { self.normal };
+        age >= delay.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_scales_with_rank() {
+        let second = Duration::from_secs(1);
+        let takeover = TakeoverDelay::new(30 * second, false);
+        assert!(takeover.has_elapsed(Duration::ZERO, 0, false), "the primary never waits");
+        assert!(!takeover.has_elapsed(29 * second, 1, false) && takeover.has_elapsed(30 * second, 1, false));
+        assert!(!takeover.has_elapsed(59 * second, 2, false) && takeover.has_elapsed(60 * second, 2, false));
+        assert!(takeover.has_elapsed(5 * second, 1, true), "a forced flush shortens the delay");
+        assert!(TakeoverDelay::new(30 * second, true).has_elapsed(5 * second, 1, false));
+    }
+}

@@ -1,0 +1,289 @@
+//! Mergeable partial aggregates: one accumulator per series and time bucket.
+
+use rustc_hash::FxHashMap;
+use skald_model::Labels;
+
+use super::alignment::StepAlignment;
+use super::sketch::Distribution;
+
+/// Selects the [`Accumulator`] variant that an aggregation uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AccumulatorKind {
+    Sum,
+    Min,
+    Max,
+    Moments,
+    First,
+    Last,
+    Values,
+    Samples,
+}
+
+/// The running aggregate of the samples in one bucket.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Accumulator {
+    Sum(f64),
+    Min(f64),
+    Max(f64),
+    /// Count, mean and M2 (the sum of squared deviations from the mean), as in Welford's algorithm.
+    Moments(f64, f64, f64),
+    /// Timestamp and value of the earliest sample.
+    First(i64, f64),
+    /// Timestamp and value of the latest sample.
+    Last(i64, f64),
+    Values(Distribution),
+    /// All samples with their timestamps.
+    Samples(Vec<(i64, f64)>),
+}
+
+impl Accumulator {
+    pub(crate) fn new(kind: AccumulatorKind, timestamp: i64, value: f64) -> Self {
+        match kind {
+            AccumulatorKind::Sum => Accumulator::Sum(value),
+            AccumulatorKind::Min => Accumulator::Min(value),
+            AccumulatorKind::Max => Accumulator::Max(value),
+            AccumulatorKind::Moments => Accumulator::Moments(1.0, value, 0.0),
+            AccumulatorKind::First => Accumulator::First(timestamp, value),
+            AccumulatorKind::Last => Accumulator::Last(timestamp, value),
+            AccumulatorKind::Values => Accumulator::Values(Distribution::Exact(vec![value])),
+            AccumulatorKind::Samples => Accumulator::Samples(vec![(timestamp, value)]),
+        }
+    }
+
+    pub(crate) fn add(&mut self, timestamp: i64, value: f64) {
+        match self {
+            Accumulator::Sum(sum) => *sum += value,
+            Accumulator::Min(min) => *min = min_ignoring_nan(*min, value),
+            Accumulator::Max(max) => *max = max_ignoring_nan(*max, value),
+            Accumulator::Moments(n, mean, m2) => {
+                *n += 1.0;
+                let delta = value - *mean;
+                *mean += delta / *n;
+                *m2 += delta * (value - *mean);
+            }
+            Accumulator::First(t, v) => {
+                if timestamp < *t {
+                    (*t, *v) = (timestamp, value);
+                }
+            }
+            Accumulator::Last(t, v) => {
+                if timestamp >= *t {
+                    (*t, *v) = (timestamp, value);
+                }
+            }
+            Accumulator::Values(values) => values.add(&[value]),
+            Accumulator::Samples(samples) => samples.push((timestamp, value)),
+        }
+    }
+
+    /// Merges another accumulator of the same kind into this one.
+    pub(crate) fn merge(&mut self, other: &Accumulator) {
+        match (self, other) {
+            (Accumulator::Sum(a), Accumulator::Sum(b)) => *a += b,
+            (Accumulator::Min(a), Accumulator::Min(b)) => *a = min_ignoring_nan(*a, *b),
+            (Accumulator::Max(a), Accumulator::Max(b)) => *a = max_ignoring_nan(*a, *b),
+            (Accumulator::Moments(n, mean, m2), Accumulator::Moments(other_n, other_mean, other_m2)) => {
+                let total = *n + other_n;
+                let delta = other_mean - *mean;
+                *m2 += other_m2 + delta * delta * *n * other_n / total;
+                *mean += delta * other_n / total;
+                *n = total;
+            }
+            (first @ Accumulator::First(..), Accumulator::First(t, v)) => first.add(*t, *v),
+            (last @ Accumulator::Last(..), Accumulator::Last(t, v)) => last.add(*t, *v),
+            (Accumulator::Values(a), Accumulator::Values(b)) => a.merge(b),
+            (Accumulator::Samples(a), Accumulator::Samples(b)) => a.extend_from_slice(b),
+            // Accumulators of one aggregation always have the same kind.
+            (
+                Accumulator::Sum(_)
+                | Accumulator::Min(_)
+                | Accumulator::Max(_)
+                | Accumulator::Moments(..)
+                | Accumulator::First(..)
+                | Accumulator::Last(..)
+                | Accumulator::Values(_)
+                | Accumulator::Samples(_),
+                _,
+            ) => {}
+        }
+    }
+
+    /// Adds a sample and returns the change in heap size, in bytes.
+    fn add_and_measure(&mut self, timestamp: i64, value: f64) -> isize {
+        let before = self.heap_bytes() as isize;
+        self.add(timestamp, value);
+        self.heap_bytes() as isize - before
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Accumulator::Values(values) => values.memory_bytes(),
+            Accumulator::Samples(samples) => samples.capacity() * 16,
+            Accumulator::Sum(_)
+            | Accumulator::Min(_)
+            | Accumulator::Max(_)
+            | Accumulator::Moments(..)
+            | Accumulator::First(..)
+            | Accumulator::Last(..) => 0,
+        }
+    }
+}
+
+/// Returns the minimum, which is NaN only if both values are.
+pub(super) fn min_ignoring_nan(current: f64, value: f64) -> f64 {
+    if value < current || current.is_nan() { value } else { current }
+}
+
+/// Returns the maximum, which is NaN only if both values are.
+pub(super) fn max_ignoring_nan(current: f64, value: f64) -> f64 {
+    if value > current || current.is_nan() { value } else { current }
+}
+
+/// Estimated memory per bucket, including spare `Vec` capacity.
+const BUCKET_BYTES: usize = size_of::<(i64, Accumulator)>() * 3 / 2;
+/// Estimated memory per series, excluding the label bytes. It covers the entries in both `labels` and
+/// `index`.
+pub(crate) const SERIES_OVERHEAD_BYTES: usize = 160;
+
+/// The non-empty buckets of one series, sorted by bucket index.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Buckets(pub(crate) Vec<(i64, Accumulator)>);
+
+impl Buckets {
+    /// Adds a sample and returns the estimated change in memory usage, in bytes.
+    pub(crate) fn add(&mut self, kind: AccumulatorKind, bucket: i64, timestamp: i64, value: f64) -> isize {
+        // Entries arrive mostly in timestamp order, so the target is usually the last bucket or a new one
+        // after it.
+        let position = match self.0.last_mut() {
+            Some((last, accumulator)) if *last == bucket => {
+                return accumulator.add_and_measure(timestamp, value);
+            }
+            Some((last, _)) if *last > bucket => self.search(bucket),
+            _ => Err(self.0.len()),
+        };
+        match position {
+            Ok(i) => self.0[i].1.add_and_measure(timestamp, value),
+            Err(i) => {
+                let accumulator = Accumulator::new(kind, timestamp, value);
+                let bytes = BUCKET_BYTES + accumulator.heap_bytes();
+                self.0.insert(i, (bucket, accumulator));
+                bytes as isize
+            }
+        }
+    }
+
+    /// Finds a bucket's position, with the same result as a binary search.
+    fn search(&self, bucket: i64) -> Result<usize, usize> {
+        // Buckets usually have no gaps, so try one interpolation probe first.
+        if let (Some((first, _)), Some((last, _))) = (self.0.first(), self.0.last())
+            && let (Ok(offset), Ok(span)) = (u32::try_from(bucket - first), u32::try_from(last - first))
+            && span > 0
+        {
+            let guess = (u64::from(offset) * (self.0.len() as u64 - 1) / u64::from(span)) as usize;
+            if self.0.get(guess).is_some_and(|(b, _)| *b == bucket) {
+                return Ok(guess);
+            }
+        }
+        self.0.binary_search_by_key(&bucket, |(b, _)| *b)
+    }
+
+    fn merge(&mut self, other: Buckets) {
+        if self.0.last().is_none_or(|(last, _)| other.0.first().is_none_or(|(first, _)| last < first)) {
+            self.0.extend(other.0);
+            return;
+        }
+        for (bucket, accumulator) in other.0 {
+            match self.search(bucket) {
+                Ok(i) => self.0[i].1.merge(&accumulator),
+                Err(i) => self.0.insert(i, (bucket, accumulator)),
+            }
+        }
+    }
+}
+
+/// The intermediate result of one range aggregation over a subset of its entries.
+///
+/// Partial aggregates of the same query over disjoint sets of entries can be merged in any order.
+#[derive(Clone, Debug)]
+pub struct PartialAggregate {
+    pub(crate) kind: AccumulatorKind,
+    pub(crate) labels: Vec<Labels>,
+    pub(crate) buckets: Vec<Buckets>,
+    pub(crate) index: FxHashMap<Labels, u32>,
+    /// The first pipeline error: the value of `__error__` and the formatted labels of its series.
+    pub(crate) error: Option<(String, String)>,
+}
+
+impl PartialAggregate {
+    pub(crate) fn new(kind: AccumulatorKind) -> Self {
+        Self { kind, labels: vec![], buckets: vec![], index: FxHashMap::default(), error: None }
+    }
+
+    /// Returns the number of series.
+    pub fn series_count(&self) -> usize {
+        self.labels.len()
+    }
+
+    /// Returns the estimated memory usage in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let labels: usize = self.labels.iter().map(|l| l.packed().len() + SERIES_OVERHEAD_BYTES).sum();
+        let buckets: usize = self.buckets.iter().map(|b| b.0.len() * BUCKET_BYTES).sum();
+        // The other accumulator kinds do not allocate.
+        let values: usize = match self.kind {
+            AccumulatorKind::Values | AccumulatorKind::Samples => {
+                self.buckets.iter().flat_map(|b| &b.0).map(|(_, accumulator)| accumulator.heap_bytes()).sum()
+            }
+            _ => 0,
+        };
+        labels + buckets + values
+    }
+
+    /// Returns the index of the series with these labels, inserting it if necessary.
+    pub(crate) fn get_or_insert_series(&mut self, labels: Labels) -> u32 {
+        if let Some(i) = self.index.get(&labels) {
+            return *i;
+        }
+        let i = self.labels.len() as u32;
+        self.labels.push(labels.clone());
+        self.buckets.push(Buckets::default());
+        self.index.insert(labels, i);
+        i
+    }
+
+    /// Merges a block's partial aggregate, remapping its bucket indexes and discarding buckets outside the
+    /// query's range.
+    pub fn merge_aligned(&mut self, block: PartialAggregate, alignment: &StepAlignment) {
+        for (labels, mut buckets) in block.labels.into_iter().zip(block.buckets) {
+            buckets.0.retain_mut(|(index, _)| alignment.remap_bucket(index));
+            if !buckets.0.is_empty() {
+                let i = self.get_or_insert_series(labels) as usize;
+                self.buckets[i].merge(buckets);
+            }
+        }
+        if self.error.is_none() {
+            self.error = block.error;
+        }
+    }
+
+    /// Returns `true` if an entry had a pipeline error that fails the query.
+    pub fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
+
+    /// Merges another partial aggregate of the same aggregation and steps into this one.
+    pub fn merge(&mut self, other: PartialAggregate) {
+        if self.labels.is_empty() {
+            let error = self.error.take().or(other.error.clone());
+            *self = other;
+            self.error = error;
+            return;
+        }
+        for (labels, buckets) in other.labels.into_iter().zip(other.buckets) {
+            let i = self.get_or_insert_series(labels) as usize;
+            self.buckets[i].merge(buckets);
+        }
+        if self.error.is_none() {
+            self.error = other.error;
+        }
+    }
+}

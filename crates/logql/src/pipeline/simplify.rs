@@ -1,0 +1,238 @@
+//! Loki-compatible simplification of label filter regexes to string comparisons.
+//!
+//! Loki reuses its line filter simplifier, which treats regexes as unanchored. As a result, `=~ "err.*"`
+//! matches any value that *contains* `err`, while `=~ "err[a-z]*"` must match the entire value. Alternatives
+//! with a common prefix also become substring searches, because Go parses `warn|write` as `w(arn|rite)`. This
+//! affects query results, so Skald reproduces it. See the conformance case `label-filters-075`.
+
+use regex_syntax::ast::{self, Ast, GroupKind, RepetitionKind};
+
+/// A disjunction of string comparisons that replaces a regex.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SimplifiedRegex(Vec<Condition>);
+
+#[derive(Clone, Debug, PartialEq)]
+enum Condition {
+    Always,
+    NotEmpty,
+    Equals(String),
+    Contains(String),
+}
+
+/// A regex syntax tree, restricted to the constructs that can be simplified.
+#[derive(Clone, Debug, PartialEq)]
+enum Node {
+    Empty,
+    Literal(String),
+    AnyStar,
+    AnyPlus,
+    Concat(Vec<Node>),
+    Alternate(Vec<Node>),
+    Other,
+}
+
+impl SimplifiedRegex {
+    /// Returns Loki's simplification of `expression`, or `None` if Loki evaluates it as a regex.
+    pub(crate) fn parse(expression: &str) -> Option<Self> {
+        // Only literals, `.`, `*`, `+`, `|` and groups are simplified, and Go and Rust parse these
+        // identically.
+        if expression.contains("(?") || expression.contains('\\') {
+            return None;
+        }
+        let ast = ast::parse::Parser::new().parse(expression).ok()?;
+        simplify(&to_node(&ast)).map(Self)
+    }
+
+    pub(crate) fn matches(&self, value: &str) -> bool {
+        self.0.iter().any(|c| match c {
+            Condition::Always => true,
+            Condition::NotEmpty => !value.is_empty(),
+            Condition::Equals(text) => value == text,
+            Condition::Contains(text) => value.contains(text.as_str()),
+        })
+    }
+}
+
+fn to_node(ast: &Ast) -> Node {
+    match ast {
+        Ast::Empty(_) => Node::Empty,
+        Ast::Literal(l) => Node::Literal(l.c.to_string()),
+        Ast::Group(g) => match &g.kind {
+            GroupKind::CaptureIndex(_) => to_node(&g.ast),
+            _ => Node::Other,
+        },
+        Ast::Repetition(r) if matches!(*r.ast, Ast::Dot(_)) && r.greedy => match r.op.kind {
+            RepetitionKind::ZeroOrMore => Node::AnyStar,
+            RepetitionKind::OneOrMore => Node::AnyPlus,
+            _ => Node::Other,
+        },
+        Ast::Concat(c) => {
+            let mut nodes: Vec<Node> = vec![];
+            for node in c.asts.iter().map(to_node) {
+                match (nodes.last_mut(), node) {
+                    (Some(Node::Literal(a)), Node::Literal(b)) => a.push_str(&b),
+                    (_, Node::Concat(inner)) => nodes.extend(inner),
+                    (_, node) => nodes.push(node),
+                }
+            }
+            if nodes.len() == 1 { nodes.remove(0) } else { Node::Concat(nodes) }
+        }
+        Ast::Alternation(a) => factor_alternation(a.asts.iter().map(to_node).collect()),
+        _ => Node::Other,
+    }
+}
+
+/// Returns the literal that `node` starts with, or an empty string.
+fn literal_prefix(node: &Node) -> &str {
+    match node {
+        Node::Literal(text) => text,
+        Node::Concat(nodes) => {
+            nodes.first().map_or("", |node| if let Node::Literal(t) = node { t } else { "" })
+        }
+        _ => "",
+    }
+}
+
+fn strip_literal_prefix(node: Node, len: usize) -> Node {
+    match node {
+        Node::Literal(text) if text.len() == len => Node::Empty,
+        Node::Literal(text) => Node::Literal(text[len..].to_owned()),
+        Node::Concat(mut nodes) => {
+            match strip_literal_prefix(nodes.remove(0), len) {
+                Node::Empty => {}
+                first => nodes.insert(0, first),
+            }
+            if nodes.len() == 1 { nodes.remove(0) } else { Node::Concat(nodes) }
+        }
+        other => other,
+    }
+}
+
+fn common_prefix_len(a: &str, b: &str) -> usize {
+    a.char_indices().zip(b.chars()).find(|((_, x), y)| x != y).map_or(a.len().min(b.len()), |((i, _), _)| i)
+}
+
+/// Factors an alternation as Go's `regexp/syntax` does: adjacent branches share their common prefix, and
+/// adjacent single characters become a class.
+fn factor_alternation(nodes: Vec<Node>) -> Node {
+    let mut out: Vec<Node> = vec![];
+    let mut run: Vec<Node> = vec![];
+    let mut prefix_len = 0;
+    let flush_run = |run: &mut Vec<Node>, prefix_len: usize, out: &mut Vec<Node>| match run.len() {
+        0 => {}
+        1 => out.extend(run.pop()),
+        _ => {
+            let prefix = literal_prefix(&run[0])[..prefix_len].to_owned();
+            let suffixes = run.drain(..).map(|node| strip_literal_prefix(node, prefix_len)).collect();
+            out.push(Node::Concat(vec![Node::Literal(prefix), factor_alternation(suffixes)]));
+        }
+    };
+    for node in nodes {
+        let common = match run.first() {
+            None => literal_prefix(&node).len(),
+            Some(first) => common_prefix_len(&literal_prefix(first)[..prefix_len], literal_prefix(&node)),
+        };
+        if run.is_empty() || common == 0 {
+            flush_run(&mut run, prefix_len, &mut out);
+            prefix_len = literal_prefix(&node).len();
+        } else {
+            prefix_len = common;
+        }
+        run.push(node);
+    }
+    flush_run(&mut run, prefix_len, &mut out);
+    let is_single_char = |node: &Node| matches!(node, Node::Literal(t) if t.chars().count() == 1);
+    if out.windows(2).any(|w| is_single_char(&w[0]) && is_single_char(&w[1])) {
+        return Node::Other;
+    }
+    out.dedup_by(|a, b| matches!((a, b), (Node::Empty, Node::Empty)));
+    if out.len() == 1 { out.remove(0) } else { Node::Alternate(out) }
+}
+
+fn simplify(node: &Node) -> Option<Vec<Condition>> {
+    Some(match node {
+        Node::Empty | Node::AnyStar => vec![Condition::Always],
+        Node::AnyPlus => vec![Condition::NotEmpty],
+        Node::Literal(text) => vec![Condition::Equals(text.clone())],
+        Node::Alternate(nodes) => {
+            let mut out = vec![];
+            for node in nodes {
+                out.extend(simplify(node)?);
+            }
+            out
+        }
+        Node::Concat(nodes) => simplify_concat(nodes, "")?,
+        Node::Other => return None,
+    })
+}
+
+/// Simplifies a literal that is surrounded by `.*` or followed by an alternation.
+fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
+    let nodes: Vec<&Node> = nodes.iter().filter(|node| **node != Node::Empty).collect();
+    if nodes.len() > 3 {
+        return None;
+    }
+    let mut literal: Option<String> = (!prefix.is_empty()).then(|| prefix.to_owned());
+    let mut has_literal = false;
+    let mut conditions: Option<Vec<Condition>> = None;
+    for node in nodes {
+        match node {
+            Node::Literal(_) if has_literal => return None,
+            Node::Literal(text) => {
+                has_literal = true;
+                literal.get_or_insert_default().push_str(text);
+            }
+            Node::Alternate(suffixes) if literal.is_some() => {
+                let literal = literal.as_deref().unwrap_or_default();
+                let conditions = conditions.get_or_insert_default();
+                for suffix in suffixes {
+                    match suffix {
+                        Node::Empty | Node::AnyStar => {
+                            conditions.push(Condition::Contains(literal.to_owned()))
+                        }
+                        Node::Literal(text) => {
+                            conditions.push(Condition::Contains(format!("{literal}{text}")))
+                        }
+                        Node::Concat(nodes) => conditions.extend(simplify_concat(nodes, literal)?),
+                        _ => return None,
+                    }
+                }
+            }
+            Node::AnyStar => {}
+            _ => return None,
+        }
+    }
+    conditions.or_else(|| literal.map(|l| vec![Condition::Contains(l)]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(expression: &str, value: &str, expected: Option<bool>) {
+        assert_eq!(
+            SimplifiedRegex::parse(expression).map(|r| r.matches(value)),
+            expected,
+            "{expression} on {value}"
+        );
+    }
+
+    #[test]
+    fn matches_loki_simplification() {
+        check("0.*", "9018", Some(true));
+        check("err.*|warn", "stderr", Some(true));
+        check("err.*|warn", "warning", Some(false));
+        check("warn|error", "error", Some(true));
+        check("warn|error", "errors", Some(false));
+        check("warn|write", "unwarned", Some(true));
+        check(".*a.*", "bab", Some(true));
+        check(".*", "", Some(true));
+        check(".+", "", Some(false));
+        check("a[0-9]", "a1", None);
+        check("a|b", "a", None);
+        check("a.*b", "ab", None);
+        check(r"a\.b", "a.b", None);
+        check("(s|w).*", "x", None);
+    }
+}

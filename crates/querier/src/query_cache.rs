@@ -1,0 +1,103 @@
+//! Cache of compiled log queries. A log query is split into many tasks, and compiling its regular expressions
+//! takes longer than running most of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_model::regex::RegexBudget;
+use skald_model::{Error, QueryBounds, Result, TenantId};
+use skald_rpc::memory::{QueryMemory, QueryReservation};
+use skald_runtime::pool::WorkPool;
+use skald_storage::block::PreparedPredicate;
+
+use crate::id_search::IdSearch;
+
+/// Queriers accept the full language, because the query frontend has already checked the query against the
+/// tenant's limits.
+pub(crate) const PARSE_OPTIONS: ParseOptions = ParseOptions { loki_strict: false };
+/// Cache capacity. Regular expressions account for most of it.
+const MAX_BYTES: u64 = 16 << 20;
+/// Fixed size charged per query, in addition to its text and regular expressions.
+const QUERY_OVERHEAD_BYTES: usize = 16 << 10;
+/// A query is evicted after this long without a task that uses it.
+const MAX_IDLE: Duration = Duration::from_secs(10);
+
+pub(crate) struct CompiledLogQuery {
+    pub(crate) query: LogQuery,
+    pub(crate) predicate: PreparedPredicate,
+    pub(crate) ids: IdSearch,
+    bytes: usize,
+    _reservation: QueryReservation,
+}
+
+/// Compiled log queries of recent tasks, keyed by query string.
+pub(crate) struct LogQueryCache {
+    memory: QueryMemory,
+    cache: moka::future::Cache<Arc<str>, Arc<CompiledLogQuery>>,
+}
+
+impl LogQueryCache {
+    /// Creates a cache whose entries are reserved from `memory`.
+    pub(crate) fn new(memory: QueryMemory) -> Self {
+        let weigh = |_: &Arc<str>, q: &Arc<CompiledLogQuery>| u32::try_from(q.bytes).unwrap_or(u32::MAX);
+        let builder =
+            moka::future::Cache::builder().max_capacity(MAX_BYTES).weigher(weigh).time_to_idle(MAX_IDLE);
+        Self { memory, cache: builder.build() }
+    }
+
+    /// Returns the compiled query, compiling it on `pool` on a cache miss.
+    ///
+    /// # Errors
+    /// `Kind::InvalidArgument` if `text` is not a log query.
+    pub(crate) async fn compile(
+        &self,
+        pool: &WorkPool,
+        tenant: &TenantId,
+        text: &Arc<str>,
+    ) -> Result<Arc<CompiledLogQuery>> {
+        let compiled = async {
+            let (owned_text, bounds) = (text.clone(), self.memory.bounds());
+            let ((query, predicate, bytes), _) =
+                pool.run_for(tenant, move |_| compile(&owned_text, bounds)).await?;
+            let mut reservation = self.memory.new_tenant_reservation(tenant);
+            reservation.resize(bytes).await?;
+            let ids = IdSearch::new(&predicate, &query.conditions);
+            Ok(Arc::new(CompiledLogQuery { query, predicate, ids, bytes, _reservation: reservation }))
+        };
+        self.cache.try_get_with(text.clone(), compiled).await.map_err(|e: Arc<Error>| (*e).clone())
+    }
+}
+
+/// Compiles a log query. Also returns its estimated size in bytes.
+fn compile(text: &str, bounds: QueryBounds) -> Result<(LogQuery, PreparedPredicate, usize)> {
+    let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
+    let log = match parse_with_budget(text, PARSE_OPTIONS, &mut regex_budget)? {
+        Expr::Log(log) => log,
+        Expr::Metric(_) => {
+            return Err(Error::invalid("invalid log task: expected a log query, got a metric query"));
+        }
+    };
+    let query = LogQuery::compile(&log);
+    let predicate = PreparedPredicate::new(&query.predicate);
+    Ok((query, predicate, QUERY_OVERHEAD_BYTES + text.len() + regex_budget.used()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn caches_log_queries_and_rejects_others() {
+        let memory = QueryMemory::default();
+        let (cache, pool) = (LogQueryCache::new(memory.clone()), WorkPool::new(1));
+        let tenant = TenantId::new("t").unwrap();
+        let compile = async |text: &str| cache.compile(&pool, &tenant, &Arc::from(text)).await;
+        let query = r#"{app="a"} |~ "x+""#;
+        assert!(Arc::ptr_eq(&compile(query).await.unwrap(), &compile(query).await.unwrap()));
+        assert!(memory.used() > 0, "cached queries hold a reservation");
+        for invalid in ["{", r#"rate({app="a"}[1m])"#] {
+            assert!(compile(invalid).await.is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Row-level filtering of deleted and expired entries, shared by queries, flushes and rewrites.
+
+use skald_logql::PipelineTask;
+use skald_model::{Cancellation, Labels, LabelsRef, Timestamp};
+
+use crate::delete::CompiledDelete;
+use crate::query_cache::EVALUATION_BOUNDS;
+use crate::rows::RowRules;
+use crate::rules::RemovalRules;
+
+/// An entry to evaluate.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    /// The timestamp of the entry.
+    pub timestamp: Timestamp,
+    /// The Unix second at which the entry was received. `None` for entries in a block, where receive time is
+    /// checked per block.
+    pub received: Option<i64>,
+    /// The log line.
+    pub line: &'a [u8],
+    /// The structured metadata.
+    pub metadata: LabelsRef<'a>,
+}
+
+/// Evaluates [`RowRules`] on individual rows. It reuses its buffers, so a scan should use one filter for all
+/// its streams.
+#[derive(Debug)]
+pub struct DeleteFilter {
+    rules: RemovalRules,
+    /// The pipeline of each delete request, created lazily.
+    pipelines: Vec<Option<PipelineTask>>,
+    cancellation: Cancellation,
+}
+
+impl DeleteFilter {
+    /// Creates a filter for the stream verdicts of `rules`.
+    pub fn new(rules: RemovalRules) -> Self {
+        Self { rules, pipelines: Vec::new(), cancellation: Cancellation::default() }
+    }
+
+    /// Stops evaluating delete requests once `cancellation` fires. From then on, they match no entry.
+    #[must_use]
+    pub fn with_cancellation(mut self, cancellation: &Cancellation) -> Self {
+        self.cancellation = cancellation.clone();
+        self
+    }
+
+    /// Returns the rules that the filter was created with.
+    pub fn rules(&self) -> &RemovalRules {
+        &self.rules
+    }
+
+    /// Returns whether `entry` is kept. `rules` must come from the verdict for its stream, which has
+    /// `labels`.
+    pub fn keeps(&mut self, rules: &RowRules, labels: &Labels, entry: Entry<'_>) -> bool {
+        rules.kept_ranges.iter().any(|r| r.contains(entry.timestamp))
+            && !rules.delete_indexes.iter().any(|index| self.matches_delete(*index as usize, labels, entry))
+    }
+
+    fn matches_delete(&mut self, index: usize, labels: &Labels, entry: Entry<'_>) -> bool {
+        let CompiledDelete { rule, compiled, .. } = &*self.rules.deletes[index];
+        let query = &compiled.query;
+        if self.cancellation.is_cancelled()
+            || !rule.range.contains(entry.timestamp)
+            || entry.received.is_some_and(|second| second > rule.accepted)
+            || !query.predicate.matches(entry.line)
+        {
+            return false;
+        }
+        let Some(pipeline) = &query.pipeline else { return true };
+        if self.pipelines.len() <= index {
+            self.pipelines.resize_with(index + 1, || None);
+        }
+        let task = self.pipelines[index].get_or_insert_with(|| {
+            let mut task = pipeline.task();
+            task.set_bounds(EVALUATION_BOUNDS, &self.cancellation);
+            task
+        });
+        // An entry that exceeds the evaluation bounds is kept.
+        task.accepts(entry.timestamp, entry.line, labels, entry.metadata).unwrap_or(false)
+    }
+}

@@ -1,0 +1,219 @@
+//! Compiles and caches the LogQL queries of delete requests.
+//!
+//! Every change to a tenant's delete list creates a new list with mostly the same requests. Requests with the
+//! same query text share one compiled query across all lists, for as long as any of them is alive.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use prometheus::IntCounterVec;
+use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_model::regex::RegexBudget;
+use skald_model::removal::DeleteRule;
+use skald_model::{Error, MatchOp, Matcher, QueryBounds, Result, Selector, TenantId};
+use skald_storage::block::LineIndexKeys;
+
+use crate::delete::CompiledDelete;
+
+/// The memory limit for the regular expressions of one request.
+const MAX_REQUEST_BYTES: usize = 1 << 20;
+/// The memory limit for the regular expressions of all requests of a tenant.
+const MAX_TENANT_BYTES: usize = 8 << 20;
+
+/// The limits for evaluating a request on one entry. They are much lower than a query's, because flushes and
+/// rewrites evaluate every entry. An entry that exceeds them is kept.
+pub(crate) const EVALUATION_BOUNDS: QueryBounds =
+    QueryBounds { expression_bytes: MAX_REQUEST_BYTES, entry_bytes: 64 << 10, entry_steps: 1000 };
+
+/// The compiled query of one or more delete requests.
+#[derive(Debug)]
+pub(crate) struct CompiledQuery {
+    pub(crate) query: LogQuery,
+    /// The line index keys that locate the pages with matching lines.
+    pub(crate) keys: Arc<LineIndexKeys>,
+    /// The memory used by its regular expressions.
+    regex_bytes: usize,
+}
+
+/// A weak cache of compiled queries, keyed by query text. Clones share the cache.
+#[derive(Clone, Debug)]
+pub(crate) struct CompiledQueryCache {
+    entries: Arc<Mutex<HashMap<Arc<str>, Weak<CompiledQuery>>>>,
+    quarantined: IntCounterVec,
+}
+
+impl Default for CompiledQueryCache {
+    fn default() -> Self {
+        let options = prometheus::Opts::new(
+            "skald_delete_requests_quarantined_total",
+            "Times that a stored delete request was loaded but not applied because it is invalid or over a limit, by tenant.",
+        );
+        let quarantined = IntCounterVec::new(options, &["user"]).expect("metric name and label are valid");
+        Self { entries: Arc::default(), quarantined }
+    }
+}
+
+impl CompiledQueryCache {
+    /// Returns the counter of quarantined requests, for the caller to register.
+    pub(crate) fn quarantined(&self) -> &IntCounterVec {
+        &self.quarantined
+    }
+
+    /// Compiles the requests of a list. A request that is invalid or exceeds the tenant's budget is
+    /// quarantined: it matches no entry. So a corrupt request, or one that only an older version accepted,
+    /// causes no failures for any tenant.
+    pub(crate) fn compile_list(
+        &self,
+        tenant: &TenantId,
+        rules: impl Iterator<Item = DeleteRule>,
+    ) -> Arc<[Arc<CompiledDelete>]> {
+        let mut remaining_bytes = MAX_TENANT_BYTES;
+        let compile = |rule: DeleteRule| {
+            let delete = self.compile(rule.clone()).and_then(|delete| {
+                remaining_bytes = remaining_bytes
+                    .checked_sub(delete.compiled.regex_bytes)
+                    .ok_or_else(tenant_budget_error)?;
+                Ok(delete)
+            });
+            Arc::new(delete.unwrap_or_else(|error| {
+                self.quarantined.with_label_values(&[tenant.as_str()]).inc();
+let generation = rule.generation;
+let query = &*rule.query;
+tracing::error!(%tenant, generation, query, %error, "failed to compile delete request, not applying it");
+                CompiledDelete::quarantined(rule)
+            }))
+        };
+        rules.map(compile).collect()
+    }
+
+    /// Checks that `new` fits into the tenant's regex memory budget together with `deletes`.
+    ///
+    /// # Errors
+    /// Returns `Kind::InvalidArgument` if the budget would be exceeded.
+    pub(crate) fn check_regex_budget(deletes: &[Arc<CompiledDelete>], new: &CompiledDelete) -> Result<()> {
+        let regex_bytes: usize = deletes.iter().map(|d| d.compiled.regex_bytes).sum();
+        if regex_bytes + new.compiled.regex_bytes > MAX_TENANT_BYTES {
+            Err(tenant_budget_error())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Compiles a request; see [`CompiledDelete::compile`].
+    pub(crate) fn compile(&self, rule: DeleteRule) -> Result<CompiledDelete> {
+        let cached = self.entries.lock().get(&rule.query).and_then(Weak::upgrade);
+        if let Some(compiled) = cached {
+            return Ok(CompiledDelete { rule, compiled, is_quarantined: false });
+        }
+        let compiled = Arc::new(CompiledQuery::compile(&rule.query)?);
+        let mut entries = self.entries.lock();
+        if entries.len() == entries.capacity() {
+            entries.retain(|_, compiled| compiled.strong_count() > 0);
+        }
+        entries.insert(rule.query.clone(), Arc::downgrade(&compiled));
+        Ok(CompiledDelete { rule, compiled, is_quarantined: false })
+    }
+}
+
+fn tenant_budget_error() -> Error {
+    Error::invalid(format!(
+        "the regular expressions of all delete requests of the tenant take more than {MAX_TENANT_BYTES} bytes of memory; use \
+         fewer or simpler ones"
+    ))
+}
+
+impl CompiledQuery {
+    fn compile(query: &str) -> Result<Self> {
+        let invalid = |e: &dyn std::fmt::Display| Error::invalid(format!("invalid query expression: {e}"));
+        let options = ParseOptions { loki_strict: false };
+        let mut regex_budget = RegexBudget::new(MAX_REQUEST_BYTES);
+        let parsed = parse_with_budget(query, options, &mut regex_budget);
+        if regex_budget.is_exceeded() {
+            return Err(Error::invalid(format!(
+                "the regular expressions of a delete request take more than {MAX_REQUEST_BYTES} bytes of memory; use fewer \
+                 or simpler ones"
+            )));
+        }
+        let log = match parsed.map_err(|e| invalid(&e))? {
+            Expr::Log(log) => log,
+            Expr::Metric(_) => return Err(invalid(&"only log selector is supported")),
+        };
+        if log.range.is_some() {
+            return Err(invalid(&"a range is not allowed; use the start and end parameters"));
+        }
+        let query = LogQuery::compile(&log);
+        match &query.deferred_error {
+            Some(e) => Err(invalid(e)),
+            None => Ok(Self {
+                keys: Arc::new(LineIndexKeys::new(&query.predicate)),
+                query,
+                regex_bytes: regex_budget.used(),
+            }),
+        }
+    }
+
+    /// Returns a query that matches no entry.
+    pub(crate) fn match_nothing() -> Self {
+        // No stream has a label with an empty name.
+        let never =
+            Matcher::new("", MatchOp::Equal, "quarantined").expect("equality matchers are always valid");
+        let query = LogQuery {
+            selector: Selector { matchers: vec![never] },
+            predicate: Default::default(),
+            conditions: Default::default(),
+            field_filter: None,
+            pipeline: None,
+            range: None,
+            deferred_error: None,
+        };
+        Self { keys: Arc::new(LineIndexKeys::new(&query.predicate)), query, regex_bytes: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::TimeRange;
+
+    use super::*;
+
+    fn rule(generation: u64, query: &str) -> DeleteRule {
+        DeleteRule { generation, accepted: 1, range: TimeRange::ALL, query: query.into() }
+    }
+
+    #[test]
+    fn lists_share_compiled_queries() {
+        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let query = |i: u64| format!(r#"{{app="a"}} |~ "x{i}+""#);
+        let lists: Vec<_> =
+            (1..20).map(|n| cache.compile_list(&tenant, (0..n).map(|i| rule(i, &query(i))))).collect();
+        assert!(lists.windows(2).all(|l| Arc::ptr_eq(&l[0][0].compiled, &l[1][0].compiled)));
+        assert_eq!(cache.entries.lock().len(), 19);
+        drop(lists);
+        assert!(cache.entries.lock().values().all(|f| f.strong_count() == 0));
+    }
+
+    #[test]
+    fn quarantines_and_counts_invalid_requests() {
+        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let large = format!(r#"{{app="a"}} |~ "{}""#, r"\\pL{50}".repeat(500));
+        let rules = [r#"{app="a"}"#, "{", &large, r#"{app="b"}"#].map(|query| rule(1, query));
+        let compiled = cache.compile_list(&tenant, rules.into_iter());
+        let labels = skald_model::Labels::from_pairs([("app", "a")]);
+        let matched: Vec<bool> = compiled.iter().map(|d| d.matches_stream(labels.as_ref())).collect();
+        assert_eq!(matched, [true, false, false, false]);
+        assert_eq!(cache.quarantined.with_label_values(&["t"]).get(), 2);
+    }
+
+    #[test]
+    fn enforces_tenant_regex_budget() {
+        let (cache, tenant) = (CompiledQueryCache::default(), TenantId::new("t").unwrap());
+        let query = |i: u64| format!(r#"{{app="a"}} |~ "\\pL{{2}}{i}""#);
+        let compiled = cache.compile_list(&tenant, (0..1000).map(|i| rule(i, &query(i))));
+        let applied = compiled.iter().filter(|d| !d.is_quarantined).count();
+        assert!((1..1000).contains(&applied), "{applied}");
+        let new = cache.compile(rule(1, &query(1000))).unwrap();
+        assert!(CompiledQueryCache::check_regex_budget(&compiled, &new).is_err());
+        assert!(CompiledQueryCache::check_regex_budget(&compiled[..1], &new).is_ok());
+    }
+}

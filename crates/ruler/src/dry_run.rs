@@ -1,0 +1,182 @@
+//! Dry run: evaluates rule groups at caller-chosen timestamps without sending alerts or samples. Used for
+//! rule unit tests and to replay rules over past logs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skald_model::{TenantId, Timestamp};
+
+use crate::alerts::AlertState;
+use crate::evaluator::Evaluator;
+use crate::group::{Group, GroupDefaults, GroupId};
+use crate::query_client::{QueryClient, Sample};
+use crate::rules::{Pairs, RuleGroup};
+use crate::serde_helpers::labels_to_pairs;
+use crate::state::GroupState;
+use crate::template::ExternalConfig;
+
+/// Rule groups and their state. The caller advances time by calling [`DryRun::evaluate`].
+pub struct DryRun {
+    groups: Vec<Group>,
+    evaluator: Evaluator,
+}
+
+/// The ruler settings that apply to a dry run.
+#[derive(Clone, Debug, Default)]
+pub struct DryRunOptions {
+    /// Default evaluation interval, in nanoseconds.
+    pub interval: i64,
+    /// The value of `$externalLabels` in templates.
+    pub external_labels: BTreeMap<String, String>,
+    /// The value of `$externalURL` in templates.
+    pub external_url: String,
+}
+
+/// The outcome of one rule evaluation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RuleOutcome {
+    /// The rule group's name.
+    pub group: String,
+    /// The rule's `alert` or `record` name.
+    pub rule: String,
+    /// The samples that the rule would write, including stale markers.
+    pub samples: Vec<Sample>,
+    /// The error message, if the evaluation failed.
+    pub error: Option<String>,
+}
+
+/// A pending or firing alert.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ActiveAlert {
+    /// The rule group's name.
+    pub group: String,
+    /// The alerting rule's name.
+    pub name: String,
+    /// The labels of the series and the rule, plus `alertname`.
+    pub labels: Pairs,
+    /// The expanded annotations.
+    pub annotations: Pairs,
+    /// `true` if the alert is firing, `false` if it is pending.
+    pub is_firing: bool,
+    /// The first evaluation that returned the series.
+    pub active_at: Timestamp,
+    /// The most recent value of the series.
+    pub value: f64,
+}
+
+impl DryRun {
+    /// Compiles `groups`. Their queries run as `tenant`.
+    ///
+    /// # Errors
+    /// Fails if a rule is invalid.
+    pub fn new(
+        groups: &[RuleGroup],
+        tenant: &TenantId,
+        query_client: Arc<dyn QueryClient>,
+        options: DryRunOptions,
+    ) -> Result<Self, String> {
+        let defaults = GroupDefaults { interval: options.interval, query_offset: 0, alert_lines: 0 };
+        let compile = |definition: &RuleGroup| {
+            let id =
+                GroupId { tenant: tenant.clone(), namespace: String::new(), name: definition.name.clone() };
+            Group::new(id, Arc::new(definition.clone()), defaults, GroupState::default())
+        };
+        let external = ExternalConfig { labels: options.external_labels, url: options.external_url };
+        Ok(Self {
+            groups: groups.iter().map(compile).collect::<Result<_, _>>()?,
+            evaluator: Evaluator { query_client, tenant: tenant.clone(), external: Arc::new(external) },
+        })
+    }
+
+    /// Returns the shortest evaluation interval in nanoseconds, or 0 if there are no groups.
+    pub fn interval(&self) -> i64 {
+        self.groups.iter().map(|group| group.interval).min().unwrap_or(0)
+    }
+
+    /// Evaluates the groups that are due at `time`, given that every group's schedule starts at `start`.
+    pub async fn evaluate(&mut self, start: Timestamp, time: Timestamp) -> Vec<RuleOutcome> {
+        let mut outcomes = vec![];
+        for group in self.groups.iter().filter(|group| (time - start) % group.interval == 0) {
+            for (index, rule) in group.rules.iter().enumerate() {
+                let output = self.evaluator.evaluate(rule, time - group.query_offset).await;
+                let mut state = group.state.lock();
+                let state = &mut state.rules[index];
+                let result = output
+                    .map_err(|error| error.message)
+                    .and_then(|output| state.update(rule, output, time, group.limit()));
+                let (samples, error) = match result {
+                    Ok(samples) => (samples, None),
+                    Err(error) => (vec![], Some(error)),
+                };
+                let (group, rule) = (group.id.name.clone(), rule.rule.name().to_owned());
+                outcomes.push(RuleOutcome { group, rule, samples, error });
+            }
+        }
+        outcomes
+    }
+
+    /// Returns the pending and firing alerts.
+    pub fn alerts(&self) -> Vec<ActiveAlert> {
+        let mut alerts = vec![];
+        for group in &self.groups {
+            let state = group.state.lock();
+            for (rule, state) in group.rules.iter().zip(&state.rules) {
+                alerts.extend(state.alerts.active().map(|(labels, alert)| ActiveAlert {
+                    group: group.id.name.clone(),
+                    name: rule.rule.alert.clone(),
+                    labels: labels_to_pairs(labels),
+                    annotations: alert.annotations.clone(),
+                    is_firing: alert.state == AlertState::Firing,
+                    active_at: alert.active_at,
+                    value: alert.value,
+                }));
+            }
+        }
+        alerts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use skald_model::time::SECOND;
+    use skald_model::{Labels, Result, TimeRange};
+
+    use super::*;
+    use crate::rules::parse_file;
+
+    /// Returns a sample from second 3 through second 6.
+    struct MockQueryClient;
+
+    #[async_trait]
+    impl QueryClient for MockQueryClient {
+        async fn samples(&self, _: &TenantId, _: &str, time: Timestamp, _: &str) -> Result<Vec<Sample>> {
+            let sample = Sample { labels: Labels::from_pairs([("app", "x")]), value: 2.0 };
+            Ok(if (3..=6).contains(&(time / SECOND)) { vec![sample] } else { vec![] })
+        }
+
+        async fn lines(&self, _: &TenantId, query: &str, _: TimeRange, limit: usize) -> Result<Vec<String>> {
+            Ok((0..limit).map(|n| format!("{n}: {query}")).collect())
+        }
+    }
+
+    #[tokio::test]
+    async fn alert_goes_pending_fires_and_resolves() {
+        let rules = "groups:\n- name: g\n  rules:\n  - alert: A\n    expr: 'rate({a=\"b\"}[1m]) > 0'\n    for: 2s\n    \
+                     annotations: {lines: '{{ samples 1 }}'}\n";
+        let options = DryRunOptions { interval: SECOND, ..DryRunOptions::default() };
+        let tenant = TenantId::new("t").unwrap();
+        let mut dry_run =
+            DryRun::new(&parse_file(rules).unwrap(), &tenant, Arc::new(MockQueryClient), options).unwrap();
+        let mut seen = vec![];
+        for second in 0..8 {
+            let outcomes = dry_run.evaluate(0, second * SECOND).await;
+            assert_eq!(outcomes[0].error, None);
+            seen.push(dry_run.alerts().first().map(|alert| alert.is_firing));
+        }
+        let (none, pending, firing) = (None, Some(false), Some(true));
+        assert_eq!(seen, [none, none, none, pending, pending, firing, firing, none]);
+        dry_run.evaluate(0, 3 * SECOND).await;
+        assert_eq!(dry_run.alerts()[0].annotations["lines"], "0: {a=\"b\"} | app=\"x\"");
+    }
+}

@@ -1,0 +1,279 @@
+//! Lints for rules that are valid but probably do not do what their author intended.
+
+use std::collections::BTreeSet;
+
+use skald_logql::ast::{Binary, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
+use skald_logql::syntax::try_for_each_range;
+use skald_logql::{Expr, MetricExpr};
+use skald_model::Selector;
+
+use crate::rules::{Rule, RuleGroup, parse_expression};
+
+/// A lint warning about one rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lint {
+    /// The rule group's name.
+    pub group: String,
+    /// The rule's `alert` or `record` name.
+    pub rule: String,
+    /// Describes the problem and, where possible, the fix.
+    pub message: String,
+}
+
+/// Lints groups that have passed [`crate::rules::validate_groups`]. `default_interval`, in nanoseconds,
+/// applies to groups that do not set an interval.
+pub fn lint_groups(groups: &[RuleGroup], default_interval: i64) -> Vec<Lint> {
+    let mut lints = vec![];
+    for group in groups {
+        let interval = group
+            .interval
+            .map_or(default_interval, |duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX));
+        for (index, rule) in group.rules.iter().enumerate() {
+            let mut messages = lint_rule(rule, interval);
+            if group.rules[..index].contains(rule) {
+                messages.push("duplicate rule in group".to_owned());
+            }
+            let (group, rule) = (&group.name, rule.name());
+            lints.extend(messages.into_iter().map(|message| Lint {
+                group: group.clone(),
+                rule: rule.to_owned(),
+                message,
+            }));
+        }
+    }
+    lints
+}
+
+/// Returns the stream selectors of a rule's query, so that the caller can check that they match any streams.
+/// Empty if the query does not parse.
+pub fn selectors(rule: &Rule) -> Vec<Selector> {
+    let Ok(expr) = parse_expression(&rule.expr) else { return vec![] };
+    let mut selectors = vec![];
+    let _ = skald_logql::syntax::try_for_each_selector(&expr, &mut |selector| {
+        selectors.push(selector.clone());
+        Ok::<_, std::convert::Infallible>(())
+    });
+    selectors
+}
+
+fn lint_rule(rule: &Rule, interval: i64) -> Vec<String> {
+    let metric = match parse_expression(&rule.expr) {
+        Ok(Expr::Metric(metric)) => metric,
+        Ok(Expr::Log(_)) => {
+            return vec![
+                "a log query returns no samples, so the rule always fails; use a metric query such as \
+                 `count_over_time(… [5m]) > 0`"
+                    .into(),
+            ];
+        }
+        Err(error) => return vec![error.to_string()],
+    };
+    let mut messages = vec![];
+    let _ = try_for_each_range(&metric, &mut |range| {
+        messages.extend(lint_range(range, interval));
+        Ok::<_, std::convert::Infallible>(())
+    });
+    if rule.is_alerting() {
+        messages.extend(lint_condition(&metric));
+        messages.extend(lint_template_labels(rule, &metric));
+    }
+    messages
+}
+
+fn lint_range(range: &RangeAggregation, interval: i64) -> Vec<String> {
+    let mut messages = vec![];
+    for stage in &range.log.stages {
+        let Stage::LineFilter(filter) = stage else { continue };
+        let regex_op = match filter.op {
+            LineOp::Contains => "|~",
+            LineOp::NotContains => "!~",
+            _ => continue,
+        };
+        for text in filter.alternatives.iter().filter_map(as_literal).filter(|text| looks_like_regex(text)) {
+            messages.push(format!(
+                "`{} {text:?}` matches a literal string; use `{regex_op} {text:?}` for a regular expression",
+                filter.op.as_str()
+            ));
+        }
+    }
+    if range.interval < interval {
+        let format_duration = |nanos| skald_logql::units::format_prometheus_duration(nanos);
+        messages.push(format!(
+            "range {} is shorter than the evaluation interval {}, so some lines are never evaluated",
+            format_duration(range.interval),
+            format_duration(interval)
+        ));
+    }
+    messages
+}
+
+fn as_literal(operand: &LineOperand) -> Option<&str> {
+    match operand {
+        LineOperand::Text(text) => Some(text),
+        _ => None,
+    }
+}
+
+/// Returns `true` if `text` contains syntax that is common in regular expressions but rare in log lines.
+fn looks_like_regex(text: &str) -> bool {
+    let markers = [".*", ".+", "\\d", "\\w", "\\s", "\\b", "(?i)", "[0-9]", "[a-z]", "[A-Z]", "[^"];
+    markers.iter().any(|marker| text.contains(marker)) || (text.starts_with('^') && text.len() > 1)
+}
+
+fn lint_condition(metric: &MetricExpr) -> Option<String> {
+    match metric {
+        MetricExpr::Binary(binary) if binary.op.is_comparison() => lint_comparison(binary),
+        MetricExpr::Binary(binary) if binary.op.as_str().bytes().all(|b| b.is_ascii_alphabetic()) => {
+            lint_condition(&binary.left)
+        }
+        MetricExpr::Range(range) if range.function.name == "absent_over_time" => None,
+        MetricExpr::LabelReplace(replace) => lint_condition(&replace.inner),
+        MetricExpr::VectorLiteral(_) => None,
+        _ => Some(
+            "missing comparison such as `> 0`: the alert fires for every result, regardless of its value"
+                .into(),
+        ),
+    }
+}
+
+fn lint_comparison(binary: &Binary) -> Option<String> {
+    if binary.returns_bool {
+        return Some(
+            "a `bool` comparison returns 0 instead of no result, which also fires; remove `bool`".into(),
+        );
+    }
+    let range = [&binary.left, &binary.right].into_iter().find_map(|side| match side {
+        MetricExpr::Range(range) if range.grouping.is_none() && range.function.name != "absent_over_time" => {
+            Some(range)
+        }
+        _ => None,
+    })?;
+    Some(format!(
+        "`{}` returns one series per stream and detected_level, so one cause fires several alerts and the \
+         threshold applies to each separately; aggregate them: `sum by (app) ({}(…)) > …`",
+        range.function.name, range.function.name
+    ))
+}
+
+/// Reports labels that a template references but the query cannot return.
+fn lint_template_labels(rule: &Rule, metric: &MetricExpr) -> Vec<String> {
+    let Some(available) = result_labels(metric) else { return vec![] };
+    let templates = rule.labels.iter().chain(&rule.annotations);
+    let used: BTreeSet<_> = templates.flat_map(|(_, text)| referenced_labels(text)).collect();
+    let missing = used.into_iter().filter(|name| !available.contains(*name));
+    missing
+        .map(|name| {
+            let available = available.iter().cloned().collect::<Vec<_>>().join(", ");
+            let available = if available.is_empty() { "none".to_owned() } else { available };
+            format!(
+                "template references label {name}, which the query does not return (available labels: \
+                 {available}); it expands to an empty string"
+            )
+        })
+        .collect()
+}
+
+/// Returns the label names that the query can return; `None` if they are not statically known.
+fn result_labels(metric: &MetricExpr) -> Option<BTreeSet<String>> {
+    match metric {
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Some(BTreeSet::new()),
+        MetricExpr::Range(range) => match &range.grouping {
+            Some(grouping) if !grouping.without => Some(grouping.labels.iter().cloned().collect()),
+            _ => None,
+        },
+        MetricExpr::Vector(vector) => aggregation_labels(vector),
+        MetricExpr::Binary(binary) if matches!(binary.left, MetricExpr::Literal(_)) => {
+            result_labels(&binary.right)
+        }
+        MetricExpr::Binary(binary) if binary.op.as_str() == "or" => {
+            Some(&result_labels(&binary.left)? | &result_labels(&binary.right)?)
+        }
+        MetricExpr::Binary(binary) => {
+            let mut labels = result_labels(&binary.left)?;
+            labels.extend(binary.matching.include.iter().cloned());
+            Some(labels)
+        }
+        MetricExpr::LabelReplace(replace) => {
+            let mut labels = result_labels(&replace.inner)?;
+            labels.insert(replace.destination.clone());
+            Some(labels)
+        }
+    }
+}
+
+fn aggregation_labels(vector: &VectorAggregation) -> Option<BTreeSet<String>> {
+    let label_preserving = ["topk", "bottomk", "approx_topk", "sort", "sort_desc"];
+    match &vector.grouping {
+        _ if label_preserving.contains(&vector.function.name) => result_labels(&vector.inner),
+        None => Some(BTreeSet::new()),
+        Some(grouping) if grouping.without => None,
+        Some(grouping) => Some(grouping.labels.iter().cloned().collect()),
+    }
+}
+
+/// Returns the label names that a template references as `$labels.app` or `.Labels.app`.
+fn referenced_labels(text: &str) -> Vec<&str> {
+    let mut names = vec![];
+    for prefix in ["$labels.", ".Labels."] {
+        for (offset, _) in text.match_indices(prefix) {
+            let rest = &text[offset + prefix.len()..];
+            let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
+            names.extend(Some(&rest[..end]).filter(|name| !name.is_empty()));
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::SECOND;
+
+    use super::*;
+
+    #[track_caller]
+    fn assert_lints(expr: &str, annotation: &str, expected: &[&str]) {
+        let annotations = [("summary".to_owned(), annotation.to_owned())].into();
+        let rule = Rule { alert: "A".into(), expr: expr.into(), annotations, ..Rule::default() };
+        let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
+        let lints = lint_groups(&[group], 60 * SECOND);
+        assert_eq!(lints.len(), expected.len(), "{lints:?}");
+        for (lint, fragment) in lints.iter().zip(expected) {
+            assert!(lint.message.contains(fragment), "{lint:?}");
+        }
+    }
+
+    #[test]
+    fn lints_documented_examples() {
+        assert_lints(r#"sum(rate({namespace="airflow"} |= "ERROR" [5m])) > 1"#, "{{ $value }}", &[]);
+        assert_lints(
+            r#"count_over_time({namespace="airflow"} |= "DAG.*failed" [10m]) > 0"#,
+            "",
+            &["`|~ \"DAG.*failed\"`", "detected_level"],
+        );
+        assert_lints(r#"sum(count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0"#, "", &[]);
+    }
+
+    #[test]
+    fn lints_always_or_never_firing_conditions() {
+        assert_lints(r#"{a="b"}"#, "", &["returns no samples"]);
+        assert_lints(r#"sum(rate({a="b"}[5m]))"#, "", &["missing comparison"]);
+        assert_lints(r#"sum(rate({a="b"}[5m])) > bool 1"#, "", &["`bool`"]);
+        assert_lints(r#"absent_over_time({a="b"}[5m])"#, "", &[]);
+        assert_lints(
+            r#"sum(rate({a="b"}[10s])) > 1"#,
+            "",
+            &["10s is shorter than the evaluation interval 1m"],
+        );
+    }
+
+    #[test]
+    fn lints_unknown_template_labels() {
+        assert_lints(
+            r#"sum by (app) (rate({a="b"}[5m])) > 1"#,
+            "{{ $labels.app }} {{ .Labels.pod }}",
+            &["label pod"],
+        );
+        assert_lints(r#"sum(rate({a="b"}[5m])) > 1"#, "{{ $labels.app }}", &["available labels: none"]);
+        assert_lints(r#"sum without (pod) (rate({a="b"}[5m])) > 1"#, "{{ $labels.app }}", &[]);
+    }
+}

@@ -1,0 +1,291 @@
+//! Client for one Alertmanager URL: notification queue, retries and DNS discovery.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use prometheus::{IntCounter, IntGauge};
+use skald_model::{Labels, TenantId};
+use skald_push::settings::{BasicAuth, CredentialSettings, Secret, TlsConfig};
+use skald_push::{Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv};
+use skald_runtime::{Backoff, Clock, LogThrottle};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use url::Url;
+
+use super::PostableAlert;
+use crate::config::AlertmanagerConfig;
+use crate::metrics::NotificationMetrics;
+
+/// Maximum number of alerts per request.
+const MAX_BATCH_SIZE: usize = 256;
+/// Backoff between retries of a failed request.
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
+/// Appended to the path of the configured URL.
+const ALERTS_PATH: &str = "/api/v2/alerts";
+
+/// Delivers one tenant's alerts to one Alertmanager URL.
+pub(super) struct Alertmanager {
+    tenant: TenantId,
+    url: Url,
+    http: HttpClient,
+    authorization: Option<Authorization>,
+    /// DNS refresh interval; `None` if discovery is disabled.
+    discovery_interval: Option<Duration>,
+    timeout: Duration,
+    capacity: usize,
+    clock: Arc<dyn Clock>,
+    /// The latest undelivered state of each alert, keyed by its labels before relabeling.
+    queue: Mutex<BTreeMap<Labels, PostableAlert>>,
+    wake: Notify,
+    sent: IntCounter,
+    errors: IntCounter,
+    dropped: IntCounter,
+    queue_length: IntGauge,
+    error_throttle: LogThrottle,
+}
+
+impl Alertmanager {
+    /// Creates a client for the Alertmanager at `address`.
+    ///
+    /// # Errors
+    /// Fails if the URL, credentials or TLS settings are invalid.
+    pub(super) fn new(
+        address: &str,
+        tenant: &TenantId,
+        config: &AlertmanagerConfig,
+        clock: Arc<dyn Clock>,
+        metrics: &NotificationMetrics,
+    ) -> Result<Self, String> {
+        let mut url: Url = address.parse().map_err(|e| format!("alertmanager_url {address:?}: {e}"))?;
+        let timeout = config.notification_timeout;
+        let client = &config.alertmanager_client;
+        let basic = BasicAuth {
+            username: client.basic_auth_username.clone(),
+            password: client.basic_auth_password.clone(),
+            ..BasicAuth::default()
+        };
+        let header_auth = skald_push::settings::Authorization {
+            kind: if client.kind.is_empty() { "Bearer".to_owned() } else { client.kind.clone() },
+            credentials: client.credentials.clone(),
+            credentials_file: Some(client.credentials_file.clone()).filter(|f| !f.as_os_str().is_empty()),
+        };
+        let has_header_auth =
+            header_auth.credentials != Secret::default() || header_auth.credentials_file.is_some();
+        let credentials = CredentialSettings {
+            basic_auth: (!basic.username.is_empty()).then_some(&basic),
+            authorization: has_header_auth.then_some(&header_auth),
+            ..CredentialSettings::default()
+        };
+        let authorization = credentials.authorization(&url, timeout)?;
+        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        url.set_path(&format!("{}{ALERTS_PATH}", url.path().trim_end_matches('/')));
+        let tls = TlsConfig {
+            ca_file: client.tls_ca_path.clone(),
+            cert_file: client.tls_cert_path.clone(),
+            key_file: client.tls_key_path.clone(),
+            server_name: client.tls_server_name.clone(),
+            insecure_skip_verify: client.tls_insecure_skip_verify,
+            ..TlsConfig::default()
+        };
+        let header = HeaderValue::from_str(tenant.as_str()).map_err(|e| format!("tenant {tenant}: {e}"))?;
+        let headers = HeaderMap::from_iter([
+            (CONTENT_TYPE, HeaderValue::from_static("application/json")),
+            (HeaderName::from_static("x-scope-orgid"), header),
+        ]);
+        let labels = [url.as_str(), tenant.as_str()];
+        Ok(Self {
+            http: HttpClient::from_settings(headers, &tls, "", timeout)?,
+            authorization,
+            discovery_interval: config
+                .enable_alertmanager_discovery
+                .then_some(config.alertmanager_refresh_interval),
+            timeout,
+            capacity: config.notification_queue_capacity.max(1),
+            clock,
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            sent: metrics.sent.with_label_values(&labels),
+            errors: metrics.errors.with_label_values(&labels),
+            dropped: metrics.dropped.with_label_values(&[tenant.as_str()]),
+            queue_length: metrics.queue_length.with_label_values(&[tenant.as_str()]),
+            error_throttle: LogThrottle::default(),
+            tenant: tenant.clone(),
+            url,
+        })
+    }
+
+    /// Enqueues alerts, replacing earlier states of the same alert. On overflow, evicts the alerts that
+    /// expire first.
+    pub(super) fn enqueue(&self, alerts: impl Iterator<Item = (Labels, PostableAlert)>) {
+        let mut queue = self.queue.lock();
+        for (labels, alert) in alerts {
+            queue.insert(labels, alert);
+        }
+        while queue.len() > self.capacity {
+            let oldest = queue.iter().min_by_key(|(_, alert)| alert.expires_at);
+            let Some(oldest) = oldest.map(|(labels, _)| labels.clone()) else { break };
+            queue.remove(&oldest);
+            self.dropped.inc();
+        }
+        self.queue_length.set(queue.len() as i64);
+        drop(queue);
+        self.wake.notify_one();
+    }
+
+    /// Sends queued alerts until the future is dropped. Failed alerts are retried until they expire.
+    pub(super) async fn run(&self) {
+        let mut failures = 0;
+        let mut dns_cache = DnsCache::default();
+        loop {
+            let batch = self.take_batch();
+            if batch.is_empty() {
+                self.wake.notified().await;
+                continue;
+            }
+            let count = batch.len() as u64;
+            let alerts: Vec<_> = batch.values().collect();
+            let body = Bytes::from(serde_json::to_vec(&alerts).expect("alerts serialize to JSON"));
+            match self.post_to_all(&mut dns_cache, body).await {
+                Ok(()) => {
+                    failures = 0;
+                    self.sent.inc_by(count);
+                }
+                Err(error) => {
+                    failures += 1;
+                    self.errors.inc_by(count);
+                    if let Some(repeats) = self.error_throttle.record() {
+                        let (tenant, url) = (&self.tenant, self.url.as_str());
+                        tracing::warn!(%tenant, url, error, repeats, "failed to send alerts, retrying");
+                    }
+                    self.requeue(batch);
+                    tokio::time::sleep(BACKOFF.delay(failures)).await;
+                }
+            }
+        }
+    }
+
+    fn take_batch(&self) -> BTreeMap<Labels, PostableAlert> {
+        let now = self.clock.now();
+        let mut queue = self.queue.lock();
+        let before = queue.len();
+        queue.retain(|_, alert| alert.expires_at > now);
+        self.dropped.inc_by((before - queue.len()) as u64);
+        let rest = match queue.keys().nth(MAX_BATCH_SIZE).cloned() {
+            Some(first) => queue.split_off(&first),
+            None => BTreeMap::new(),
+        };
+        let batch = std::mem::replace(&mut *queue, rest);
+        self.queue_length.set(queue.len() as i64);
+        batch
+    }
+
+    /// Requeues a failed batch without overwriting newer states of its alerts.
+    fn requeue(&self, batch: BTreeMap<Labels, PostableAlert>) {
+        let mut queue = self.queue.lock();
+        for (labels, alert) in batch {
+            queue.entry(labels).or_insert(alert);
+        }
+        self.queue_length.set(queue.len() as i64);
+    }
+
+    /// Posts to all discovered hosts concurrently. One success is enough, because the Alertmanagers form a
+    /// cluster.
+    async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> Result<(), String> {
+        let Some(refresh_interval) = self.discovery_interval else {
+            return self.post(self.url.clone(), body).await;
+        };
+        let urls = dns_cache.resolve(&self.url, refresh_interval).await?;
+        let posts = urls.into_iter().map(|url| self.post(url, body.clone()));
+        let results = futures::future::join_all(posts).await;
+        let any_succeeded = results.iter().any(Result::is_ok);
+        results.into_iter().find(|result| result.is_ok() == any_succeeded).unwrap_or(Ok(()))
+    }
+
+    async fn post(&self, url: Url, body: Bytes) -> Result<(), String> {
+        let mut headers = HeaderMap::new();
+        if let Some(authorization) = &self.authorization {
+            headers.insert(AUTHORIZATION, authorization.header().await.map_err(|e| e.to_string())?);
+        }
+        let request = Request { method: Method::POST, url, headers, body };
+        let post = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {});
+        match tokio::time::timeout(self.timeout, post).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => {
+                if let (Some(StatusCode::UNAUTHORIZED), Some(source)) = (error.status(), &self.authorization)
+                {
+                    source.invalidate_token().await;
+                }
+                Err(error.to_string())
+            }
+            Err(_) => Err(format!("request timed out after {:?} (notification_timeout)", self.timeout)),
+        }
+    }
+}
+
+/// Cached result of DNS discovery.
+#[derive(Default)]
+struct DnsCache {
+    urls: Vec<Url>,
+    resolved_at: Option<Instant>,
+}
+
+impl DnsCache {
+    /// Returns one URL per discovered host. Falls back to the cached result if the lookup fails or is empty.
+    async fn resolve(&mut self, url: &Url, refresh_interval: Duration) -> Result<Vec<Url>, String> {
+        if self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < refresh_interval) {
+            return Ok(self.urls.clone());
+        }
+        let host = url.host_str().unwrap_or_default();
+        match discover(url, host).await {
+            Ok(urls) if !urls.is_empty() => {
+                self.urls = urls;
+                self.resolved_at = Some(Instant::now());
+                Ok(self.urls.clone())
+            }
+            _ if !self.urls.is_empty() => Ok(self.urls.clone()),
+            Ok(_) => Err(format!("no DNS records for {host}")),
+            Err(error) => Err(format!("failed to resolve {host}: {error}")),
+        }
+    }
+}
+
+/// Resolves `host` to one URL per address. A name that starts with an underscore is resolved as an SRV
+/// record.
+async fn discover(url: &Url, host: &str) -> io::Result<Vec<Url>> {
+    if host.starts_with('_') {
+        return Ok(lookup_srv(host).await?.iter().filter_map(|record| srv_target_url(url, record)).collect());
+    }
+    let port = url.port_or_known_default().unwrap_or(9093);
+    let addresses = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await?;
+    let with_address = |address: std::net::SocketAddr| {
+        let mut url = url.clone();
+        url.set_ip_host(address.ip()).ok().map(|()| url)
+    };
+    Ok(addresses.filter_map(with_address).collect())
+}
+
+/// Returns `url` with the host and port of an SRV record.
+fn srv_target_url(url: &Url, record: &SrvRecord) -> Option<Url> {
+    let mut url = url.clone();
+    url.set_host(Some(record.host.trim_end_matches('.'))).ok()?;
+    url.set_port(Some(record.port)).ok().map(|()| url)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn srv_target_preserves_url_path() {
+        let url = "http://_web._tcp.alertmanager.monitoring.svc/team/api/v2/alerts".parse().unwrap();
+        let record = SrvRecord { host: "alertmanager-0.monitoring.svc.".into(), port: 9093 };
+        let target = srv_target_url(&url, &record).unwrap();
+        assert_eq!(target.as_str(), "http://alertmanager-0.monitoring.svc:9093/team/api/v2/alerts");
+    }
+}

@@ -1,0 +1,146 @@
+//! The query interface used for rule evaluation, and its implementation over the query frontends.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skald_cluster::Topology;
+use skald_model::{Direction, Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp};
+use skald_rpc::QueryFrontend;
+use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, Series};
+
+/// One element of an instant vector.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sample {
+    /// The labels of the series.
+    pub labels: Labels,
+    /// The value at the query's timestamp.
+    pub value: f64,
+}
+
+/// Runs LogQL queries for rules and their templates.
+#[async_trait]
+pub trait QueryClient: Send + Sync + 'static {
+    /// Runs an instant metric query at `time`. `tags` identify the caller, in the `key=value,…` format of
+    /// `X-Query-Tags`.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` during an outage, in which case the ruler retries. Other errors come from the
+    /// query.
+    async fn samples(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        time: Timestamp,
+        tags: &str,
+    ) -> Result<Vec<Sample>>;
+
+    /// Runs a log query and returns up to `limit` lines, newest first.
+    ///
+    /// # Errors
+    /// Same as [`QueryClient::samples`].
+    async fn lines(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        range: TimeRange,
+        limit: usize,
+    ) -> Result<Vec<String>>;
+}
+
+/// Prometheus' error message for a rule whose result has the wrong type.
+pub(crate) const NOT_VECTOR_ERROR: &str = "rule result is not a vector or scalar";
+
+/// Sends queries to the cluster's query frontends, local or remote.
+pub struct FrontendQueryClient(Arc<Topology>);
+
+impl FrontendQueryClient {
+    /// Creates a client that discovers query frontends through `topology`.
+    pub fn new(topology: Arc<Topology>) -> Self {
+        Self(topology)
+    }
+
+    /// Calls a random frontend, and fails over to the next one on `Unavailable`.
+    async fn call_with_failover<F>(&self, call: impl Fn(Arc<dyn QueryFrontend>) -> F) -> Result<QueryResponse>
+    where
+        F: Future<Output = Result<QueryResponse>>,
+    {
+        let view = self.0.view();
+        let frontends = view.frontends();
+        let mut last_error = Error::unavailable("no query frontend available");
+        let first = skald_runtime::random() as usize % frontends.len().max(1);
+        for member in frontends.iter().cycle().skip(first).take(frontends.len()) {
+            match call(member.service.clone()).await {
+                Err(error) if error.kind == Kind::Unavailable => last_error = error,
+                result => return result,
+            }
+        }
+        Err(last_error)
+    }
+}
+
+#[async_trait]
+impl QueryClient for FrontendQueryClient {
+    async fn samples(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        time: Timestamp,
+        tags: &str,
+    ) -> Result<Vec<Sample>> {
+        let request = InstantQuery {
+            tenant: tenant.clone(),
+            query: query.to_owned(),
+            time,
+            limit: 1,
+            direction: Direction::Backward,
+            tags: tags.to_owned(),
+        };
+        let response = self.call_with_failover(|frontend| {
+            let request = request.clone();
+            async move { frontend.query(request).await }
+        });
+        into_samples(response.await?.data)
+    }
+
+    async fn lines(
+        &self,
+        tenant: &TenantId,
+        query: &str,
+        range: TimeRange,
+        limit: usize,
+    ) -> Result<Vec<String>> {
+        let request = RangeQuery {
+            tenant: tenant.clone(),
+            query: query.to_owned(),
+            start: range.start,
+            end: range.end,
+            step: skald_model::time::SECOND,
+            interval: 0,
+            limit,
+            direction: Direction::Backward,
+            tags: "source=ruler".to_owned(),
+            with_ties: false,
+        };
+        let response = self.call_with_failover(|frontend| {
+            let request = request.clone();
+            async move { frontend.query_range(request).await }
+        });
+        match response.await?.data {
+            QueryData::Streams(entries) => {
+                Ok(entries.iter().map(|entry| String::from_utf8_lossy(&entry.line).into_owned()).collect())
+            }
+            _ => Err(Error::internal("unexpected result type for log query: expected streams")),
+        }
+    }
+}
+
+fn into_samples(data: QueryData) -> Result<Vec<Sample>> {
+    let sample = |series: Series| {
+        series.samples.first().map(|(_, value)| Sample { labels: series.labels.clone(), value: *value })
+    };
+    match data {
+        QueryData::Vector(series) => Ok(series.into_iter().filter_map(sample).collect()),
+        QueryData::Scalar(_, value) => Ok(vec![Sample { labels: Labels::empty(), value }]),
+        QueryData::Streams(_) | QueryData::Matrix(_) => Err(Error::invalid(NOT_VECTOR_ERROR)),
+    }
+}

@@ -1,0 +1,292 @@
+//! Prometheus remote write for the samples that rules produce.
+//!
+//! Samples are appended to a per-tenant WAL, which each remote write client reads from its own position. An
+//! endpoint outage or a ruler restart loses no samples as long as the WAL stays within its age and size
+//! limits.
+
+mod client;
+mod proto;
+mod wal;
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
+use skald_runtime::{CancellationToken, LogThrottle, Tasks};
+
+use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
+use crate::metrics::WriteMetrics;
+use crate::query_client::Sample;
+use client::WriteClient;
+use proto::{TimeSeries, WriteRequest};
+use wal::{Position, Wal};
+
+/// How often obsolete WAL segments are deleted.
+const TRUNCATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Appends samples to each tenant's WAL and manages the tenant's remote write clients.
+pub(crate) struct RemoteWriter {
+    wal_config: WalConfig,
+    config: RemoteWriteConfig,
+    limits: Arc<dyn TenantLimits>,
+    tasks: Tasks,
+    metrics: WriteMetrics,
+    tenants: Mutex<HashMap<TenantId, Arc<TenantWriter>>>,
+    error_throttle: LogThrottle,
+}
+
+/// One tenant's WAL and remote write clients.
+struct TenantWriter {
+    wal: Arc<Wal>,
+    clients: Vec<Arc<WriteClient>>,
+    /// The configuration that `clients` was built from.
+    configs: ClientConfigs,
+    stop: CancellationToken,
+}
+
+type ClientConfigs = BTreeMap<String, WriteClientConfig>;
+
+impl RemoteWriter {
+    pub(crate) fn new(
+        wal_config: &WalConfig,
+        config: &RemoteWriteConfig,
+        limits: Arc<dyn TenantLimits>,
+        tasks: Tasks,
+        metrics: WriteMetrics,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            wal_config: wal_config.clone(),
+            config: config.clone(),
+            limits,
+            tasks,
+            metrics,
+            tenants: Mutex::default(),
+            error_throttle: LogThrottle::default(),
+        })
+    }
+
+    /// Resumes sending from WALs left by a previous process, and starts periodic WAL truncation.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let entries = std::fs::read_dir(&self.wal_config.dir).into_iter().flatten().flatten();
+        for tenant in entries.filter_map(|entry| TenantId::new(entry.file_name().to_str()?).ok()) {
+            self.tenant_writer(&tenant);
+        }
+        let writer = self.clone();
+        self.tasks.spawn_every("ruler-log-clean", TRUNCATE_INTERVAL, move || {
+            let writer = writer.clone();
+            async move { drop(skald_runtime::blocking(move || writer.truncate_wals()).await) }
+        });
+    }
+
+    /// Appends samples with timestamp `time` and syncs them to disk. On I/O errors, logs and drops the
+    /// samples.
+    pub(crate) async fn append(self: &Arc<Self>, tenant: &TenantId, samples: &[Sample], time: Timestamp) {
+        let time_ms = time.div_euclid(1_000_000);
+        let series = samples.iter().map(|s| TimeSeries::new(&s.labels, &[(time_ms, s.value)])).collect();
+        let writer = self.clone();
+        let tenant_id = tenant.clone();
+        let count = samples.len() as u64;
+        let append = move || {
+            let Some(tenant) = writer.tenant_writer(&tenant_id) else { return Ok(false) };
+            tenant.wal.append(&WriteRequest { series }.encode_to_vec()).map(|()| true)
+        };
+        match skald_runtime::blocking(append).await {
+            Ok(Ok(true)) => self.metrics.appended.with_label_values(&[tenant.as_str()]).inc_by(count),
+            Ok(Ok(false)) => {}
+            Ok(Err(error)) => {
+                if let Some(repeats) = self.error_throttle.record() {
+                    tracing::error!(%tenant, %error, repeats, "failed to append to ruler WAL, dropping samples");
+                }
+            }
+            Err(error) => tracing::error!(%tenant, %error, "ruler WAL append task failed, dropping samples"),
+        }
+    }
+
+    /// Updates the tenant's active series gauge.
+    pub(crate) fn set_active_series(&self, tenant: &TenantId, series: usize) {
+        if self.tenants.lock().contains_key(tenant) {
+            self.metrics.series.with_label_values(&[tenant.as_str()]).set(series as i64);
+        }
+    }
+
+    /// Returns the tenant's writer, restarting its clients if their configuration has changed. Returns `None`
+    /// if the tenant has no clients or its WAL cannot be opened.
+    fn tenant_writer(&self, tenant: &TenantId) -> Option<Arc<TenantWriter>> {
+        let configs = self.client_configs(tenant);
+        let mut tenants = self.tenants.lock();
+        if let Some(existing) = tenants.get(tenant).filter(|existing| existing.configs == configs) {
+            return Some(existing.clone());
+        }
+        let wal = tenants.remove(tenant).map(|old| {
+            old.stop.cancel();
+            self.metrics.ready.with_label_values(&[tenant.as_str()]).set(0);
+            old.wal.clone()
+        });
+        if configs.is_empty() {
+            return None;
+        }
+        let directory = self.wal_config.dir.join(tenant.as_str());
+        let opened = wal.map_or_else(|| Wal::open(&directory).map(Arc::new), Ok);
+        self.metrics.ready.with_label_values(&[tenant.as_str()]).set(i64::from(opened.is_ok()));
+        let wal = match opened {
+            Ok(wal) => wal,
+            Err(error) => {
+                let directory = directory.display();
+                tracing::error!(%tenant, %directory, %error, "failed to open ruler WAL");
+                return None;
+            }
+        };
+        let writer = Arc::new(self.start_clients(tenant, wal, configs, &directory));
+        tenants.insert(tenant.clone(), writer.clone());
+        Some(writer)
+    }
+
+    /// Spawns one task per remote write client.
+    fn start_clients(
+        &self,
+        tenant: &TenantId,
+        wal: Arc<Wal>,
+        configs: ClientConfigs,
+        directory: &Path,
+    ) -> TenantWriter {
+        let stop = CancellationToken::new();
+        let mut clients = vec![];
+        for (name, config) in &configs {
+            let position_file = directory.join(format!("{}.position", sanitize_file_name(name)));
+            let add_org_id_header = self.config.add_org_id_header;
+            match WriteClient::new(
+                name,
+                config,
+                tenant.as_str(),
+                add_org_id_header,
+                position_file,
+                &self.metrics,
+            ) {
+                Ok(client) => clients.push(Arc::new(client)),
+                Err(error) => {
+                    tracing::error!(%tenant, client = name, error, "failed to create remote write client")
+                }
+            }
+        }
+        for client in &clients {
+            let (client, wal, stop) = (client.clone(), wal.clone(), stop.clone());
+            self.tasks.spawn(format!("ruler-write {tenant}"), move |shutdown| async move {
+                tokio::select! {
+                    biased;
+                    () = shutdown.cancelled() => {}
+                    () = stop.cancelled() => {}
+                    () = client.run(wal) => {}
+                }
+            });
+        }
+        TenantWriter { wal, clients, configs, stop }
+    }
+
+    /// Returns the global client configurations with the tenant's overrides applied.
+    fn client_configs(&self, tenant: &TenantId) -> ClientConfigs {
+        let limits = self.limits.for_tenant(tenant);
+        if !self.config.enabled || limits.ruler_remote_write_disabled {
+            return ClientConfigs::new();
+        }
+        match apply_overrides(&self.config.clients, &limits.ruler_remote_write_config) {
+            Ok(configs) => configs,
+            Err(error) => {
+                tracing::error!(%tenant, %error, "ignoring invalid ruler_remote_write_config");
+                self.config.clients.clone()
+            }
+        }
+    }
+
+    fn truncate_wals(&self) {
+        let tenants: Vec<_> = self.tenants.lock().iter().map(|(t, w)| (t.clone(), w.clone())).collect();
+        #[expect(clippy::disallowed_methods, reason = "compared with file modification times")]
+        let now = std::time::SystemTime::now();
+        for (tenant, writer) in tenants {
+            let min_position =
+                writer.clients.iter().map(|client| client.position()).min().unwrap_or_default();
+            match writer.wal.truncate(min_position, now, self.wal_config.max_age, self.wal_config.max_size) {
+                Ok((size, dropped)) => {
+                    self.metrics.disk_size.with_label_values(&[tenant.as_str()]).set(size as i64);
+                    self.record_dropped(&tenant, &writer.clients, min_position, &dropped);
+                }
+                Err(error) => tracing::warn!(%tenant, %error, "failed to truncate ruler WAL"),
+            }
+        }
+    }
+
+    /// Counts samples that truncation deleted before the slowest clients sent them.
+    fn record_dropped(
+        &self,
+        tenant: &TenantId,
+        clients: &[Arc<WriteClient>],
+        min_position: Position,
+        dropped: &[Vec<u8>],
+    ) {
+        let requests = dropped.iter().filter_map(|record| WriteRequest::decode(&record[..]).ok());
+        let samples: usize = requests.map(|request| request.series.len()).sum();
+        if samples > 0 {
+            tracing::error!(%tenant, samples, "ruler WAL exceeded max_age or max_size, dropped unsent samples");
+            clients
+                .iter()
+                .filter(|client| client.position() <= min_position)
+                .for_each(|client| client.record_dropped(samples));
+        }
+    }
+}
+
+/// A series of historical samples, used to backfill a recording rule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BackfillSeries {
+    /// The labels, including `__name__`.
+    pub labels: Labels,
+    /// `(timestamp, value)` pairs, with timestamps in milliseconds since the Unix epoch.
+    pub samples: Vec<(i64, f64)>,
+}
+
+/// Encodes the body of a Prometheus remote write request: a Snappy-compressed `WriteRequest`.
+///
+/// # Errors
+/// Fails if the request exceeds Snappy's maximum input size.
+pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, String> {
+    let series = series.iter().map(|series| TimeSeries::new(&series.labels, &series.samples)).collect();
+    let request = WriteRequest { series }.encode_to_vec();
+    snap::raw::Encoder::new().compress_vec(&request).map_err(|e| e.to_string())
+}
+
+/// Applies a tenant's overrides, a JSON object that maps client names to settings. An unknown name adds a
+/// client.
+///
+/// # Errors
+/// Fails if `overrides` does not have that shape or has an invalid value.
+pub(crate) fn apply_overrides(clients: &ClientConfigs, overrides: &str) -> serde_json::Result<ClientConfigs> {
+    let mut merged = clients.clone();
+    let overrides: BTreeMap<String, serde_json::Map<String, serde_json::Value>> = match overrides {
+        "" => return Ok(merged),
+        json => serde_json::from_str(json)?,
+    };
+    for (name, overrides) in overrides {
+        let base = clients.get(&name).cloned().unwrap_or_default();
+        let secrets = (base.basic_auth.clone(), base.authorization.clone(), base.oauth2.clone());
+        let mut settings = serde_json::to_value(&base)?;
+        let has_credentials =
+            ["basic_auth", "authorization", "oauth2"].iter().any(|k| overrides.contains_key(*k));
+        for (key, value) in overrides {
+            settings[key] = value;
+        }
+        let mut config: WriteClientConfig = serde_json::from_value(settings)?;
+        if !has_credentials {
+            // Serialization redacts secrets, so restore the original credentials.
+            (config.basic_auth, config.authorization, config.oauth2) = secrets;
+        }
+        merged.insert(name, config);
+    }
+    Ok(merged)
+}
+
+fn sanitize_file_name(name: &str) -> String {
+    name.chars().map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' }).collect()
+}

@@ -1,0 +1,373 @@
+//! Remote write client: tails a tenant's WAL and delivers its samples to one endpoint, in order and at least
+//! once.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use prometheus::IntCounter;
+use prost::Message as _;
+use skald_model::relabel::{Relabeling, TargetLabels};
+use skald_push::settings::CredentialSettings;
+use skald_push::{Authorization, Error, HttpClient, Request, RetryPolicy};
+use skald_runtime::{Backoff, LogThrottle};
+use url::Url;
+
+use super::proto::{Label, TimeSeries, WriteRequest};
+use super::wal::{Position, Wal};
+use crate::config::{QueueConfig, WriteClientConfig};
+use crate::metrics::WriteMetrics;
+
+/// Maximum number of bytes per WAL read.
+const MAX_READ_BYTES: usize = 4 << 20;
+
+/// Sends one tenant's samples to one remote write endpoint.
+pub(crate) struct WriteClient {
+    name: String,
+    url: Url,
+    http: HttpClient,
+    authorization: Option<Authorization>,
+    relabeling: Option<Relabeling>,
+    queue: QueueConfig,
+    counters: Counters,
+    error_throttle: LogThrottle,
+    /// Persists `position` across restarts.
+    position_file: PathBuf,
+    position: Mutex<Position>,
+}
+
+struct Counters {
+    sent: IntCounter,
+    failed: IntCounter,
+    retried: IntCounter,
+    dropped: IntCounter,
+}
+
+impl WriteClient {
+    /// Creates a client that resumes from the WAL position in `position_file`.
+    ///
+    /// # Errors
+    /// Fails if `config` is invalid.
+    pub(crate) fn new(
+        name: &str,
+        config: &WriteClientConfig,
+        tenant: &str,
+        add_org_id_header: bool,
+        position_file: PathBuf,
+        metrics: &WriteMetrics,
+    ) -> Result<Self, String> {
+        let mut url: Url = config.url.parse().map_err(|e| format!("url {}: {e}", config.url))?;
+        let credentials = CredentialSettings {
+            basic_auth: config.basic_auth.as_ref(),
+            authorization: config.authorization.as_ref(),
+            oauth2: config.oauth2.as_ref(),
+            ..CredentialSettings::default()
+        };
+        let authorization = credentials.authorization(&url, config.remote_timeout)?;
+        let _ = url.set_username("").and_then(|()| url.set_password(None));
+        let mut headers = HeaderMap::from_iter([
+            (CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf")),
+            (CONTENT_ENCODING, HeaderValue::from_static("snappy")),
+            (HeaderName::from_static("x-prometheus-remote-write-version"), HeaderValue::from_static("0.1.0")),
+        ]);
+        let tenant_header = ("X-Scope-OrgID".to_owned(), tenant.to_owned());
+        let org_id_header = add_org_id_header.then_some((&tenant_header.0, &tenant_header.1));
+        for (name, value) in org_id_header.into_iter().chain(&config.headers) {
+            let invalid = |e: String| format!("header {name}: {e}");
+            let header = HeaderName::try_from(name).map_err(|e| invalid(e.to_string()))?;
+            headers.insert(header, HeaderValue::from_str(value).map_err(|e| invalid(e.to_string()))?);
+        }
+        let http =
+            HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, config.remote_timeout)?;
+        let relabeling = (!config.write_relabel_configs.is_empty())
+            .then(|| Relabeling::compile(&config.write_relabel_configs))
+            .transpose()?;
+        let display_name = if config.name.is_empty() { name } else { &config.name };
+        let remote_name = format!("{tenant}-rw-{display_name}");
+        let labels = [remote_name.as_str(), tenant, url.as_str()];
+        let text = std::fs::read_to_string(&position_file).unwrap_or_default();
+        Ok(Self {
+            counters: Counters {
+                sent: metrics.sent.with_label_values(&labels),
+                failed: metrics.failed.with_label_values(&labels),
+                retried: metrics.retried.with_label_values(&labels),
+                dropped: metrics.dropped.with_label_values(&labels),
+            },
+            error_throttle: LogThrottle::default(),
+            name: name.to_owned(),
+            http,
+            authorization,
+            relabeling,
+            queue: config.queue_config.clone(),
+            position_file,
+            position: Mutex::new(parse_position(&text)),
+            url,
+        })
+    }
+
+    /// Returns the WAL position up to which samples have been sent.
+    pub(crate) fn position(&self) -> Position {
+        *self.position.lock()
+    }
+
+    /// Counts samples that were truncated from the WAL before this client sent them.
+    pub(crate) fn record_dropped(&self, samples: usize) {
+        self.counters.dropped.inc_by(samples as u64);
+    }
+
+    /// Tails the WAL until the future is dropped. Cancellation is safe: samples that were in flight are sent
+    /// again.
+    pub(crate) async fn run(&self, wal: Arc<Wal>) {
+        let mut end = wal.subscribe();
+        if self.position() > *end.borrow() {
+            // The WAL directory was wiped, so the saved position is invalid.
+            *self.position.lock() = Position::default();
+        }
+        loop {
+            let from = self.position();
+            if *end.borrow_and_update() <= from {
+                if end.changed().await.is_err() {
+                    return;
+                }
+                // Wait for more samples to fill the batch.
+                tokio::time::sleep(self.queue.batch_send_deadline).await;
+            }
+            let reader = wal.clone();
+            let read = skald_runtime::blocking(move || reader.read(from, MAX_READ_BYTES)).await;
+            let result = read.map_err(|e| e.to_string()).and_then(|read| read.map_err(|e| e.to_string()));
+            let (records, next) = match result {
+                Ok(read) => read,
+                Err(error) => {
+                    tracing::error!(client = self.name, error, "failed to read ruler WAL");
+                    tokio::time::sleep(self.queue.max_backoff.max(Duration::from_secs(1))).await;
+                    continue;
+                }
+            };
+            match WriteRequest::decode(&records[..]) {
+                Ok(request) => self.send_all(request).await,
+                Err(error) => {
+                    tracing::error!(client = self.name, %error, "skipping corrupt ruler WAL records")
+                }
+            }
+            self.advance(next).await;
+            if next == from {
+                // No progress although the WAL has more data: the rest of the segment is corrupt. Wait for
+                // the next append.
+                end.mark_unchanged();
+                if end.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn advance(&self, next: Position) {
+        *self.position.lock() = next;
+        let (file, text) = (self.position_file.clone(), format!("{} {}\n", next.segment, next.offset));
+        let write = move || {
+            let temp_file = file.with_extension("new");
+            std::fs::write(&temp_file, text).and_then(|()| std::fs::rename(&temp_file, &file))
+        };
+        if let Ok(Err(error)) = skald_runtime::blocking(write).await {
+            tracing::warn!(client = self.name, %error, "failed to save WAL position, samples may be resent");
+        }
+    }
+
+    async fn send_all(&self, request: WriteRequest) {
+        let mut series = request.series;
+        if let Some(relabeling) = &self.relabeling {
+            series = series.into_iter().filter_map(|series| relabel(relabeling, series)).collect();
+        }
+        for batch in series.chunks(self.queue.max_samples_per_send.max(1)) {
+            self.send_batch(batch).await;
+        }
+    }
+
+    /// Sends one batch.
+    ///
+    /// After a crash, up to a minute of evaluations is repeated. Prometheus rejects the entire request if any
+    /// sample is out of order. In that case, the batch is split by timestamp so that the new samples are
+    /// still accepted.
+    async fn send_batch(&self, series: &[TimeSeries]) {
+        let Err(error) = self.send_with_retries(series).await else { return };
+        let timestamp = |series: &TimeSeries| series.samples.first().map(|sample| sample.timestamp);
+        let batches: Vec<_> = series.chunk_by(|a, b| timestamp(a) == timestamp(b)).collect();
+        if batches.len() == 1 || !is_out_of_order_error(&error) {
+            return self.record_rejected(series.len(), &error);
+        }
+        for batch in batches {
+            if let Err(error) = self.send_with_retries(batch).await {
+                self.record_rejected(batch.len(), &error);
+            }
+        }
+    }
+
+    fn record_rejected(&self, samples: usize, error: &Error) {
+        self.counters.sent.inc_by(samples as u64);
+        self.counters.failed.inc_by(samples as u64);
+        if let Some(repeats) = self.error_throttle.record() {
+            tracing::error!(client = self.name, samples, %error, repeats, "remote write rejected, dropping samples");
+        }
+    }
+
+    /// Sends one request, retrying transient errors indefinitely with backoff.
+    ///
+    /// # Errors
+    /// Fails on a non-retryable error.
+    async fn send_with_retries(&self, series: &[TimeSeries]) -> Result<(), Error> {
+        let samples = series.len() as u64;
+        let request = WriteRequest { series: series.to_vec() }.encode_to_vec();
+        let compressed = snap::raw::Encoder::new().compress_vec(&request);
+        let too_large = |e: snap::Error| Error::InvalidResponse {
+            path: self.url.path().to_owned(),
+            reason: e.to_string(),
+        };
+        let body = Bytes::from(compressed.map_err(too_large)?);
+        let backoff = Backoff { min: self.queue.min_backoff, max: self.queue.max_backoff };
+        let mut failures = 0;
+        loop {
+            let error = match self.send_once(body.clone()).await {
+                Ok(()) => {
+                    self.counters.sent.inc_by(samples);
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+            failures += 1;
+            if !self.is_retryable(&error) {
+                return Err(error);
+            }
+            self.counters.retried.inc_by(samples);
+            if failures == 1 {
+                tracing::warn!(client = self.name, %error, "remote write failed, retrying");
+            }
+            tokio::time::sleep(error.retry_after().unwrap_or_default().max(backoff.delay(failures))).await;
+        }
+    }
+
+    async fn send_once(&self, body: Bytes) -> Result<(), Error> {
+        let mut headers = HeaderMap::new();
+        if let Some(authorization) = &self.authorization {
+            match authorization.header().await {
+                Ok(header) => drop(headers.insert(AUTHORIZATION, header)),
+                Err(error) => {
+                    let path = self.url.path().to_owned();
+                    return Err(Error::InvalidResponse { path, reason: error.to_string() });
+                }
+            }
+        }
+        let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
+        let result = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map(drop);
+        if let (Err(error), Some(authorization)) = (&result, &self.authorization)
+            && error.status() == Some(StatusCode::UNAUTHORIZED)
+        {
+            authorization.invalidate_token().await;
+        }
+        result
+    }
+
+    fn is_retryable(&self, error: &Error) -> bool {
+        match error.status() {
+            Some(StatusCode::TOO_MANY_REQUESTS) => self.queue.retry_on_http_429,
+            Some(status) => status.is_server_error(),
+            None => true,
+        }
+    }
+}
+
+/// Returns `true` if Prometheus rejected the request because of old or duplicate samples.
+fn is_out_of_order_error(error: &Error) -> bool {
+    let reason = error.to_string();
+    ["out of order", "duplicate sample", "out of bounds", "too old"].iter().any(|text| reason.contains(text))
+}
+
+fn parse_position(text: &str) -> Position {
+    let mut numbers = text.split_whitespace().filter_map(|number| number.parse().ok());
+    Position { segment: numbers.next().unwrap_or(0), offset: numbers.next().unwrap_or(0) }
+}
+
+/// Applies `write_relabel_configs`. Returns `None` if the series is dropped.
+fn relabel(relabeling: &Relabeling, series: TimeSeries) -> Option<TimeSeries> {
+    let mut labels: TargetLabels =
+        series.labels.into_iter().map(|Label { name, value }| (name, value)).collect();
+    let is_kept = relabeling.apply(&mut labels) && !labels.is_empty();
+    let labels = labels.into_iter().map(|(name, value)| Label { name, value }).collect();
+    is_kept.then_some(TimeSeries { labels, ..series })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use axum::Router;
+    use prometheus::Registry;
+    use skald_model::Labels;
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::metrics::Metrics;
+
+    /// Starts an endpoint that rejects requests with out-of-order samples, as Prometheus does. Returns its
+    /// URL and a channel of accepted samples.
+    async fn start_mock_endpoint() -> (String, mpsc::UnboundedReceiver<(String, i64)>) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let (sender, accepted) = mpsc::unbounded_channel();
+        let newest = Arc::new(Mutex::new(HashMap::<String, i64>::new()));
+        let router = Router::new().fallback(move |body: Bytes| {
+            let (sender, newest) = (sender.clone(), newest.clone());
+            async move {
+                let request = snap::raw::Decoder::new().decompress_vec(&body).unwrap();
+                let series = WriteRequest::decode(&request[..]).unwrap().series;
+                let samples: Vec<_> =
+                    series.iter().map(|s| (s.labels[0].value.clone(), s.samples[0].timestamp)).collect();
+                let mut newest = newest.lock();
+                if samples.iter().any(|(name, time)| newest.get(name).is_some_and(|newest| time < newest)) {
+                    return (StatusCode::BAD_REQUEST, "out of order sample");
+                }
+                for (name, time) in samples {
+                    newest.insert(name.clone(), time);
+                    sender.send((name, time)).unwrap();
+                }
+                (StatusCode::NO_CONTENT, "")
+            }
+        });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        (url, accepted)
+    }
+
+    #[tokio::test]
+    async fn out_of_order_samples_do_not_block_new_ones() {
+        let directory = tempfile::tempdir().unwrap();
+        let (url, mut accepted) = start_mock_endpoint().await;
+        let queue_config = QueueConfig { batch_send_deadline: Duration::ZERO, ..QueueConfig::default() };
+        let config = WriteClientConfig { url, queue_config, ..WriteClientConfig::default() };
+        let metrics = Metrics::new(&Registry::new()).unwrap().writes;
+        let position = directory.path().join("position");
+        let client = WriteClient::new("c", &config, "t", true, position, &metrics).unwrap();
+        let wal = Arc::new(Wal::open(directory.path()).unwrap());
+        let append = |samples: &[(&str, i64)]| {
+            let series = |(name, time): &(&str, i64)| {
+                TimeSeries::new(&Labels::from_pairs([("__name__", *name)]), &[(*time, 1.0)])
+            };
+            let request = WriteRequest { series: samples.iter().map(series).collect() };
+            wal.append(&request.encode_to_vec()).unwrap();
+        };
+        append(&[("a", 2)]);
+        let task = tokio::spawn({
+            let wal = wal.clone();
+            async move { client.run(wal).await }
+        });
+        assert_eq!(accepted.recv().await.unwrap(), ("a".to_owned(), 2));
+        // Use a single record, so that all samples are sent in one request.
+        append(&[("a", 1), ("a", 2), ("b", 2), ("a", 3)]);
+        for expected in [("a", 2), ("b", 2), ("a", 3)] {
+            assert_eq!(accepted.recv().await.unwrap(), (expected.0.to_owned(), expected.1));
+        }
+        task.abort();
+    }
+}

@@ -1,0 +1,45 @@
+//! Protobuf messages of the Prometheus remote write protocol, version 0.1.0.
+
+use skald_model::Labels;
+
+/// A batch of series. Concatenating two encoded requests yields a valid request with the series of both.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct WriteRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) series: Vec<TimeSeries>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TimeSeries {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) labels: Vec<Label>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) samples: Vec<Sample>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Label {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(string, tag = "2")]
+    pub(crate) value: String,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Sample {
+    #[prost(double, tag = "1")]
+    pub(crate) value: f64,
+    /// Milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub(crate) timestamp: i64,
+}
+
+impl TimeSeries {
+    /// Creates a series from `(timestamp in milliseconds, value)` pairs.
+    pub(crate) fn new(labels: &Labels, samples: &[(i64, f64)]) -> Self {
+        let label = |(name, value): (&str, &str)| Label { name: name.to_owned(), value: value.to_owned() };
+        let sample = |(timestamp, value): &(i64, f64)| Sample { value: *value, timestamp: *timestamp };
+        Self { labels: labels.iter().map(label).collect(), samples: samples.iter().map(sample).collect() }
+    }
+}

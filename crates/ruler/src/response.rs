@@ -1,0 +1,204 @@
+//! JSON responses of the Prometheus-compatible rules and alerts API.
+
+use serde::Serialize;
+use serde_json::Value;
+use skald_model::label_text::parse_selector;
+use skald_model::{Labels, Timestamp};
+use skald_rpc::rules::{RuleFilter, RuleKind};
+
+use crate::alerts::{Alert, Alerts};
+use crate::compiled::CompiledRule;
+use crate::group::Group;
+use crate::notifier::format_time;
+use crate::rules::Pairs;
+use crate::serde_helpers::{labels_to_pairs, pairs_to_labels};
+use crate::state::{GroupState, RuleState};
+
+/// Go's zero time, which Prometheus reports before the first evaluation.
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct GroupResponse<'g> {
+    name: &'g str,
+    file: &'g str,
+    rules: Vec<RuleResponse<'g>>,
+    interval: f64,
+    #[serde(skip_serializing_if = "is_zero")]
+    query_offset: f64,
+    limit: i64,
+    last_evaluation: String,
+    evaluation_time: f64,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum RuleResponse<'g> {
+    #[serde(rename_all = "camelCase")]
+    Alerting {
+        state: &'static str,
+        name: &'g str,
+        query: &'g str,
+        duration: f64,
+        #[serde(skip_serializing_if = "is_zero")]
+        keep_firing_for: f64,
+        labels: &'g Pairs,
+        annotations: &'g Pairs,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        alerts: Option<Vec<Value>>,
+        #[serde(flatten)]
+        evaluation: Evaluation,
+    },
+    Recording {
+        name: &'g str,
+        query: &'g str,
+        labels: &'g Pairs,
+        #[serde(flatten)]
+        evaluation: Evaluation,
+    },
+}
+
+/// The last evaluation of a rule.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Evaluation {
+    health: &'static str,
+    last_error: String,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    last_evaluation: String,
+    evaluation_time: f64,
+}
+
+fn is_zero(number: &f64) -> bool {
+    *number == 0.0
+}
+
+/// Renders a group with the rules that match `filter`; `None` if no rule matches.
+pub(crate) fn group_response(group: &Group, state: &GroupState, filter: &RuleFilter) -> Option<Value> {
+    let is_allowed = |allowed: &[String], name: &str| allowed.is_empty() || allowed.iter().any(|a| a == name);
+    if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
+        return None;
+    }
+    let kind = |rule: &CompiledRule| {
+        if rule.rule.is_alerting() { RuleKind::Alerting } else { RuleKind::Recording }
+    };
+    let rules = group.rules.iter().zip(&state.rules).filter(|(rule, _)| {
+        filter.kind.is_none_or(|expected| expected == kind(rule))
+            && is_allowed(&filter.names, rule.rule.name())
+            && matches_selectors(&filter.selectors, &rule.rule.labels)
+    });
+    let rules: Vec<_> =
+        rules.map(|(rule, state)| rule_response(rule, state, filter.exclude_alerts)).collect();
+    let response = GroupResponse {
+        name: &group.id.name,
+        file: &group.id.namespace,
+        interval: group.interval as f64 / 1e9,
+        query_offset: group.query_offset as f64 / 1e9,
+        limit: group.definition.limit,
+        last_evaluation: time_or_never(state.rules.iter().filter_map(|rule| rule.evaluated_at).max()),
+        evaluation_time: state.duration_seconds,
+        rules,
+    };
+    (!response.rules.is_empty()).then(|| serde_json::to_value(response).unwrap_or_default())
+}
+
+fn rule_response<'g>(rule: &'g CompiledRule, state: &RuleState, exclude_alerts: bool) -> RuleResponse<'g> {
+    let seconds = |duration: Option<std::time::Duration>| duration.unwrap_or_default().as_secs_f64();
+    let is_alerting = rule.rule.is_alerting();
+    let name = rule.rule.name();
+    let query = rule.display_query.as_str();
+    let labels = &rule.rule.labels;
+    let evaluation = Evaluation {
+        health: match (state.evaluated_at, state.error.is_empty()) {
+            (_, false) => "err",
+            (Some(_), true) => "ok",
+            (None, true) => "unknown",
+        },
+        last_error: state.error.clone(),
+        kind: if is_alerting { "alerting" } else { "recording" },
+        last_evaluation: time_or_never(state.evaluated_at),
+        evaluation_time: state.duration_seconds,
+    };
+    if !is_alerting {
+        return RuleResponse::Recording { name, query, labels, evaluation };
+    }
+    RuleResponse::Alerting {
+        state: if state.evaluated_at.is_none() { "unknown" } else { state.alerts.state().as_str() },
+        name,
+        query,
+        duration: seconds(rule.rule.hold_duration),
+        keep_firing_for: seconds(rule.rule.keep_firing_for),
+        labels,
+        annotations: &rule.rule.annotations,
+        alerts: (!exclude_alerts).then(|| alert_responses(&state.alerts)),
+        evaluation,
+    }
+}
+
+/// Renders the pending and firing alerts.
+pub(crate) fn alert_responses(alerts: &Alerts) -> Vec<Value> {
+    alerts.active().map(|(labels, alert)| alert_response(labels, alert)).collect()
+}
+
+fn alert_response(labels: &Labels, alert: &Alert) -> Value {
+    let mut response = serde_json::json!({
+        "labels": labels_to_pairs(labels),
+        "annotations": alert.annotations,
+        "state": alert.state.as_str(),
+        "activeAt": format_time(alert.active_at),
+        "value": format_scientific(alert.value),
+    });
+    if let Some(since) = alert.keep_firing_since {
+        response["keepFiringSince"] = format_time(since).into();
+    }
+    response
+}
+
+/// Returns `true` if `selectors` is empty or any selector matches `labels`.
+fn matches_selectors(selectors: &[String], labels: &Pairs) -> bool {
+    let labels = pairs_to_labels(labels);
+    let matches =
+        |text: &String| parse_selector(text).is_ok_and(|selector| selector.matches(labels.as_ref()));
+    selectors.is_empty() || selectors.iter().any(matches)
+}
+
+fn time_or_never(time: Option<Timestamp>) -> String {
+    time.map_or_else(|| NEVER.to_owned(), format_time)
+}
+
+/// Formats a number in Go's scientific notation, such as `2e+00`.
+fn format_scientific(value: f64) -> String {
+    if !value.is_finite() {
+        return skald_gotext::units::format_float(value);
+    }
+    let text = format!("{value:e}");
+    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    let (sign, digits) = exponent.strip_prefix('-').map_or(('+', exponent), |digits| ('-', digits));
+    format!("{mantissa}e{sign}{digits:0>2}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_scientific_notation_like_go() {
+        for (value, text) in
+            [(2.0, "2e+00"), (0.0, "0e+00"), (1_234_567_890.0, "1.23456789e+09"), (0.001, "1e-03")]
+        {
+            assert_eq!(format_scientific(value), text);
+        }
+        assert_eq!(format_scientific(f64::INFINITY), "+Inf");
+    }
+
+    #[test]
+    fn selectors_match_rule_labels() {
+        let labels = Pairs::from([("team".to_owned(), "a".to_owned())]);
+        let check = |selectors: &[&str]| {
+            matches_selectors(&selectors.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>(), &labels)
+        };
+        assert!(check(&[]) && check(&["{team=\"a\"}"]) && check(&["{team=\"b\"}", "{team=~\".+\", x=\"\"}"]));
+        assert!(!check(&["{team=\"b\"}"]) && !check(&["nonsense"]));
+    }
+}

@@ -1,0 +1,171 @@
+//! Rule validation. Error messages match Loki's.
+
+use std::collections::BTreeSet;
+
+use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
+use skald_model::label_text::is_label_name;
+
+use super::{Rule, RuleGroup};
+use crate::template::validate_template;
+
+/// Validates the rule groups of a request or file.
+///
+/// # Errors
+/// Returns all errors, separated by commas.
+pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), String> {
+    let (mut names, mut errors) = (BTreeSet::new(), vec![]);
+    for (i, group) in groups.iter().enumerate() {
+        if group.name.is_empty() {
+            errors.push(format!("group {i}: Groupname must not be empty"));
+        }
+        if !names.insert(&group.name) {
+            errors.push(format!("groupname: \"{}\" is repeated in the same file", group.name));
+        }
+        errors.extend(validate_group(group));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join(", ")) }
+}
+
+/// Validates a group's labels and rules. Returns at most one error for the labels and one per rule.
+pub fn validate_group(group: &RuleGroup) -> Vec<String> {
+    let labels = validate_labels(group.labels.keys());
+    let rules = group.rules.iter().filter_map(|rule| validate_rule(rule, &group.name).err());
+    labels.err().into_iter().chain(rules).collect()
+}
+
+fn validate_rule(rule: &Rule, group: &str) -> Result<(), String> {
+    match (rule.record.is_empty(), rule.alert.is_empty()) {
+        (false, false) => return Err("only one of 'record' and 'alert' must be set".into()),
+        (true, true) => return Err("one of 'record' or 'alert' must be set".into()),
+        _ => {}
+    }
+    if rule.expr.is_empty() {
+        return Err("field 'expr' must be set in rule".into());
+    }
+    if let Err(error) = parse_expression(&rule.expr) {
+        let kind = if rule.is_alerting() { "alert" } else { "record" };
+        let name = rule.name();
+        return Err(format!("could not parse expression for {kind} '{name}' in group '{group}': {error}"));
+    }
+    if !rule.is_alerting() {
+        validate_recording_rule(rule)?;
+    }
+    validate_labels(rule.labels.keys())?;
+    if let Some(name) = rule.annotations.keys().find(|name| !is_label_name(name)) {
+        return Err(format!("invalid annotation name: {name}"));
+    }
+    validate_templates(rule)
+}
+
+/// Parses a rule's query in strict mode, which accepts only what Loki accepts.
+///
+/// # Errors
+/// Returns a parse error with Loki's message.
+pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
+    parse_with(text, ParseOptions { loki_strict: true })
+}
+
+fn validate_recording_rule(rule: &Rule) -> Result<(), String> {
+    let fields = [
+        ("annotations", !rule.annotations.is_empty()),
+        ("for", rule.hold_duration.is_some()),
+        ("keep_firing_for", rule.keep_firing_for.is_some()),
+    ];
+    if let Some((field, _)) = fields.iter().find(|(_, is_set)| *is_set) {
+        return Err(format!("invalid field '{field}' in recording rule"));
+    }
+    // Metric names follow the label name syntax, but may also contain colons.
+    if !is_label_name(&rule.record.replace(':', "_")) {
+        return Err(format!("invalid recording rule name: {}", rule.record));
+    }
+    Ok(())
+}
+
+fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), String> {
+    match names.find(|name| !is_label_name(name) || *name == "__name__") {
+        Some(name) => Err(format!("invalid label name: {name}")),
+        None => Ok(()),
+    }
+}
+
+fn validate_templates(rule: &Rule) -> Result<(), String> {
+    if !rule.is_alerting() {
+        return Ok(());
+    }
+    let labels = rule.labels.iter().map(|pair| ("label", pair));
+    let annotations = rule.annotations.iter().map(|pair| ("annotation", pair));
+    for (kind, (name, text)) in labels.chain(annotations) {
+        validate_template(&rule.alert, text).map_err(|error| format!("{kind} \"{name}\": {error}"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXPR: &str = "count_over_time({a=\"b\"}[5m]) > 0";
+
+    #[track_caller]
+    fn assert_validation(modify: impl FnOnce(&mut Rule), expected: &str) {
+        let mut rule = Rule { alert: "A".into(), expr: EXPR.into(), ..Rule::default() };
+        modify(&mut rule);
+        let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
+        assert_eq!(validate_groups(&[group]).err().unwrap_or_default(), expected);
+    }
+
+    fn pairs(name: &str, value: &str) -> super::super::Pairs {
+        [(name.to_owned(), value.to_owned())].into()
+    }
+
+    #[test]
+    fn reports_first_error_per_rule() {
+        assert_validation(|_| {}, "");
+        assert_validation(|r| r.record = "r".into(), "only one of 'record' and 'alert' must be set");
+        assert_validation(|r| r.alert.clear(), "one of 'record' or 'alert' must be set");
+        assert_validation(|r| r.expr.clear(), "field 'expr' must be set in rule");
+        assert_validation(
+            |r| r.expr = "up == 0".into(),
+            "could not parse expression for alert 'A' in group 'g': parse error at line 1, col 1: syntax error: unexpected IDENTIFIER",
+        );
+        assert_validation(|r| r.labels = pairs("a-b", "c"), "invalid label name: a-b");
+        assert_validation(|r| r.labels = pairs("__name__", "c"), "invalid label name: __name__");
+        assert_validation(|r| r.annotations = pairs("a b", "c"), "invalid annotation name: a b");
+    }
+
+    #[test]
+    fn parses_templates() {
+        assert_validation(
+            |r| r.annotations = pairs("a", "{{ $externalURL }} {{ samples 3 }} {{ query \"x\" }}"),
+            "",
+        );
+        let group = RuleGroup {
+            name: "g".into(),
+            rules: vec![Rule {
+                alert: "A".into(),
+                expr: EXPR.into(),
+                labels: pairs("a", "{{ nofunc 1 }}"),
+                ..Rule::default()
+            }],
+            ..RuleGroup::default()
+        };
+        let error = validate_groups(&[group]).unwrap_err();
+        assert!(error.starts_with("label \"a\": template: "), "{error}");
+    }
+
+    #[test]
+    fn validates_recording_rules() {
+        let record = |name: &str| {
+            let name = name.to_owned();
+            move |r: &mut Rule| (r.alert, r.record) = (String::new(), name)
+        };
+        assert_validation(record("a:b_c1"), "");
+        assert_validation(record("a-b"), "invalid recording rule name: a-b");
+        assert_validation(record("1a"), "invalid recording rule name: 1a");
+        let with_hold_duration = |r: &mut Rule| {
+            record("a")(r);
+            r.hold_duration = Some(std::time::Duration::from_secs(1));
+        };
+        assert_validation(with_hold_duration, "invalid field 'for' in recording rule");
+    }
+}

@@ -1,0 +1,199 @@
+//! YAML format of rules: a single group in an API request, or a `groups` list in a rule file.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_yaml_ng::Value;
+use skald_model::{Error, Result};
+
+use super::{Pairs, RuleGroup, validate_groups};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RuleFile {
+    #[serde(deserialize_with = "nullable_list")]
+    groups: Vec<RuleGroup>,
+}
+
+/// The allowed keys of a file, a group and a rule. Rule tools add the file-level `namespace`.
+const FILE_KEYS: &[&str] = &["groups", "namespace"];
+const GROUP_KEYS: &[&str] = &["name", "interval", "query_offset", "limit", "labels", "rules"];
+const RULE_KEYS: &[&str] = &["record", "alert", "expr", "for", "keep_firing_for", "labels", "annotations"];
+
+/// Parses and validates the rule group in an API request. Ignores unknown keys and any YAML documents after
+/// the first.
+///
+/// # Errors
+/// Returns `InvalidArgument` if `text` is not a rule group or contains an invalid rule.
+pub fn parse_group(text: &str) -> Result<RuleGroup> {
+    let group: RuleGroup = first_document(text).map_err(|error| {
+        tracing::debug!(%error, "failed to parse rule group");
+        Error::invalid("unable to decoded rule group")
+    })?;
+    validate_groups(std::slice::from_ref(&group)).map_err(Error::invalid)?;
+    Ok(group)
+}
+
+/// Parses and validates a rule file.
+///
+/// # Errors
+/// Fails on malformed YAML, unknown keys or invalid rules.
+pub fn parse_file(text: &str) -> std::result::Result<Vec<RuleGroup>, String> {
+    let RuleFile { groups } = first_document(text).map_err(|e| e.to_string())?;
+    reject_unknown_fields(&first_document(text).map_err(|e| e.to_string())?)?;
+    validate_groups(&groups)?;
+    Ok(groups)
+}
+
+/// Deserializes the groups of a rule file or of a Kubernetes object's `spec`.
+pub(super) fn groups_from_value(value: &Value) -> std::result::Result<Vec<RuleGroup>, String> {
+    // Round-trip through YAML text: a `Value` cannot deserialize a numeric label value as a string.
+    let text = serde_yaml_ng::to_string(value).map_err(|e| e.to_string())?;
+    first_document(&text).map(|file: RuleFile| file.groups).map_err(|e| e.to_string())
+}
+
+/// Fails if the file, a group or a rule has an unknown key.
+pub(super) fn reject_unknown_fields(file: &Value) -> std::result::Result<(), String> {
+    let list =
+        |parent: &Value, key: &str| parent.get(key).and_then(Value::as_sequence).cloned().unwrap_or_default();
+    check_fields(file, FILE_KEYS, "rule file")?;
+    for group in list(file, "groups") {
+        check_fields(&group, GROUP_KEYS, "rule group")?;
+        list(&group, "rules").iter().try_for_each(|rule| check_fields(rule, RULE_KEYS, "rule"))?;
+    }
+    Ok(())
+}
+
+fn check_fields(value: &Value, keys: &[&str], context: &str) -> std::result::Result<(), String> {
+    let mut actual = value.as_mapping().into_iter().flat_map(|map| map.keys());
+    match actual.find(|key| key.as_str().is_none_or(|key| !keys.contains(&key))) {
+        Some(Value::String(key)) => Err(format!("unknown field {key} in {context}")),
+        Some(_) => Err(format!("invalid field name in {context}: expected a string")),
+        None => Ok(()),
+    }
+}
+
+fn first_document<T: DeserializeOwned + Default>(text: &str) -> serde_yaml_ng::Result<T> {
+    match serde_yaml_ng::Deserializer::from_str(text).next() {
+        Some(document) if !text.trim().is_empty() => {
+            Ok(Option::<T>::deserialize(document)?.unwrap_or_default())
+        }
+        _ => Ok(T::default()),
+    }
+}
+
+/// Serializes one rule group as YAML.
+pub fn group_to_yaml(group: &RuleGroup) -> String {
+    to_yaml(group)
+}
+
+/// Serializes a map from namespace to rule groups as YAML.
+pub fn groups_to_yaml(groups: &BTreeMap<String, Vec<RuleGroup>>) -> String {
+    to_yaml(groups)
+}
+
+fn to_yaml(value: &impl Serialize) -> String {
+    serde_yaml_ng::to_string(value).expect("rule groups serialize to YAML")
+}
+
+/// Deserializes any scalar, including numbers and booleans, as a string. Null becomes the empty string.
+pub(super) fn nullable_string<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<String, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Deserializes a string map. A null map or value becomes empty.
+pub(super) fn nullable_pairs<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Pairs, D::Error> {
+    let pairs = Option::<BTreeMap<String, Option<String>>>::deserialize(deserializer)?.unwrap_or_default();
+    Ok(pairs.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect())
+}
+
+/// Deserializes a list. Null becomes the empty list.
+pub(super) fn nullable_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> std::result::Result<Vec<T>, D::Error> {
+    Ok(Option::<Vec<T>>::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Serde adapter for Prometheus durations such as `1h30m`. Zero deserializes to `None`.
+pub(super) mod duration {
+    use std::time::Duration;
+
+    use serde::de::Error as _;
+    use skald_gotext::units::{format_prometheus_duration, parse_prometheus_duration};
+
+    use super::{Deserialize, Deserializer, Serializer};
+
+    pub(in crate::rules) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        let text = Option::<String>::deserialize(deserializer)?.filter(|text| !text.is_empty());
+        let nanos =
+            text.map(|text| parse_prometheus_duration(&text)).transpose().map_err(D::Error::custom)?;
+        Ok(nanos
+            .map(|nanos| Duration::from_nanos(nanos.unsigned_abs()))
+            .filter(|duration| !duration.is_zero()))
+    }
+
+    pub(in crate::rules) fn serialize<S: Serializer>(
+        duration: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let nanos = i64::try_from(duration.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
+        serializer.serialize_str(&format_prometheus_duration(nanos))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RULE: &str = "rules:\n- alert: A\n  expr: 'count_over_time({a=\"b\"}[5m]) > 0'\n";
+
+    #[test]
+    fn round_trips_with_normalized_durations() {
+        let text = format!(
+            "name: g\ninterval: 90s\nlimit: 7\nother: x\n{RULE}  for: 1w2d\n  labels: {{a: 1, b: true, c: \"010\", d: }}\n"
+        );
+        let group = parse_group(&text).unwrap();
+        let serialized = group_to_yaml(&group);
+        assert!(serialized.starts_with("name: g\ninterval: 1m30s\nlimit: 7\nrules:\n"), "{serialized}");
+        assert!(serialized.contains("for: 9d\n"), "{serialized}");
+        let labels = group.rules[0].labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>();
+        assert_eq!(labels, ["a=1", "b=true", "c=010", "d="]);
+        assert_eq!(parse_group(&serialized).unwrap(), group);
+    }
+
+    #[test]
+    fn rejects_malformed_group() {
+        for text in
+            ["name: [one", "just text", "- a\n- b\n", "name: x\nrules: text\n", "\tname: x", "limit: many"]
+        {
+            assert_eq!(parse_group(text).unwrap_err().message, "unable to decoded rule group", "{text}");
+        }
+        for text in ["", "groups: []", "rules: []\n---\nname: later"] {
+            let message = parse_group(text).unwrap_err().message;
+            assert_eq!(message, "group 0: Groupname must not be empty", "{text}");
+        }
+    }
+
+    #[test]
+    fn file_rejects_duplicate_groups_and_unknown_fields() {
+        let group = format!("name: g\n{RULE}").replace('\n', "\n  ");
+        let file = format!("groups:\n- {group}");
+        assert_eq!(parse_file(&file).unwrap().len(), 1);
+        assert!(parse_file("").unwrap().is_empty());
+        let duplicated = format!("{}\n- {group}", file.trim_end());
+        assert_eq!(parse_file(&duplicated).unwrap_err(), "groupname: \"g\" is repeated in the same file");
+        for invalid in
+            [format!("x: y\n{file}"), format!("{file}\n  x: y"), format!("{}\n    x: y", file.trim_end())]
+        {
+            let error = parse_file(&invalid).unwrap_err();
+            assert!(error.contains('x'), "{error}");
+        }
+    }
+}

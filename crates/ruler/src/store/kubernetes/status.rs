@@ -1,0 +1,98 @@
+//! Reports whether an object's rules were accepted, through status conditions and events that
+//! `kubectl describe` shows.
+
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use skald_kubernetes::Metadata;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{KubernetesRuleWatcher, ObjectKind, RuleObject};
+use crate::notifier::format_time;
+
+const CONDITION_TYPE: &str = "RulesAccepted";
+
+impl KubernetesRuleWatcher {
+    /// Sets the `RulesAccepted` condition in the object's status, unless it is already up to date.
+    pub(super) async fn set_condition(&self, kind: &ObjectKind, object: &RuleObject, error: Option<&String>) {
+        let existing = object.status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let Some(conditions) = updated_conditions(existing, error, &format_time(self.clock.now())) else {
+            return;
+        };
+        let Metadata { namespace, name, .. } = &object.metadata;
+        let ObjectKind { api_version, plural, .. } = kind;
+        let path = format!("/apis/{api_version}/namespaces/{namespace}/{plural}/{name}/status");
+        let patch = json!({ "status": { "conditions": conditions } });
+        let result = self.client.request::<Value>(Method::PATCH, &path, Some(&patch)).await;
+        // The object may have been deleted.
+        if let Err(error) = result.map(drop)
+            && error.status() != Some(StatusCode::NOT_FOUND)
+        {
+            tracing::warn!(namespace, name, %error, "failed to update status of rule object");
+        }
+    }
+
+    /// Creates a warning event for an object with invalid rules.
+    pub(super) async fn write_event(&self, kind: &ObjectKind, object: &Metadata, error: &str) {
+        let Metadata { namespace, name, uid, resource_version, .. } = object;
+        let now = format_time(self.clock.now());
+        // A deterministic name deduplicates the event across rulers.
+        let event_name = format!("{name}.{:016x}", xxh3_64(format!("{resource_version}{error}").as_bytes()));
+        let event = json!({
+            "metadata": { "name": event_name, "namespace": namespace },
+            "involvedObject": {
+                "apiVersion": kind.api_version, "kind": kind.name, "namespace": namespace, "name": name, "uid": uid,
+                "resourceVersion": resource_version,
+            },
+            "reason": "RulesRefused",
+            "message": error,
+            "type": "Warning",
+            "source": { "component": "skald-ruler" },
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
+        });
+        let path = format!("/api/v1/namespaces/{namespace}/events");
+        let result = self.client.request::<Value>(Method::POST, &path, Some(&event)).await;
+        if let Err(error) = result.map(drop)
+            && error.status() != Some(StatusCode::CONFLICT)
+        {
+            tracing::warn!(namespace, name, %error, "failed to create event for invalid rules");
+        }
+    }
+}
+
+/// Returns `existing` with the `RulesAccepted` condition updated; `None` if it is unchanged.
+fn updated_conditions(existing: &[Value], error: Option<&String>, now: &str) -> Option<Vec<Value>> {
+    let (status, reason, message) = match error {
+        None => ("True", "RulesRead", "the rules are evaluated"),
+        Some(error) => ("False", "RulesRefused", error.as_str()),
+    };
+    let (ours, mut others): (Vec<_>, Vec<_>) =
+        existing.iter().cloned().partition(|c| c["type"] == CONDITION_TYPE);
+    let same_status = ours.iter().find(|condition| condition["status"] == status);
+    if same_status.is_some_and(|condition| condition["message"] == message) {
+        return None;
+    }
+    let since = same_status.map_or_else(|| json!(now), |condition| condition["lastTransitionTime"].clone());
+    others.push(json!({
+        "type": CONDITION_TYPE, "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
+    }));
+    Some(others)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn updates_condition_only_on_change() {
+        let other = json!({ "type": "Other", "status": "True" });
+        let accepted = updated_conditions(std::slice::from_ref(&other), None, "1").unwrap();
+        assert_eq!((&accepted[0], &accepted[1]["lastTransitionTime"]), (&other, &json!("1")));
+        assert_eq!(updated_conditions(&accepted, None, "2"), None);
+        let rejected = updated_conditions(&accepted, Some(&"a".to_owned()), "2").unwrap();
+        let rejected_again = updated_conditions(&rejected, Some(&"b".to_owned()), "3").unwrap();
+        assert_eq!((rejected_again.len(), &rejected_again[1]["message"]), (2, &json!("b")));
+        assert_eq!(rejected_again[1]["lastTransitionTime"], "2");
+    }
+}

@@ -1,0 +1,118 @@
+//! Log level filter that can be changed at run time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::Interest;
+use tracing::{Level, Metadata};
+use tracing_subscriber::layer::{Context, Filter};
+
+use super::Error;
+
+/// Levels from least to most verbose. [`LogLevel`] stores an index into this array.
+const LEVELS: [(&str, Level); 5] = [
+    ("error", Level::ERROR),
+    ("warn", Level::WARN),
+    ("info", Level::INFO),
+    ("debug", Level::DEBUG),
+    ("trace", Level::TRACE),
+];
+
+/// Target prefixes of libraries that log every request or file, with the level they are capped at unless the
+/// log level is `trace`.
+const NOISY_TARGETS: [(&str, Level); 12] = [
+    ("delta", Level::WARN),
+    ("buoyant", Level::WARN),
+    ("object_store", Level::WARN),
+    ("hyper", Level::WARN),
+    ("h2", Level::WARN),
+    ("tonic", Level::WARN),
+    ("tower", Level::WARN),
+    ("rustls", Level::WARN),
+    ("reqwest", Level::WARN),
+    ("opentelemetry", Level::WARN),
+    ("mio", Level::WARN),
+    ("tokio", Level::WARN),
+];
+
+/// The minimum level to log. Clones share the same value.
+#[derive(Clone, Debug)]
+pub struct LogLevel(Arc<AtomicU8>);
+
+impl LogLevel {
+    /// Parses a level name, ignoring case.
+    ///
+    /// # Errors
+    /// Fails unless `name` is `debug`, `info`, `warn`, `error` or `trace`. Loki has no `trace` level.
+    pub fn new(name: &str) -> Result<Self, Error> {
+        Ok(Self(Arc::new(AtomicU8::new(parse_level_index(name)?))))
+    }
+
+    /// Returns the name of the level.
+    pub fn get(&self) -> &'static str {
+        LEVELS[self.index()].0
+    }
+
+    /// Changes the level for the whole process.
+    ///
+    /// # Errors
+    /// Fails if `name` is not a level. The current level is then unchanged.
+    pub fn set(&self, name: &str) -> Result<(), Error> {
+        self.0.store(parse_level_index(name)?, Ordering::Relaxed);
+        tracing::callsite::rebuild_interest_cache();
+        Ok(())
+    }
+
+    pub(super) fn filter(&self) -> LogFilter {
+        LogFilter(self.clone())
+    }
+
+    fn index(&self) -> usize {
+        usize::from(self.0.load(Ordering::Relaxed)).min(LEVELS.len() - 1)
+    }
+
+    fn level(&self) -> Level {
+        LEVELS[self.index()].1
+    }
+}
+
+fn parse_level_index(name: &str) -> Result<u8, Error> {
+    LEVELS
+        .iter()
+        .position(|(n, _)| n.eq_ignore_ascii_case(name))
+        .map(|i| i as u8)
+        .ok_or_else(|| Error::InvalidLevel(name.to_owned()))
+}
+
+/// Filters events by level. Spans at `info` and above are always enabled, so that a warning still includes
+/// its tenant.
+pub(super) struct LogFilter(LogLevel);
+
+impl LogFilter {
+    fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let level = self.0.level();
+        if metadata.is_span() {
+            return *metadata.level() <= level.max(Level::INFO);
+        }
+        let cap = NOISY_TARGETS.iter().find(|(t, _)| metadata.target().starts_with(t)).map(|(_, l)| *l);
+        match cap {
+            Some(max_level) if level < Level::TRACE => *metadata.level() <= level.min(max_level),
+            _ => *metadata.level() <= level,
+        }
+    }
+}
+
+impl<S> Filter<S> for LogFilter {
+    fn enabled(&self, metadata: &Metadata<'_>, _: &Context<'_, S>) -> bool {
+        self.is_enabled(metadata)
+    }
+
+    fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
+        if self.is_enabled(metadata) { Interest::always() } else { Interest::never() }
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::from_level(self.0.level().max(Level::INFO)))
+    }
+}

@@ -1,0 +1,405 @@
+//! Ingester lifecycle in the simulation: start, flush, crash, disk loss, join and leave.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::Registry;
+use skald_cluster::Topology;
+use skald_ingester::delta::{DeltaTable, FlushDeletes};
+use skald_ingester::takeover::{ReplicaRanker, RingRanker};
+use skald_ingester::wal::WalConfig;
+use skald_ingester::{Ingester, Instance, Lineage};
+use skald_model::{Error, Result, TenantLimits};
+use skald_removal::DeleteLists;
+use skald_rpc::Ingester as _;
+use skald_rpc::memory::QueryMemory;
+use skald_storage::block::BlockOptions;
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
+
+use crate::clock::SimClock;
+use crate::cluster::{CANCEL_PERIOD, Cluster, empty_topology, ingester_flush_config};
+use crate::rng;
+use crate::trace::trace_event;
+
+/// Maximum time for a membership change to reach every process.
+const MAX_VIEW_DELAY: Duration = Duration::from_secs(3);
+/// Maximum time for a membership change to reach every process while an ingester is down.
+const MAX_VIEW_DELAY_AFTER_CRASH: Duration = Duration::from_secs(6);
+const TOKENS_PER_INGESTER: u64 = 8;
+
+/// The replacement volume for [`Cluster::replace_volume`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Volume {
+    /// A new, empty volume.
+    Empty,
+    /// A snapshot taken just before the ingester's last start.
+    Snapshot,
+}
+
+/// The state of a registered ingester, whether or not it is running.
+pub(crate) struct Member {
+    pub(crate) dir: TempDir,
+    /// A copy of the volume from before the last start.
+    snapshot: Option<TempDir>,
+    /// The incarnation ID recorded in the ingester's registration.
+    registered_incarnation: Option<String>,
+    pub(crate) clock: SimClock,
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) running: Option<RunningIngester>,
+    pub(crate) is_starting: bool,
+    pub(crate) is_flushing: bool,
+    /// Whether the ingester owns ring tokens and so receives pushes.
+    pub(crate) is_on_ring: bool,
+    pub(crate) is_disk_lost: bool,
+    pub(crate) start_count: u64,
+}
+
+#[derive(Clone)]
+pub(crate) struct RunningIngester {
+    ingester: Arc<Ingester>,
+    registry: Registry,
+    /// Cancelled when the process stops.
+    stopped: CancellationToken,
+}
+
+impl Cluster {
+    /// Returns the names of the running ingesters.
+    pub fn running(&self) -> Vec<String> {
+        self.member_names(|m| m.running.is_some())
+    }
+
+    /// Returns the names of the registered ingesters that are not running.
+    pub fn dead(&self) -> Vec<String> {
+        self.member_names(|m| m.running.is_none())
+    }
+
+    /// Returns the names of the stopped ingesters that still have their disk and are not already starting.
+    pub fn restartable(&self) -> Vec<String> {
+        self.member_names(|m| m.running.is_none() && !m.is_starting && !m.is_disk_lost)
+    }
+
+    /// Returns the names of the ingesters that own ring tokens.
+    pub fn on_ring(&self) -> Vec<String> {
+        self.member_names(|m| m.is_on_ring)
+    }
+
+    fn member_names(&self, predicate: impl Fn(&Member) -> bool) -> Vec<String> {
+        let members = self.0.members.lock();
+        members.iter().filter(|(_, m)| predicate(m)).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn update_member<R>(&self, name: &str, update: impl FnOnce(&mut Member) -> R) -> Option<R> {
+        self.0.members.lock().get_mut(name).map(update)
+    }
+
+    /// Returns the ingester `name`, or `None` if it is not running.
+    pub fn ingester(&self, name: &str) -> Option<Arc<Ingester>> {
+        Some(self.0.members.lock().get(name)?.running.as_ref()?.ingester.clone())
+    }
+
+    /// Seals and flushes all of an ingester's data. Fails if the ingester is not running, is already
+    /// flushing, or crashes during the flush.
+    pub async fn flush(&self, name: &str) -> Result<()> {
+        let claimed = self.update_member(name, |m| {
+            let running = m.running.clone().filter(|_| !m.is_flushing)?;
+            m.is_flushing = true;
+            Some(running)
+        });
+        let Some(Some(RunningIngester { ingester, stopped, .. })) = claimed else {
+            return Err(Error::unavailable(format!("{name} is not running or is already flushing")));
+        };
+        trace_event!(self.0.trace, "flush {name}");
+        let _flushing = FlushGuard { cluster: self, name };
+        let result = tokio::select! {
+            biased;
+            () = stopped.cancelled() => Err(Error::unavailable(format!("{name} was killed"))),
+            result = ingester.flush(None) => result,
+        };
+        trace_event!(self.0.trace, "flushed {name}: {result:?}");
+        result
+    }
+
+    /// Reads a gauge from a running ingester's metrics.
+    pub(crate) fn gauge(&self, name: &str, metric: &str) -> Option<f64> {
+        let registry = self.0.members.lock().get(name)?.running.as_ref()?.registry.clone();
+        let families = registry.gather();
+        let family = families.iter().find(|f| f.name() == metric)?;
+        let metric = family.get_metric().first()?;
+        Some(metric.get_gauge().get_value())
+    }
+
+    /// Kills an ingester without flushing. Its WAL survives.
+    pub async fn crash(&self, name: &str) {
+        let Some(Some(running)) = self.update_member(name, |m| m.running.take()) else { return };
+        trace_event!(self.0.trace, "crash {name}");
+        self.0.network.unbind(name);
+        self.0.network.freeze(name, false);
+        // Shutdown does not flush, so it is immediate and no simulated time passes.
+        running.ingester.shutdown().await;
+        self.propagate_views();
+    }
+
+    /// Kills an ingester and destroys its disk. It is deregistered once its peers have flushed every push
+    /// that it may have held.
+    pub async fn lose_disk(&self, name: &str) {
+        self.crash(name).await;
+        let crash_second = self.now() / 1_000_000_000;
+        self.update_member(name, |m| (m.is_on_ring, m.is_disk_lost) = (false, true));
+        trace_event!(self.0.trace, "{name} lost its disk");
+        let (cluster, name) = (self.clone(), name.to_owned());
+        let deregister = async move {
+            while !cluster.peers_flushed_through(&name, crash_second + 30).await {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            cluster.deregister(&name);
+        };
+        self.0.tasks.spawn(deregister);
+    }
+
+    /// Kills an ingester and replaces its volume. It can then restart under the same name.
+    pub async fn replace_volume(&self, name: &str, volume: Volume) {
+        self.crash(name).await;
+        trace_event!(self.0.trace, "replace volume of {name}: {volume:?}");
+        self.update_member(name, |m| {
+            let snapshot = m.snapshot.take().filter(|_| volume == Volume::Snapshot);
+            m.dir = snapshot.unwrap_or_else(|| tempfile::tempdir().expect("failed to create WAL directory"));
+        });
+    }
+
+    /// Adds a stopped ingester `clone` with a copy of the volume of `name`. Both write under the same
+    /// instance ID.
+    pub fn clone_volume(&self, name: &str, clone: &str) {
+        self.register(clone);
+        let dir = self.update_member(name, |m| copy_volume(m.dir.path())).expect("unknown ingester");
+        self.update_member(clone, |m| (m.dir, m.is_on_ring) = (dir, true));
+    }
+
+    /// Registers a new incarnation. If it does not descend from the previous one, the lost WAL is registered
+    /// as an absent ingester, and every process sees that before the new incarnation serves queries.
+    async fn register_incarnation(&self, name: &str, lineage: &Lineage) {
+        let previous = self
+            .update_member(name, |m| m.registered_incarnation.replace(lineage.current().to_owned()))
+            .flatten();
+        if self.0.config.replication_factor > 1
+            && previous.is_some_and(|previous| !lineage.descends_from(&previous))
+        {
+            let lost = format!("{name}.lost");
+            self.register(&lost);
+            self.lose_disk(&lost).await;
+            tokio::time::sleep(MAX_VIEW_DELAY_AFTER_CRASH).await;
+        }
+    }
+
+    /// Returns `true` if all other ingesters are running and have flushed every push stamped `second` or
+    /// earlier.
+    async fn peers_flushed_through(&self, name: &str, second: i64) -> bool {
+        if self.now() / 1_000_000_000 < second {
+            return false;
+        }
+        let others = self.member_names(|_| true).into_iter().filter(|other| other != name);
+        for other in others.collect::<Vec<_>>() {
+            let Some(ingester) = self.ingester(&other) else { return false };
+            let Ok(progress) = ingester.flush_progress().await else { return false };
+            if progress.oldest_stamp.is_some_and(|oldest| oldest <= second) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Starts an ingester from its WAL, retrying until it succeeds. Does nothing if it is already running or
+    /// starting.
+    pub async fn restart(&self, name: &str) {
+        let claimed = self.update_member(name, |m| {
+            if m.running.is_some() || m.is_starting {
+                return None;
+            }
+            m.start_count += 1;
+            m.snapshot = Some(copy_volume(m.dir.path()));
+            m.is_starting = true;
+            Some((m.dir.path().to_owned(), m.clock.clone(), m.topology.clone(), m.start_count))
+        });
+        let Some(Some((dir, clock, topology, start_count))) = claimed else { return };
+        trace_event!(self.0.trace, "start {name} (start #{start_count})");
+        loop {
+            let registry = Registry::new();
+            let catalog = self.catalog_for(name, &registry);
+            let deletes = FlushDeletes {
+                lists: Arc::new(DeleteLists::new(catalog.clone())),
+                limits: Arc::new(self.0.limits.clone()),
+                clock: Arc::new(clock.clone()),
+                cancel_period: CANCEL_PERIOD,
+            };
+            let open_table = move |instance: &Instance| -> Arc<dyn skald_ingester::table::Table> {
+                let table = DeltaTable::new(catalog, BlockOptions::default(), instance);
+                Arc::new(table.with_deletes(deletes))
+            };
+            let ranker: Arc<dyn ReplicaRanker> = Arc::new(RingRanker {
+                topology: topology.clone(),
+                limits: Arc::new(self.0.limits.clone()),
+                name: name.to_owned(),
+            });
+            let config = self.ingester_config(name, &dir);
+            let limits: Arc<dyn TenantLimits> = Arc::new(self.0.limits.clone());
+            let start = Ingester::start(
+                config,
+                QueryMemory::default(),
+                Arc::new(clock.clone()),
+                limits,
+                &registry,
+                open_table,
+                |_| (self.0.config.replication_factor > 1).then_some(ranker),
+            );
+            match Box::pin(start).await {
+                Ok(ingester) => {
+                    self.register_incarnation(name, &ingester.instance().lineage).await;
+                    let stopped = CancellationToken::new();
+                    self.0.network.bind(name, ingester.clone(), stopped.clone());
+                    self.update_member(name, |m| {
+                        m.running = Some(RunningIngester { ingester, registry, stopped });
+                        m.is_starting = false;
+                    });
+                    trace_event!(self.0.trace, "{name} is up");
+                    self.propagate_views();
+                    return;
+                }
+                Err(error) => trace_event!(self.0.trace, "{name} failed to start: {error}"),
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    fn ingester_config(&self, name: &str, dir: &Path) -> skald_ingester::Config {
+        skald_ingester::Config {
+            instance_id: name.to_owned(),
+            // No fsync is needed: only processes crash, so the page cache survives.
+            wal: WalConfig {
+                dir: dir.to_owned(),
+                fsync: false,
+                segment_bytes: 32 << 10,
+                ..WalConfig::default()
+            },
+            min_flush_bytes: 0,
+            memory_budget: self.0.config.memory_budget,
+            flush_op_backoff_max: Duration::from_secs(3),
+            flush_abandon_after: Duration::from_secs(90),
+            // Entries are accepted up to half of this, two minutes, out of order.
+            max_chunk_age: Duration::from_secs(240),
+            patterns: skald_ingester::patterns::Config { enabled: false, ..Default::default() },
+            ..ingester_flush_config()
+        }
+    }
+
+    /// Starts a new ingester. It registers, waits until all readers have discovered it, and then joins the
+    /// ring.
+    pub async fn join(&self, name: &str) {
+        trace_event!(self.0.trace, "{name} joins");
+        self.register(name);
+        self.restart(name).await;
+        tokio::time::sleep(MAX_VIEW_DELAY + Duration::from_secs(1)).await;
+        self.update_member(name, |m| m.is_on_ring = true);
+        self.propagate_views();
+    }
+
+    /// Gracefully removes an ingester: it leaves the ring, flushes everything, and stops. Aborts if the
+    /// ingester crashes in the meantime.
+    pub async fn leave(&self, name: &str) {
+        trace_event!(self.0.trace, "{name} leaves");
+        self.remove_from_ring(name);
+        // Wait until all distributors have the new view and in-flight pushes have completed.
+        tokio::time::sleep(MAX_VIEW_DELAY + Duration::from_secs(12)).await;
+        loop {
+            if self.ingester(name).is_none() {
+                return;
+            }
+            let flushed = self.flush(name).await;
+            let Some(ingester) = self.ingester(name) else { return };
+            if flushed.is_ok() && ingester.flush_progress().await.is_ok_and(|p| p.oldest_stamp.is_none()) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        self.crash(name).await;
+        self.deregister(name);
+    }
+
+    /// Removes an ingester's ring tokens. It keeps running and serving queries.
+    pub fn remove_from_ring(&self, name: &str) {
+        self.update_member(name, |m| m.is_on_ring = false);
+        self.propagate_views();
+    }
+
+    pub(crate) fn register(&self, name: &str) {
+        let member = Member {
+            dir: tempfile::tempdir().expect("failed to create WAL directory"),
+            snapshot: None,
+            registered_incarnation: None,
+            clock: self.0.clock.fork(),
+            topology: empty_topology(self.0.config.replication_factor),
+            running: None,
+            is_starting: false,
+            is_flushing: false,
+            is_on_ring: false,
+            is_disk_lost: false,
+            start_count: 0,
+        };
+        self.0.members.lock().insert(name.to_owned(), member);
+        self.propagate_views();
+    }
+
+    fn deregister(&self, name: &str) {
+        trace_event!(self.0.trace, "{name} deregistered");
+        self.0.members.lock().remove(name);
+        self.propagate_views();
+    }
+
+    /// Publishes the current cluster view to each process after a random delay. A process with an empty view
+    /// also gets it immediately.
+    fn propagate_views(&self) {
+        let any_dead = !self.dead().is_empty();
+        for (name, topology) in self.topologies() {
+            if topology.view().ingesters().is_empty() {
+                topology.publish(self.view_for(&name));
+            }
+            let max_delay = if any_dead { MAX_VIEW_DELAY_AFTER_CRASH } else { MAX_VIEW_DELAY };
+            let delay = rng::millis_between(10, max_delay.as_millis() as u64);
+            let cluster = self.clone();
+            self.0.tasks.spawn(async move {
+                tokio::time::sleep(delay).await;
+                topology.publish(cluster.view_for(&name));
+            });
+        }
+    }
+}
+
+/// Clears [`Member::is_flushing`] on drop, including when the flush is cancelled.
+struct FlushGuard<'a> {
+    cluster: &'a Cluster,
+    name: &'a str,
+}
+
+impl Drop for FlushGuard<'_> {
+    fn drop(&mut self) {
+        self.cluster.update_member(self.name, |m| m.is_flushing = false);
+    }
+}
+
+/// Returns the ring tokens of an ingester, derived deterministically from its name.
+pub(crate) fn tokens(name: &str) -> Vec<u32> {
+    let token = |n: u64| xxhash_rust::xxh3::xxh3_64(format!("{name}/{n}").as_bytes()) as u32;
+    (0..TOKENS_PER_INGESTER).map(token).collect()
+}
+
+fn copy_volume(dir: &Path) -> TempDir {
+    let copy = tempfile::tempdir().expect("failed to create WAL directory");
+    for file in std::fs::read_dir(dir)
+        .expect("failed to list volume")
+        .flatten()
+        .filter(|entry| entry.path().is_file())
+    {
+        std::fs::copy(file.path(), copy.path().join(file.file_name())).expect("failed to copy file");
+    }
+    copy
+}

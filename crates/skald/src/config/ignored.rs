@@ -1,0 +1,103 @@
+//! Reporting of Loki settings that Skald accepts but ignores.
+
+use std::collections::BTreeMap;
+
+/// A Loki key, variable or flag that was set but has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IgnoredSetting {
+    /// The name as the user wrote it.
+    pub(crate) name: String,
+    pub(crate) reason: IgnoreReason,
+}
+
+/// Why a setting is ignored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IgnoreReason {
+    /// Skald does not need the setting, or provides the behavior automatically.
+    Unneeded,
+    /// The setting tunes Loki's performance. Skald has its own tuning settings.
+    Tuning,
+    /// The feature is missing or configured by another key. Holds an explanation for the user.
+    Unsupported(&'static str),
+}
+
+/// Ignored settings, grouped by reason.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct IgnoredSummary {
+    /// Comma-separated names of the settings that Skald does not need.
+    pub(crate) unneeded: String,
+    /// Comma-separated names of the performance tuning settings.
+    pub(crate) tuning: String,
+    /// The name and explanation of each unsupported setting.
+    pub(crate) unsupported: Vec<(String, &'static str)>,
+}
+
+impl IgnoredSummary {
+    pub(crate) fn new(ignored: &[IgnoredSetting]) -> Self {
+        let names = |reason: IgnoreReason| {
+            let matching = ignored.iter().filter(|u| u.reason == reason);
+            join_by_section(matching.map(|u| u.name.as_str()))
+        };
+        let unsupported = ignored.iter().filter_map(|u| match u.reason {
+            IgnoreReason::Unsupported(message) => Some((u.name.clone(), message)),
+            IgnoreReason::Unneeded | IgnoreReason::Tuning => None,
+        });
+        Self {
+            unneeded: names(IgnoreReason::Unneeded),
+            tuning: names(IgnoreReason::Tuning),
+            unsupported: unsupported.collect(),
+        }
+    }
+
+    /// Formats the summary as human-readable lines.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let unsupported = self.unsupported.iter().map(|(name, message)| format!("{name}: {message}"));
+        let tuning = Some(&self.tuning).filter(|names| !names.is_empty());
+        let unneeded = Some(&self.unneeded).filter(|names| !names.is_empty());
+        unsupported
+            .chain(tuning.map(|names| format!("ignored (Skald has its own performance settings): {names}")))
+            .chain(unneeded.map(|names| format!("ignored (not needed by Skald): {names}")))
+            .collect()
+    }
+}
+
+/// Joins names with commas and groups those in the same section: `a.{b, c}`.
+fn join_by_section<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let mut sections: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for name in names {
+        let (section, key) = name.rsplit_once('.').unwrap_or(("", name));
+        sections.entry(section).or_default().push(key);
+    }
+    let groups = sections.into_iter().map(|(section, keys)| match (section, &keys[..]) {
+        ("", keys) => keys.join(", "),
+        (section, [key]) => format!("{section}.{key}"),
+        (section, keys) => format!("{section}.{{{}}}", keys.join(", ")),
+    });
+    groups.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_settings_by_reason() {
+        let ignored = |name: &str, reason| IgnoredSetting { name: name.into(), reason };
+        let summary = IgnoredSummary::new(&[
+            ignored("analytics", IgnoreReason::Unneeded),
+            ignored("frontend.encoding", IgnoreReason::Tuning),
+            ignored("common.ring.kvstore", IgnoreReason::Unneeded),
+            ignored("frontend.max_body_size", IgnoreReason::Tuning),
+            ignored("ruler", IgnoreReason::Unsupported("no rules")),
+        ]);
+        assert_eq!(
+            summary.lines(),
+            [
+                "ruler: no rules",
+                "ignored (Skald has its own performance settings): frontend.{encoding, max_body_size}",
+                "ignored (not needed by Skald): analytics, common.ring.kvstore",
+            ]
+        );
+        assert!(IgnoredSummary::new(&[]).lines().is_empty());
+    }
+}

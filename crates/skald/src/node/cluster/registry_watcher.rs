@@ -1,0 +1,190 @@
+//! A local cache of the ingester registry: the listing from the object store, updated from gossip between
+//! polls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
+use skald_runtime::CancellationToken;
+use skald_storage::registry::{self, Registration, Registry};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The poll interval while an ingester is absent or after a membership change.
+pub(super) const FAST_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long fast polling lasts after a membership change.
+const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
+
+/// The ingesters that may have unflushed entries, by name.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct RegisteredIngesters {
+    by_name: BTreeMap<String, Registration>,
+    is_complete: bool,
+}
+
+impl RegisteredIngesters {
+    /// Returns `true` once the registry has been listed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Registration> {
+        self.by_name.get(name)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Registration> {
+        self.by_name.values()
+    }
+
+    /// Converts every registration to an [`AbsentIngester`], the form in which a view records unreachable
+    /// ingesters.
+    pub(super) fn to_absent(&self) -> Vec<AbsentIngester> {
+        self.iter().map(|r| AbsentIngester { name: r.name.clone(), zone: r.zone.clone() }).collect()
+    }
+
+    /// Merges a registry listing with the current members, which may have registered since.
+    pub(super) fn from_listing(listing: Vec<Registration>, members: &[MemberInfo]) -> Self {
+        let by_name = listing.into_iter().map(|r| (r.name.clone(), r)).collect();
+        let mut registered = Self { by_name, is_complete: true };
+        registered.apply_members(members);
+        registered
+    }
+
+    /// Adds the live ingesters, so that one that dies before the next poll counts as absent. Removes those in
+    /// state `Left`.
+    pub(super) fn apply_members(&mut self, members: &[MemberInfo]) {
+        for info in members.iter().filter(|n| n.has_role(Role::Ingester)) {
+            if info.state == State::Left {
+                self.by_name.remove(&info.name);
+            } else if !info.grpc_addr.is_empty() {
+                self.by_name.entry(info.name.clone()).or_insert_with(|| Registration {
+                    name: info.name.clone(),
+                    zone: info.zone.clone(),
+                    address: info.grpc_addr.clone(),
+                    ..Registration::default()
+                });
+            }
+        }
+    }
+}
+
+/// Polls the ingester registry and publishes changes.
+pub(super) struct RegistryWatcher {
+    pub(super) store: Registry,
+    members: watch::Receiver<Arc<Vec<MemberInfo>>>,
+    registered: watch::Sender<RegisteredIngesters>,
+    /// The registration of this process, which is restored if it disappears from the store.
+    registration: parking_lot::Mutex<Option<Registration>>,
+    /// Disables that restoration during shutdown.
+    is_leaving: AtomicBool,
+}
+
+impl RegistryWatcher {
+    pub(super) fn new(store: Registry, members: watch::Receiver<Arc<Vec<MemberInfo>>>) -> Self {
+        Self {
+            store,
+            members,
+            registered: watch::Sender::new(RegisteredIngesters::default()),
+            registration: parking_lot::Mutex::new(None),
+            is_leaving: AtomicBool::new(false),
+        }
+    }
+
+    /// Subscribes to the set of registered ingesters.
+    pub(super) fn subscribe(&self) -> watch::Receiver<RegisteredIngesters> {
+        self.registered.subscribe()
+    }
+
+    /// Registers this process.
+    pub(super) async fn register(&self, registration: Registration) -> registry::Result<()> {
+        self.store.register(&registration).await?;
+        self.registered
+            .send_modify(|e| drop(e.by_name.insert(registration.name.clone(), registration.clone())));
+        *self.registration.lock() = Some(registration);
+        Ok(())
+    }
+
+    /// Stops this process from registering again if its registration is removed.
+    pub(super) fn mark_leaving(&self) {
+        self.is_leaving.store(true, Ordering::Release);
+    }
+
+    /// Removes the ingester `name` from the registry.
+    pub(super) async fn deregister(&self, name: &str) -> registry::Result<()> {
+        self.store.deregister(name).await?;
+        self.registered.send_modify(|e| drop(e.by_name.remove(name)));
+        Ok(())
+    }
+
+    /// Polls the registry periodically and after membership changes, until `token` is cancelled.
+    pub(super) async fn run(self: Arc<Self>, token: CancellationToken) {
+        let mut members = self.members.clone();
+        let mut fast_until = Instant::now() + FAST_POLL_DURATION;
+        loop {
+            // Read this before listing, because a concurrent registration may be missing from the listing.
+            let registration = self.registration.lock().clone();
+            match self.store.list().await {
+                Ok(listing) => self.apply_listing(listing, registration).await,
+                Err(error) => tracing::warn!(%error, "failed to list the ingester registry"),
+            }
+            let period = if Instant::now() < fast_until || self.has_absent_ingester() {
+                FAST_POLL_INTERVAL
+            } else {
+                SLOW_POLL_INTERVAL
+            };
+            let next = Instant::now() + period;
+            loop {
+                tokio::select! {
+                    () = token.cancelled() => return,
+                    () = tokio::time::sleep_until(next) => break,
+                    changed = members.changed() => {
+                        if changed.is_err() {
+                            return;
+                        }
+                        let current = members.borrow_and_update().clone();
+                        self.registered.send_if_modified(|registered| {
+                            let before = registered.clone();
+                            registered.apply_members(&current);
+                            *registered != before
+                        });
+                        fast_until = Instant::now() + FAST_POLL_DURATION;
+                        if next > Instant::now() + FAST_POLL_INTERVAL {
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    async fn apply_listing(&self, listing: Vec<Registration>, registration: Option<Registration>) {
+        if let Some(registration) = registration
+            && !self.is_leaving.load(Ordering::Acquire)
+            && !listing.iter().any(|r| r.name == registration.name)
+        {
+            // Another process considered this one dead.
+            tracing::warn!(
+                name = registration.name,
+                "this ingester was deregistered by another process, registering again"
+            );
+            if let Err(error) = self.store.register(&registration).await {
+                tracing::warn!(%error, "failed to register this ingester");
+            }
+        }
+        let new = RegisteredIngesters::from_listing(listing, &self.members.borrow());
+        self.registered.send_if_modified(|registered| {
+            let changed = *registered != new;
+            *registered = new;
+            changed
+        });
+    }
+
+    fn has_absent_ingester(&self) -> bool {
+        let members = self.members.borrow();
+        let is_running = |name: &str| members.iter().any(|n| n.name == name && n.state.is_running());
+        self.registered.borrow().iter().any(|r| !is_running(&r.name))
+    }
+}

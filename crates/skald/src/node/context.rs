@@ -1,0 +1,239 @@
+//! Dependencies shared by all roles of a process: the clock, limits, table catalog and cluster topology.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use futures::stream::{self, StreamExt as _};
+use prometheus::Registry;
+use skald_cluster::{Role, Topology, View};
+use skald_model::TenantLimits;
+use skald_removal::{ClockGuard, DELETE_LIST_CODEC, DeleteLists};
+use skald_rpc::grpc::Services;
+use skald_rpc::memory::QueryMemory;
+use skald_runtime::{Clock, LogThrottle, SystemClock, Tasks};
+use skald_storage::cache::CacheMetrics;
+use skald_storage::reader::BlockReader;
+use skald_storage::store::{self, StoreConfig};
+use skald_storage::table::{self, Catalog};
+
+use super::cluster::{Cluster, NetworkOptions};
+use super::process::ProcessStatus;
+use super::roles::ingester;
+use super::target::Targets;
+use super::{bootstrap, standalone};
+use crate::config::Config;
+use crate::stores::{self, Access};
+use crate::{backup, disk, last_start};
+
+/// Maximum number of table snapshots that are loaded at startup.
+const MAX_STARTUP_TABLES: usize = 64;
+/// Maximum number of table snapshots that are loaded concurrently.
+const TABLE_LOAD_CONCURRENCY: usize = 8;
+
+/// The dependencies that the roles of a process share.
+pub(super) struct NodeContext {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) limits: Arc<dyn TenantLimits>,
+    pub(super) registry: Registry,
+    pub(super) tasks: Tasks,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) caches: CacheMetrics,
+    pub(super) delete_lists: Arc<DeleteLists>,
+    pub(super) deletes: Arc<skald_removal::Service>,
+    pub(super) clock_guard: Arc<ClockGuard>,
+    /// The archive's catalog, if this is a compactor and an archive is configured.
+    pub(super) archive: Option<Arc<Catalog>>,
+    pub(super) query_memory: QueryMemory,
+    /// The roles of this process.
+    pub(super) targets: Targets,
+    /// The name of the local ingester, if any.
+    pub(super) ingester_name: Option<String>,
+    /// `None` in standalone mode.
+    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) topology: Arc<Topology>,
+}
+
+impl NodeContext {
+    /// Opens the catalog, checks the storage, and joins the cluster if one is configured.
+    pub(super) async fn new(
+        config: &Config,
+        process: &ProcessStatus,
+        network: NetworkOptions,
+        limits: Arc<dyn TenantLimits>,
+        query_memory: QueryMemory,
+        registry: Registry,
+        tasks: Tasks,
+    ) -> Result<Self> {
+        let targets = Targets::parse(&config.target)?;
+        if !config.is_clustered() {
+            targets.check_standalone(&config.target)?;
+        }
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let caches = CacheMetrics::new(&registry)?;
+        let catalog = open_catalog(config, process, targets.has(Role::Querier), &caches, &registry).await?;
+        Box::pin(bootstrap::run(config, &catalog, process)).await?;
+        Box::pin(last_start::check_storage(config, &catalog)).await?;
+        backup::take_over(&catalog, &config.common.storage.location()).await?;
+        if targets.has(Role::Ingester) {
+            Box::pin(last_start::report_lost_commits(config, &catalog)).await;
+        }
+        if config.common.storage.directory().is_some() {
+            Box::pin(check_local_tables(&catalog, &config.no_auth_tenant)).await?;
+        }
+        if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
+            tasks.spawn_cancellable("first-tables", prefetch_snapshots(catalog.clone()));
+        }
+        tracing::info!(
+            tables = config.common.storage.location(),
+            wal = %config.ingester.wal.dir.display(),
+            wal_enabled = config.ingester.wal.enabled,
+            "opened storage"
+        );
+        disk::register(&registry, data_directory(config))?;
+        let ingester_name = if targets.has(Role::Ingester) {
+            Some(ingester::resolve_name(&config.ingester, &config.memberlist.node_name)?)
+        } else {
+            None
+        };
+        let mut cluster = None;
+        if config.is_clustered() {
+            let ingester_registry = skald_storage::registry::Registry::new(catalog.store().clone());
+            let (name, clock) = (ingester_name.clone(), clock.clone());
+            cluster = Some(
+                Cluster::start(config, name, network, ingester_registry, clock, &registry, &tasks).await?,
+            );
+        }
+        let topology = match &cluster {
+            Some(cluster) => cluster.topology.clone(),
+            None => Topology::new(View::new(Vec::new(), Vec::new(), 1)),
+        };
+        let delete_lists = Arc::new(DeleteLists::new(catalog.clone()));
+        registry.register(Box::new(delete_lists.quarantined_counter().clone()))?;
+        let removal = &config.compactor.removal;
+        let archive = Box::pin(open_archive(config, &targets)).await?;
+        let deletes = skald_removal::Service::new(
+            delete_lists.clone(),
+            clock.clone(),
+            removal.delete_request_cancel_period,
+            &registry,
+        )?;
+        let max_jump = if removal.retention_enabled { removal.max_clock_jump } else { Duration::ZERO };
+        let clock_guard = Box::pin(ClockGuard::load(&catalog, max_jump, clock.now())).await?;
+        Ok(Self {
+            deletes: Arc::new(deletes.with_archive(archive.clone())),
+            clock_guard: Arc::new(clock_guard),
+            archive,
+            clock,
+            limits,
+            registry,
+            tasks,
+            delete_lists,
+            catalog,
+            caches,
+            query_memory,
+            targets,
+            ingester_name,
+            cluster,
+            topology,
+        })
+    }
+
+    /// Returns the member name of this process.
+    pub(super) fn member_name(&self) -> &str {
+        self.cluster.as_ref().map_or(standalone::MEMBER_NAME, |cluster| cluster.name())
+    }
+
+    /// Adds the local services to the cluster view, so that local roles can call them directly.
+    pub(super) fn publish(&self, services: Services) {
+        match &self.cluster {
+            Some(cluster) => cluster.set_local(services),
+            None => {
+                let ingester_name = self.ingester_name.as_deref();
+                self.topology.publish(standalone::view(&services, ingester_name, &self.targets.roles()));
+            }
+        }
+    }
+}
+
+/// Returns the directory whose disk usage is monitored: the table directory, or the data directory if tables
+/// are in a bucket.
+fn data_directory(config: &Config) -> PathBuf {
+    let tables = config.common.storage.store_config().filesystem;
+    tables.map_or_else(|| config.common.path_prefix.clone(), |tables| tables.directory)
+}
+
+/// Waits for the object store and opens the catalog. With `reads_blocks`, reads from a bucket are cached.
+async fn open_catalog(
+    config: &Config,
+    process: &ProcessStatus,
+    reads_blocks: bool,
+    caches: &CacheMetrics,
+    registry: &Registry,
+) -> Result<Arc<Catalog>> {
+    let faults = store::fault::FaultConfig::from_env().map_err(anyhow::Error::msg)?;
+    let hedging = config.storage_config.hedging;
+    let store_config = StoreConfig { faults, hedging, ..config.common.storage.store_config() };
+    let throttle = LogThrottle::default();
+    let opening = store::open_when_usable(&store_config, registry, |error| {
+        if let Some(attempts) = throttle.record() {
+            tracing::warn!(%error, attempts, "waiting for the object store; not ready until it is available");
+        }
+        process.set_waiting_for(Some(format!("the object store: {error}")));
+    });
+    let store = opening.await?;
+    process.set_waiting_for(None);
+    let mut catalog = Catalog::new(&config.table, store.clone(), "", registry)?;
+    if reads_blocks && !store_config.is_directory() {
+        let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
+        catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);
+    }
+    Ok(Arc::new(if config.is_clustered() { catalog } else { catalog.into_standalone(DELETE_LIST_CODEC) }))
+}
+
+async fn open_archive(config: &Config, targets: &Targets) -> Result<Option<Arc<Catalog>>> {
+    let Some(storage) = config.compactor.archive().filter(|_| targets.has(Role::Compactor)) else {
+        return Ok(None);
+    };
+    tracing::info!(location = storage.location(), "archiving expired entries");
+    Ok(Some(Arc::new(stores::open(config, storage, Access::Write).await.context("compactor.archive")?)))
+}
+
+/// Loads the local tables and logs the unusable ones. Fails if the only table belongs to the default tenant
+/// and was written by another application.
+///
+/// Tables in a bucket are checked on first use instead, because loading them here would slow down every
+/// startup.
+async fn check_local_tables(catalog: &Catalog, default_tenant: &str) -> Result<()> {
+    let tenants = catalog.tenants().await.context("failed to list the tables")?;
+    let loads = tenants.iter().take(MAX_STARTUP_TABLES).map(|tenant| catalog.snapshot(tenant));
+    let results: Vec<_> = stream::iter(loads).buffered(TABLE_LOAD_CONCURRENCY).collect().await;
+    for (tenant, result) in tenants.iter().zip(results) {
+        match result {
+            Err(error @ table::Error::Foreign { .. })
+                if tenants.len() == 1 && tenant.as_str() == default_tenant =>
+            {
+                return Err(error.into());
+            }
+            Err(error @ table::Error::Foreign { .. }) => tracing::warn!(%error, "ignoring foreign table"),
+            Err(error) => {
+                tracing::error!(%error, "failed to load table; pushes and queries of its tenant will fail");
+            }
+            Ok(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Warms the snapshot cache, because reading a Delta log from a bucket takes several sequential requests.
+/// Errors are ignored: queries load missing snapshots on demand.
+async fn prefetch_snapshots(catalog: Arc<Catalog>) {
+    let Ok(tenants) = catalog.tenants().await else { return };
+    let read = |tenant| {
+        let catalog = catalog.clone();
+        async move { drop(catalog.snapshot(&tenant).await) }
+    };
+    let reads = stream::iter(tenants.into_iter().take(MAX_STARTUP_TABLES).map(read));
+    reads.buffer_unordered(TABLE_LOAD_CONCURRENCY).for_each(|()| async {}).await;
+}

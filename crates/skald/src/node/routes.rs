@@ -1,0 +1,161 @@
+//! Builds the public HTTP router and the internal gRPC router from the running roles.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use async_trait::async_trait;
+use axum::Router;
+use futures::future::join_all;
+use skald_api::auth::Auth;
+use skald_api::cluster::{Lifecycle, Members};
+use skald_api::{DeleteApi, Flush, ResultEncoder, ResultEncoderFactory};
+use skald_cluster::Topology;
+use skald_model::{ResultRows, TenantId};
+use skald_rpc::grpc::Services;
+use skald_runtime::grpc::MessageLimits;
+use skald_storage::response::ParquetResponseWriter;
+
+use super::context::NodeContext;
+use super::lifecycle::ShutdownHandler;
+use super::process::ProcessStatus;
+use super::roles::RoleHandles;
+use super::standalone::StandaloneMembers;
+use crate::config::{Config, Server};
+
+/// Builds the HTTP router. `address` is the address that it will be served on.
+pub(super) fn http_router(
+    config: &Config,
+    context: &NodeContext,
+    handles: RoleHandles,
+    process: Arc<ProcessStatus>,
+    address: SocketAddr,
+    auth: Option<Arc<Auth>>,
+    shutdown_handler: Arc<ShutdownHandler>,
+) -> Result<Router> {
+    let flush = flush_handler(context, &handles);
+    let RoleHandles { services, ingester, compaction, rules } = handles;
+    let deps = skald_api::ApiDeps {
+        config: skald_api::Config {
+            // An authenticated request always acts on behalf of a tenant.
+            auth_enabled: config.auth_enabled || auth.is_some(),
+            no_auth_tenant: config.no_auth_tenant.clone(),
+            max_recv_msg_size: config.distributor.max_recv_msg_size,
+            max_decompressed_size: config.distributor.max_decompressed_size,
+            max_inflight_bytes: config.distributor.max_inflight_bytes,
+            inflight_wait: config.distributor.inflight_wait,
+            check_hosts: address.ip().is_loopback() && auth.is_none(),
+            allowed_hosts: config.server.http_allowed_hosts.clone(),
+            allowed_origins: config.server.http_allowed_origins.clone(),
+            max_inflight_form_bytes: config.server.max_inflight_form_bytes,
+            max_body_lag: config.server.http_server_read_timeout,
+            imports_allowed: auth.is_some() || !config.auth_enabled || config.auth.imports_open,
+            multi_tenant_queries_enabled: config.querier.multi_tenant_queries_enabled,
+            per_request_limits_enabled: config.querier.per_request_limits_enabled,
+            compress_responses: config.frontend.compress_responses,
+            patterns_enabled: config.pattern_ingester.enabled,
+            ui_enabled: config.server.ui_enabled,
+            path_prefix: config.server.http_path_prefix.clone(),
+        },
+        clock: context.clock.clone(),
+        registry: context.registry.clone(),
+        node: process,
+        limits: context.limits.clone(),
+        distributor: services.distributor,
+        frontend: services.frontend,
+        parquet_encoders: Some(Arc::new(ParquetEncoderFactory)),
+        deletes: Some(DeleteApi {
+            requests: context.deletes.clone(),
+            max_interval: config.compactor.removal.delete_max_interval,
+        }),
+        flush,
+        members: Some(members(context, address)),
+        lifecycle: ingester.map(|_| shutdown_handler as Arc<dyn Lifecycle>),
+        compaction,
+        rules,
+        auth,
+        tasks: context.tasks.clone(),
+    };
+    let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;
+    Ok(match config.server.http_path_prefix.as_str() {
+        "" => router,
+        prefix => Router::new().nest(prefix, router),
+    })
+}
+
+/// Builds the gRPC router. `name` is the member name of this process.
+pub(super) fn grpc_router(config: &Server, services: Services, name: &str) -> Router {
+    let limits = MessageLimits {
+        receive: config.grpc_server_max_recv_msg_size,
+        send: config.grpc_server_max_send_msg_size,
+    };
+    skald_runtime::grpc::router(services.into_routes(limits, name))
+}
+
+fn members(context: &NodeContext, address: SocketAddr) -> Arc<dyn Members> {
+    match &context.cluster {
+        Some(cluster) => cluster.clone(),
+        None => Arc::new(StandaloneMembers {
+            topology: context.topology.clone(),
+            roles: context.targets.roles(),
+            http: address,
+            clock: context.clock.clone(),
+        }),
+    }
+}
+
+/// Returns the handler for `/flush`. A clustered distributor or frontend flushes all ingesters; any other
+/// process flushes its local ingester, if it has one.
+fn flush_handler(context: &NodeContext, handles: &RoleHandles) -> Option<Arc<dyn Flush>> {
+    let is_gateway = handles.services.distributor.is_some() || handles.services.frontend.is_some();
+    match &handles.ingester {
+        _ if is_gateway && context.cluster.is_some() => Some(Arc::new(FlushAll(context.topology.clone()))),
+        Some(ingester) => Some(ingester.clone()),
+        None => None,
+    }
+}
+
+/// Encodes query results as Parquet. Injected so that the API crate does not depend on the storage crate.
+struct ParquetEncoderFactory;
+
+/// Encodes one Parquet response.
+struct ParquetEncoder(ParquetResponseWriter);
+
+impl ResultEncoderFactory for ParquetEncoderFactory {
+    fn create(&self, has_lines: bool) -> skald_model::Result<Box<dyn ResultEncoder>> {
+        Ok(Box::new(ParquetEncoder(ParquetResponseWriter::new(has_lines).map_err(encode_error)?)))
+    }
+}
+
+impl ResultEncoder for ParquetEncoder {
+    fn encode(&mut self, rows: &ResultRows) -> skald_model::Result<Vec<u8>> {
+        self.0.write_rows(rows).map_err(encode_error)
+    }
+
+    fn finish(self: Box<Self>) -> skald_model::Result<Vec<u8>> {
+        self.0.finish().map_err(encode_error)
+    }
+}
+
+fn encode_error(error: impl std::fmt::Display) -> skald_model::Error {
+    skald_model::Error::internal(format!("failed to write a Parquet file: {error}"))
+}
+
+/// Flushes every ingester of the cluster.
+struct FlushAll(Arc<Topology>);
+
+#[async_trait]
+impl Flush for FlushAll {
+    async fn flush(&self, tenant: Option<TenantId>) -> skald_model::Result<()> {
+        let view = self.0.view();
+        if view.ingesters().is_empty() {
+            return Err(skald_model::Error::unavailable("no ingester has been discovered yet"));
+        }
+        let flushes = view
+            .ingesters()
+            .iter()
+            .map(|m| async { m.service.flush(tenant.clone()).await.map_err(|e| e.context(&m.name)) });
+        // Wait for all flushes, even if one fails.
+        join_all(flushes).await.into_iter().collect()
+    }
+}

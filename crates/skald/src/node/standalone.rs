@@ -1,0 +1,62 @@
+//! The cluster view and member list of a standalone process, which is its own only member.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skald_api::cluster::{MemberStatus, Members};
+use skald_cluster::topology::Member;
+use skald_cluster::{Role, State, Topology, View};
+use skald_model::ring::RingMember;
+use skald_model::{Error, Kind, Result};
+use skald_rpc::grpc::Services;
+use skald_runtime::Clock;
+
+/// The member name of a standalone process.
+pub(super) const MEMBER_NAME: &str = "local";
+
+/// Builds a view that contains only the local `services`. The ingester keeps its own name.
+pub(super) fn view(services: &Services, ingester_name: Option<&str>, roles: &[Role]) -> View {
+    let name = ingester_name.unwrap_or(MEMBER_NAME).to_owned();
+    let ring_member = RingMember { name, zone: String::new(), tokens: vec![0] };
+    let ingester = services.ingester.clone().map(|service| (ring_member, service));
+    let querier = services.querier.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
+    let frontend = services.frontend.clone().map(|service| Member { name: MEMBER_NAME.into(), service });
+    let view = View::new(ingester.into_iter().collect(), querier.into_iter().collect(), 1);
+    let view = view.with_frontends(frontend.into_iter().collect());
+    roles.iter().fold(view, |view, role| view.with_active(*role, vec![MEMBER_NAME.to_owned()]))
+}
+
+/// The member list of a standalone process.
+pub(super) struct StandaloneMembers {
+    pub(super) topology: Arc<Topology>,
+    pub(super) roles: Vec<Role>,
+    pub(super) http: SocketAddr,
+    pub(super) clock: Arc<dyn Clock>,
+}
+
+#[async_trait]
+impl Members for StandaloneMembers {
+    fn members(&self) -> Vec<MemberStatus> {
+        let view = self.topology.view();
+        let ring_member = view.ring().members().first();
+        vec![MemberStatus {
+            name: ring_member.map_or_else(|| MEMBER_NAME.to_owned(), |member| member.name.clone()),
+            roles: self.roles.iter().map(|r| r.name().to_owned()).collect(),
+            state: State::Active.name().to_owned(),
+            is_alive: true,
+            http: self.http.to_string(),
+            tokens: ring_member.map(|member| member.tokens.clone()).unwrap_or_default(),
+            ownership: view.ring().ownership().first().copied().unwrap_or_default(),
+            last_heartbeat: self.clock.now(),
+            ..MemberStatus::default()
+        }]
+    }
+
+    async fn forget(&self, name: &str) -> Result<()> {
+        Err(Error::new(
+            Kind::NotFound,
+            format!("ingester {name:?} is not registered: this process is standalone"),
+        ))
+    }
+}

@@ -1,0 +1,442 @@
+//! Copy-on-write removal of rows from a single block. Unaffected row groups are copied verbatim.
+//!
+//! If every stream in a row group is kept, its bytes and its line index entries are copied without decoding
+//! rows. If a row filter applies, rows are read up to the first one that it removes. If it removes none, the
+//! row group is copied too. The line index prunes pages from this check.
+//!
+//! A purge therefore costs reading and writing the file, plus re-encoding the row groups that lose rows. If
+//! no row is removed, it can skip writing altogether.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use skald_model::{EntryHash, LabelsRef, Timestamp, Verdict};
+
+use super::cursor::{Cursor, Position, RowSink};
+use super::output::Output;
+use super::window::{Selection, TotalsMode, Window};
+use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter};
+use crate::block::error::{Result, corrupt};
+use crate::block::fetched::FetchedBytes;
+use crate::block::format::Column;
+use crate::block::meta::BlockMeta;
+use crate::block::page;
+use crate::block::row_groups::{PageRange, RowGroupLayout};
+use crate::block::writer::{ROW_GROUP_LINE_BYTES, RowTotals};
+
+/// The index of the only input.
+const INPUT: usize = 0;
+/// A row group smaller than a full one divided by this is re-encoded instead of copied. Otherwise row groups
+/// that repeatedly lose rows would never be combined into full ones.
+const MIN_COPY_SIZE_DIVISOR: usize = 8;
+
+/// Removes rows from one block. Produces one block, or none if every row is removed.
+pub struct Purge {
+    options: MergeOptions,
+    cursor: Cursor,
+    /// The block's row groups. Each is taken when it is copied.
+    groups: Vec<Option<RowGroupLayout>>,
+    /// The next row group to plan.
+    next_group: usize,
+    /// The ordinal of the first stream in that row group.
+    first_stream: u32,
+    /// The minimum and maximum stream ID in the planned row groups, as signed integers.
+    stream_ids: Option<(i64, i64)>,
+    /// Whether the result may still be [`MergeStep::Unchanged`]. Plans are not executed until a row to remove
+    /// is found.
+    may_be_unchanged: bool,
+    /// Plans awaiting execution.
+    plans: VecDeque<GroupPlan>,
+    state: PurgeState,
+    /// The ordinal of the last stream started in the output.
+    stream: Option<u32>,
+    output: Output,
+    stats: MergeStats,
+}
+
+/// The plan for one row group.
+struct GroupPlan {
+    group_index: usize,
+    window: Window,
+    action: GroupAction,
+}
+
+enum GroupAction {
+    /// Skip the row group, because all of its rows are removed.
+    Skip,
+    /// Re-encode the retained rows.
+    Write,
+    /// Copy the row group verbatim. Holds the ordinal and the partial totals of each stream that extends into
+    /// other row groups and is not kept in full.
+    Copy(Vec<(u32, RowTotals)>),
+}
+
+enum PurgeState {
+    /// Ready to create or execute the next plan.
+    Idle,
+    /// Reading rows to complete a plan.
+    Check(GroupCheck),
+    /// Re-encoding rows.
+    Write,
+    /// Copying pages.
+    Copy(GroupCopy),
+    Done,
+}
+
+/// A summary of the verdicts for the streams in a row group.
+#[derive(Default)]
+struct GroupVerdicts {
+    /// One past the ordinal of the row group's last stream.
+    end_stream: u32,
+    /// Whether the last stream continues in the next row group.
+    last_stream_continues: bool,
+    any_retained: bool,
+    any_removed: bool,
+    needs_check: bool,
+    /// The minimum and maximum stream ID.
+    stream_ids: Option<(i64, i64)>,
+}
+
+/// Scans a row group up to its first removed row.
+struct GroupCheck {
+    /// The plan to use if no row is removed.
+    plan: GroupPlan,
+    /// The ordinal of the current stream.
+    stream: Option<u32>,
+    /// How to derive the current stream's totals, if it extends into other row groups.
+    totals_mode: Option<TotalsMode>,
+    /// The ordinal of each such stream so far, and its totals within this row group.
+    partial_totals: Vec<(u32, RowTotals)>,
+    any_removed: bool,
+}
+
+/// The progress of copying a row group.
+struct GroupCopy {
+    pages: Vec<PageRange>,
+    next_page: usize,
+}
+
+impl RowSink for GroupCheck {
+    fn push_row(&mut self, timestamp: Timestamp, line: &[u8], metadata: LabelsRef<'_>) -> Result<bool> {
+        if let Some(totals_mode) = self.totals_mode
+            && let Some((_, totals)) = self.partial_totals.last_mut()
+        {
+            match totals_mode {
+                TotalsMode::Recompute => {
+                    totals.add_row(timestamp, line, metadata, EntryHash::new(timestamp, line, metadata));
+                }
+                TotalsMode::Subtract | TotalsMode::Reuse => totals.add_timestamp(timestamp),
+            }
+        }
+        Ok(true)
+    }
+
+    fn record_removed(&mut self, _: Timestamp, _: &[u8], _: LabelsRef<'_>) {
+        self.any_removed = true;
+    }
+
+    fn is_full(&self) -> bool {
+        self.any_removed
+    }
+}
+
+impl Purge {
+    /// Creates a purge of a block opened with [`BlockMeta::parse_for_copy`]. With `skip_if_unchanged`, a
+    /// purge that removes no rows writes nothing and returns [`MergeStep::Unchanged`].
+    ///
+    /// Returns `None` if the row groups cannot be copied: the block's line index has different sections than
+    /// `options` require or was too large to load, or its column chunks are not in schema order.
+    pub fn new(
+        mut meta: BlockMeta,
+        stream_filter: StreamFilter,
+        skip_if_unchanged: bool,
+        options: &MergeOptions,
+    ) -> Option<Box<Self>> {
+        // A purge only removes rows, so its output always fits in one block. Disable rollover.
+        let options =
+            MergeOptions { target_bytes: u64::MAX / 2, max_writer_bytes: usize::MAX, ..options.clone() };
+        let output = Output::new(&options);
+        if !output.can_copy(&meta) || !meta.has_schema_order() {
+            return None;
+        }
+        let groups = std::mem::take(&mut meta.row_group_layouts);
+        Some(Box::new(Self {
+            cursor: Cursor::new(INPUT, meta, stream_filter, &options),
+            options,
+            groups,
+            next_group: 0,
+            first_stream: 0,
+            stream_ids: None,
+            may_be_unchanged: skip_if_unchanged,
+            plans: VecDeque::new(),
+            state: PurgeState::Idle,
+            stream: None,
+            output,
+            stats: MergeStats::default(),
+        }))
+    }
+}
+
+impl Rewriter for Purge {
+    fn set_pushes(&mut self, pushes: crate::block::PushList) {
+        self.output.set_pushes(pushes);
+    }
+
+    /// Does nothing: the input is open from the start.
+    fn supply_meta(&mut self, _: usize, _: BlockMeta) {}
+
+    fn supply_bytes(&mut self, _: usize, bytes: FetchedBytes) {
+        self.cursor.set_fetched(bytes);
+    }
+
+    fn stats(&self) -> MergeStats {
+        self.stats
+    }
+
+    fn step(&mut self) -> Result<MergeStep> {
+        loop {
+            if let Some(step) = self.output.take_step() {
+                return Ok(step);
+            }
+            let has_ready_plan = !self.may_be_unchanged && !self.plans.is_empty();
+            let fetch = match &mut self.state {
+                PurgeState::Idle if has_ready_plan => self.execute_next_plan()?,
+                PurgeState::Idle if self.next_group == self.cursor.meta().row_groups.len() => {
+                    self.state = PurgeState::Done;
+                    if self.may_be_unchanged {
+                        let stream_ids = self.stream_ids.unwrap_or_default();
+                        return Ok(MergeStep::Unchanged { stream_ids });
+                    }
+                    self.output.finish()?;
+                    continue;
+                }
+                PurgeState::Idle => self.plan_next_group()?,
+                PurgeState::Check(_) => self.check_rows()?,
+                PurgeState::Write => self.write_rows()?,
+                PurgeState::Copy(_) => self.copy_pages()?,
+                PurgeState::Done => return Ok(MergeStep::Done),
+            };
+            if let Some(ranges) = fetch {
+                return Ok(MergeStep::Fetch { input: INPUT, ranges });
+            }
+        }
+    }
+}
+
+/// The byte ranges that must be fetched before work can continue, if any.
+type PendingFetch = Option<Vec<Range<u64>>>;
+
+impl Purge {
+    /// Plans the next row group, or starts a check if the plan depends on its rows.
+    fn plan_next_group(&mut self) -> Result<PendingFetch> {
+        let cursor = &mut self.cursor;
+        let (group_index, rows) = (self.next_group, cursor.meta().row_group_rows(self.next_group));
+        let can_copy = self.groups.get(group_index).and_then(Option::as_ref).is_some_and(|group| {
+            rows.len() >= self.options.block.row_group_rows / MIN_COPY_SIZE_DIVISOR
+                || group.bytes.end - group.bytes.start
+                    >= (ROW_GROUP_LINE_BYTES / MIN_COPY_SIZE_DIVISOR) as u64
+        });
+        let window = Window { rows, first_stream: self.first_stream, selection: Selection::MaybeRetained };
+        cursor.set_window(window.clone());
+        let verdicts = summarize_verdicts(cursor, &window)?;
+        self.next_group += 1;
+        self.first_stream = verdicts.end_stream - u32::from(verdicts.last_stream_continues);
+        self.stream_ids = union_id_bounds(self.stream_ids, verdicts.stream_ids);
+        let keep_action = || if can_copy { GroupAction::Copy(Vec::new()) } else { GroupAction::Write };
+        let (action, any_removed) = match verdicts {
+            GroupVerdicts { any_retained: false, .. } => (GroupAction::Skip, true),
+            GroupVerdicts { any_removed: true, .. } => (GroupAction::Write, true),
+            GroupVerdicts { needs_check: false, .. } => (keep_action(), false),
+            _ if can_copy || self.may_be_unchanged => {
+                cursor.set_window(Window { selection: Selection::NeedsCheck, ..window.clone() });
+                self.state = PurgeState::Check(GroupCheck {
+                    plan: GroupPlan { group_index, window, action: keep_action() },
+                    stream: None,
+                    totals_mode: None,
+                    partial_totals: Vec::new(),
+                    any_removed: false,
+                });
+                return Ok(None);
+            }
+            _ => (GroupAction::Write, true),
+        };
+        self.queue_plan(GroupPlan { group_index, window, action }, any_removed);
+        Ok(None)
+    }
+
+    fn queue_plan(&mut self, plan: GroupPlan, any_removed: bool) {
+        self.plans.push_back(plan);
+        self.may_be_unchanged &= !any_removed;
+        self.state = PurgeState::Idle;
+    }
+
+    /// Starts executing the oldest queued plan.
+    fn execute_next_plan(&mut self) -> Result<PendingFetch> {
+        let Some(plan) = self.plans.pop_front() else { return Ok(None) };
+        self.cursor.set_window(plan.window);
+        match plan.action {
+            GroupAction::Skip => {}
+            GroupAction::Write => self.state = PurgeState::Write,
+            GroupAction::Copy(partial_totals) => self.start_copy(plan.group_index, &partial_totals)?,
+        }
+        Ok(None)
+    }
+
+    /// Reads the next rows of the row group being checked.
+    fn check_rows(&mut self) -> Result<PendingFetch> {
+        let (cursor, PurgeState::Check(check)) = (&mut self.cursor, &mut self.state) else { return Ok(None) };
+        let Some(span) = cursor.current_span()? else {
+            self.finish_check();
+            return Ok(None);
+        };
+        if check.stream.replace(span.ordinal) != Some(span.ordinal) {
+            check.totals_mode = span.totals_mode;
+            match span.totals_mode {
+                None => {}
+                Some(TotalsMode::Recompute) => {
+                    check.partial_totals.push((span.ordinal, RowTotals::default()))
+                }
+                Some(_) => {
+                    check.partial_totals.push((span.ordinal, RowTotals::with_row_count(span.rows_in_window)))
+                }
+            }
+        }
+        match cursor.peek()? {
+            Position::NeedsFetch => return cursor.plan_fetch().map(Some),
+            Position::End => cursor.next_span(),
+            Position::At(_) => {
+                let mut stats = MergeStats::default();
+                cursor.emit_rows(Timestamp::MAX, check, &mut stats)?;
+                self.stats.rows_read += stats.rows_read;
+            }
+        }
+        if check.any_removed {
+            self.finish_check();
+        }
+        Ok(None)
+    }
+
+    /// Completes the plan with the result of the check.
+    fn finish_check(&mut self) {
+        let PurgeState::Check(check) = std::mem::replace(&mut self.state, PurgeState::Idle) else { return };
+        let GroupCheck { mut plan, partial_totals, any_removed, .. } = check;
+        match &mut plan.action {
+            action if any_removed => *action = GroupAction::Write,
+            GroupAction::Copy(slot) => *slot = partial_totals,
+            _ => {}
+        }
+        self.queue_plan(plan, any_removed);
+    }
+
+    /// Re-encodes the next retained rows.
+    fn write_rows(&mut self) -> Result<PendingFetch> {
+        let cursor = &mut self.cursor;
+        let Some(span) = cursor.current_span()? else {
+            self.state = PurgeState::Idle;
+            return Ok(None);
+        };
+        if self.stream.replace(span.ordinal) != Some(span.ordinal) {
+            self.output.start_stream(span.labels.clone(), span.id, span.old_totals);
+        }
+        match cursor.peek()? {
+            Position::NeedsFetch => return cursor.plan_fetch().map(Some),
+            Position::End => cursor.next_span(),
+            Position::At(_) => cursor.emit_rows(Timestamp::MAX, &mut self.output, &mut self.stats)?,
+        }
+        Ok(None)
+    }
+
+    /// Starts copying a row group. The cursor must be at its first row.
+    fn start_copy(&mut self, group_index: usize, partial_totals: &[(u32, RowTotals)]) -> Result<()> {
+        let group = self.groups.get_mut(group_index).and_then(Option::take);
+        let group = group.ok_or_else(|| corrupt("footer", "row group is not at its recorded offset"))?;
+        let cursor = &mut self.cursor;
+        self.output.copy_group(&group, cursor.meta())?;
+        let Window { rows, first_stream, .. } = cursor.window();
+        let (mut ordinal, mut row) = (first_stream, rows.start);
+        while row < rows.end {
+            let stream = cursor.window_stream(ordinal)?;
+            row = stream.rows.end;
+            let totals = match partial_totals.iter().find(|(candidate, _)| *candidate == ordinal) {
+                Some((_, checked_totals)) => *checked_totals,
+                None if stream.totals_mode.is_some() => RowTotals::with_row_count(stream.rows.len() as u32),
+                None => RowTotals::from_stream(&stream.info),
+            };
+            if self.stream.replace(ordinal) != Some(ordinal) {
+                let old_totals = stream.old_totals();
+                self.output.start_stream(stream.info.labels, stream.info.id, old_totals);
+            }
+            self.output.add_copied_rows(&totals)?;
+            ordinal += 1;
+        }
+        self.stats.rows_written += group.meta.num_rows;
+        self.stats.rows_copied += group.meta.num_rows;
+        self.state = PurgeState::Copy(GroupCopy { pages: group.pages(), next_page: 0 });
+        Ok(())
+    }
+
+    /// Copies pages, verifying their checksums, until the output is full or bytes must be fetched.
+    fn copy_pages(&mut self) -> Result<PendingFetch> {
+        let (cursor, PurgeState::Copy(copy)) = (&mut self.cursor, &mut self.state) else {
+            return Ok(None);
+        };
+        while let Some(PageRange { column, bytes }) = copy.pages.get(copy.next_page) {
+            if self.output.is_full() {
+                return Ok(None);
+            }
+            let Some(page) = cursor.fetched().get_bytes(bytes) else {
+                return Ok(Some(vec![copy.next_range(self.options.fetch_bytes)]));
+            };
+            let packed = match column {
+                Some(Column::MetadataKey | Column::MetadataValue) if cursor.meta().has_metadata() => {
+                    cursor.packed_bytes(&page)?
+                }
+                _ => page::read(&page).map(|_| 0)?,
+            };
+            self.output.copy_bytes(&page, packed)?;
+            copy.next_page += 1;
+        }
+        self.state = PurgeState::Idle;
+        Ok(None)
+    }
+}
+
+impl GroupCopy {
+    /// Returns the byte range of the next pages: up to `limit` bytes, but at least one page.
+    fn next_range(&self, limit: u64) -> Range<u64> {
+        let mut pages = self.pages[self.next_page..].iter().map(|p| &p.bytes);
+        let mut range = pages.next().cloned().unwrap_or_default();
+        for page in pages {
+            if page.end - range.start > limit {
+                break;
+            }
+            range.end = page.end;
+        }
+        range
+    }
+}
+
+/// Summarizes the verdicts for all streams in `window`.
+fn summarize_verdicts(cursor: &mut Cursor, window: &Window) -> Result<GroupVerdicts> {
+    let mut verdicts = GroupVerdicts { end_stream: window.first_stream, ..GroupVerdicts::default() };
+    let mut row = window.rows.start;
+    while row < window.rows.end {
+        let stream = cursor.window_stream(verdicts.end_stream)?;
+        verdicts.end_stream += 1;
+        row = stream.rows.end;
+        verdicts.last_stream_continues = stream.info.rows.end > row;
+        verdicts.any_retained |= !matches!(stream.verdict, Verdict::Drop);
+        verdicts.any_removed |= matches!(stream.verdict, Verdict::Drop);
+        verdicts.needs_check |= stream.needs_check();
+        let id = stream.info.id.0 as i64;
+        verdicts.stream_ids = union_id_bounds(verdicts.stream_ids, Some((id, id)));
+    }
+    Ok(verdicts)
+}
+
+fn union_id_bounds(a: Option<(i64, i64)>, b: Option<(i64, i64)>) -> Option<(i64, i64)> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some((a.0.min(b.0), a.1.max(b.1))),
+        _ => a.or(b),
+    }
+}

@@ -1,0 +1,309 @@
+//! Compares a purged block with a block written from scratch from the retained rows.
+
+use std::sync::Arc;
+
+use skald_model::line_filter::{LineFilter, Needle};
+
+use super::*;
+use crate::block::LineIndexKeys;
+
+/// Selects the rows to remove, by stream, timestamp and line.
+#[derive(Clone, Debug)]
+struct RemovalSpec {
+    dropped_stream: u8,
+    /// Rows of this stream are removed from `cutoff` onward.
+    truncated_stream: u8,
+    cutoff: Timestamp,
+    /// Rows of this stream are removed if their line contains `needle`.
+    filtered_stream: u8,
+    needle: &'static str,
+    /// Whether the row filter has removal keys, which enable page pruning.
+    use_line_index: bool,
+}
+
+impl RemovalSpec {
+    const KEEP_ALL: Self = Self {
+        dropped_stream: 9,
+        truncated_stream: 9,
+        cutoff: 0,
+        filtered_stream: 9,
+        needle: "",
+        use_line_index: false,
+    };
+
+    fn stream_filter(&self) -> StreamFilter {
+        let spec = self.clone();
+        let keys = spec.use_line_index.then(|| Arc::new(contains_keys(spec.needle)));
+        Box::new(move |l, first, last| {
+            assert!(first <= last);
+            let stream = (0..8).find(|n| labels(*n).as_ref() == l).unwrap();
+            let (cutoff, needle) = (spec.cutoff, spec.needle);
+            match stream {
+                s if s == spec.dropped_stream => Verdict::Drop,
+                s if s == spec.truncated_stream && last < cutoff => Verdict::Keep,
+                s if s == spec.truncated_stream && first >= cutoff => Verdict::Drop,
+                s if s == spec.truncated_stream => {
+                    Verdict::Check(RowFilter::new(move |ts, _, _| ts < cutoff))
+                }
+                s if s == spec.filtered_stream => {
+                    let filter = RowFilter::new(move |_, line, _| {
+                        memchr::memmem::find(line, needle.as_bytes()).is_none()
+                    });
+                    Verdict::Check(filter.with_removal_keys(keys.clone().map(|keys| vec![keys])))
+                }
+                _ => Verdict::Keep,
+            }
+        })
+    }
+
+    fn is_retained(&self, row: &Row) -> bool {
+        row.0 != self.dropped_stream
+            && (row.0 != self.truncated_stream || row.1 < self.cutoff)
+            && (row.0 == self.truncated_stream
+                || row.0 != self.filtered_stream
+                || !row.2.contains(self.needle))
+    }
+}
+
+fn arb_spec() -> impl Strategy<Value = RemovalSpec> {
+    let needle = prop_oneof![Just("a"), Just("id="), Just("ff"), Just("two"), Just("nowhere")];
+    (0u8..12, 0u8..12, 0i64..400, 0u8..12, needle, any::<bool>()).prop_map(
+        |(dropped_stream, truncated_stream, cutoff, filtered_stream, needle, use_line_index)| RemovalSpec {
+            dropped_stream,
+            truncated_stream,
+            cutoff: cutoff * 999,
+            filtered_stream,
+            needle,
+            use_line_index,
+        },
+    )
+}
+
+/// Generates sorted, distinct rows.
+fn arb_rows() -> impl Strategy<Value = Vec<Row>> {
+    proptest::collection::vec(arb_row(), 1..160).prop_map(|rows| model(&[rows]))
+}
+
+fn open_for_copy(file: &Bytes, max_index_bytes: u64) -> BlockMeta {
+    BlockMeta::parse_for_copy(&FetchedBytes::from_file(file.clone()), file.len() as u64, max_index_bytes)
+        .unwrap()
+}
+
+fn new_purge(
+    file: &Bytes,
+    spec: &RemovalSpec,
+    skip_if_unchanged: bool,
+    options: &MergeOptions,
+) -> Box<Purge> {
+    Purge::new(open_for_copy(file, u64::MAX), spec.stream_filter(), skip_if_unchanged, options).unwrap()
+}
+
+fn purge(
+    file: &Bytes,
+    spec: &RemovalSpec,
+    options: &MergeOptions,
+) -> (Vec<Bytes>, Vec<MergedBlock>, MergeStats) {
+    drive(&mut *new_purge(file, spec, false, options), std::slice::from_ref(file))
+}
+
+/// Returns options under which no row group is too small to be copied.
+fn copy_all_groups(options: &MergeOptions) -> MergeOptions {
+    let block = BlockOptions { row_group_rows: 1, ..options.block };
+    MergeOptions { block, range: TimeRange::ALL, ..options.clone() }
+}
+
+fn parse_meta(file: &Bytes) -> BlockMeta {
+    BlockMeta::parse(file, file.len() as u64).unwrap()
+}
+
+fn contains_keys(needle: &str) -> LineIndexKeys {
+    LineIndexKeys::new(&LinePredicate { all: vec![LineFilter::Contains(Needle::new(needle.as_bytes()))] })
+}
+
+/// Asserts that the line index finds the page of every line.
+fn assert_no_false_negatives(file: &Bytes) {
+    let meta = parse_meta(file);
+    let rows = read_rows(file);
+    for (row, (_, _, line, _)) in rows.iter().enumerate() {
+        let keys = LineIndexKeys::new(&LinePredicate {
+            all: vec![LineFilter::Contains(Needle::new(line.as_bytes()))],
+        });
+        let page = meta.pages.line.page_for_row(row as u32);
+        assert!(meta.probe(&keys, None).may_match(page), "page {page} was pruned but contains {line:?}");
+    }
+}
+
+proptest! {
+    /// The result does not depend on which row groups are copied, checked or re-encoded.
+    #[test]
+    fn purge_matches_fresh_write(
+        rows in arb_rows(), spec in arb_spec(), options in arb_options(), small in any::<bool>(),
+    ) {
+        let (file, _) = write_block(&rows, &options.block);
+        let options = if small { MergeOptions { range: TimeRange::ALL, ..options } } else { copy_all_groups(&options) };
+        let (files, blocks, stats) = purge(&file, &spec, &options);
+        let expected: Vec<Row> = rows.iter().filter(|r| spec.is_retained(r)).cloned().collect();
+        // `skip_if_unchanged` affects the result only if no row is removed.
+        let checked = drive(&mut *new_purge(&file, &spec, true, &options), std::slice::from_ref(&file));
+        if expected.len() == rows.len() {
+            prop_assert!(checked.0.is_empty() && checked.2.rows_written == 0);
+        } else {
+            prop_assert_eq!((&checked.0, &checked.1), (&files, &blocks));
+        }
+        prop_assert_eq!(files.len(), usize::from(!expected.is_empty()));
+        prop_assert_eq!(stats.rows_written as usize, expected.len());
+        let Some(purged) = files.first() else { return Ok(()) };
+        prop_assert_eq!(&read_rows(purged), &expected);
+        // The summary and the indexes match those of a freshly written block.
+        let (fresh, summary) = write_block(&expected, &options.block);
+        let actual = &blocks[0].summary;
+        let without_sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, counts_bytes: 0, id_head_bytes: 0, id_slices_bytes: 0, ..s.clone() };
+        prop_assert_eq!(without_sizes(actual), without_sizes(&summary));
+        prop_assert_eq!(actual.file_size, purged.len() as u64);
+        let (meta, fresh) = (parse_meta(purged), parse_meta(&fresh));
+        prop_assert_eq!(actual.tail_offset, meta.tail_offset());
+        for stream in 0..fresh.streams().len() as u32 {
+            prop_assert_eq!(meta.streams().get(stream).unwrap(), fresh.streams().get(stream).unwrap());
+        }
+        assert_no_false_negatives(purged);
+    }
+
+    /// The output is byte-identical, including the line index, the page index and the footer.
+    #[test]
+    fn keeping_all_rows_reproduces_file(rows in arb_rows(), options in arb_options()) {
+        let (file, summary) = write_block(&rows, &options.block);
+        let (files, blocks, stats) = purge(&file, &RemovalSpec::KEEP_ALL, &copy_all_groups(&options));
+        prop_assert_eq!(stats.rows_copied as usize, rows.len());
+        prop_assert_eq!(stats.rows_read, 0);
+        prop_assert_eq!(&blocks[0].summary, &summary);
+        prop_assert_eq!(&files[0], &file);
+    }
+}
+
+/// Returns a block with four row groups of 100 rows. The first two belong to one stream.
+fn four_groups() -> (Bytes, Vec<Row>, MergeOptions) {
+    let block =
+        BlockOptions { row_group_rows: 100, line_page_bytes: 500, page_rows: 30, ..BlockOptions::default() };
+    let rows: Vec<Row> = (0..400)
+        .map(|n: i64| {
+            (
+                if n < 200 { 0 } else { (n / 100) as u8 },
+                n * 1000,
+                format!("line id{n:08} end"),
+                Labels::empty(),
+            )
+        })
+        .collect();
+    let options = MergeOptions { block, ..MergeOptions::default() };
+    (write_block(&rows, &block).0, rows, options)
+}
+
+#[test]
+fn reencodes_only_affected_row_groups() {
+    let (file, _, options) = four_groups();
+    let row_counts = |spec: RemovalSpec| {
+        let (_, _, stats) = purge(&file, &spec, &options);
+        (stats.rows_copied, stats.rows_written, stats.rows_read)
+    };
+    assert_eq!(row_counts(RemovalSpec::KEEP_ALL), (400, 400, 0));
+    // An entire row group is dropped without reading any rows.
+    assert_eq!(row_counts(RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL }), (300, 300, 0));
+    // The second of a stream's two row groups is dropped. The first is read to recompute the stream's totals.
+    assert_eq!(
+        row_counts(RemovalSpec { truncated_stream: 0, cutoff: 100_000, ..RemovalSpec::KEEP_ALL }),
+        (300, 300, 100)
+    );
+    // A row filter on the lines.
+    let with_needle = |needle| RemovalSpec { filtered_stream: 0, needle, ..RemovalSpec::KEEP_ALL };
+    assert_eq!(row_counts(with_needle("nowhere")), (400, 400, 200));
+    let (copied, written, read) = row_counts(with_needle("id00000150"));
+    assert_eq!((copied, written), (300, 399));
+    assert!(
+        (250..=300).contains(&read),
+        "read {read} rows, expected a check up to the removed row, then a rewrite"
+    );
+    // The same filter, with page pruning by the line index.
+    let indexed = |needle| RemovalSpec { use_line_index: true, ..with_needle(needle) };
+    assert_eq!(row_counts(indexed("nowhere")), (400, 400, 0));
+    // The stream's totals are not recomputed. Only the first and last row of each row group are read, for
+    // their timestamps.
+    let (copied, written, read) = row_counts(indexed("id00000150"));
+    assert_eq!((copied, written), (300, 399));
+    assert!(
+        (104..150).contains(&read),
+        "read {read} rows, expected 3 boundary rows, part of a page and the rewrite"
+    );
+    let single_group = |needle| RemovalSpec { filtered_stream: 3, ..indexed(needle) };
+    let (copied, written, read) = row_counts(single_group("id00000350"));
+    assert_eq!((copied, written), (300, 399));
+    assert!((100..150).contains(&read), "read {read} rows, expected the check to read one page");
+}
+
+/// A block written by another tool may contain duplicates. The stream index counts them, so a purge that
+/// reuses the stream's totals must keep them.
+#[test]
+fn preserves_duplicates_when_reusing_totals() {
+    let (_, mut rows, options) = four_groups();
+    // The second row group is re-encoded. It holds the end of the first stream, including the duplicates.
+    rows.truncate(180);
+    rows[150] = rows[149].clone();
+    rows.extend((180..250).map(|n| (2, n * 1000, "goes".to_owned(), Labels::empty())));
+    let file = write_block(&rows, &options.block).0;
+    let (files, blocks, stats) =
+        purge(&file, &RemovalSpec { dropped_stream: 2, ..RemovalSpec::KEEP_ALL }, &options);
+    assert_eq!(read_rows(&files[0]), rows[..180]);
+    assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (100, 180));
+    // The duplicates are also kept if other rows of the stream are removed.
+    let spec = RemovalSpec {
+        dropped_stream: 2,
+        filtered_stream: 0,
+        needle: "id00000160",
+        use_line_index: true,
+        ..RemovalSpec::KEEP_ALL
+    };
+    let (files, blocks, stats) = purge(&file, &spec, &options);
+    rows.remove(160);
+    assert_eq!(read_rows(&files[0]), rows[..179]);
+    assert_eq!((stats.rows_copied, blocks[0].summary.digest.count), (100, 179));
+}
+
+#[test]
+fn requires_matching_line_index() {
+    let (file, _, options) = four_groups();
+    let can_purge = |max_index_bytes, block| {
+        let options = MergeOptions { block, ..options.clone() };
+        Purge::new(
+            open_for_copy(&file, max_index_bytes),
+            RemovalSpec::KEEP_ALL.stream_filter(),
+            false,
+            &options,
+        )
+        .is_some()
+    };
+    assert!(can_purge(u64::MAX, options.block));
+    assert!(!can_purge(10, options.block), "line index is too large to load");
+    assert!(!can_purge(u64::MAX, BlockOptions { word_index: false, ..options.block }));
+    assert!(!can_purge(u64::MAX, BlockOptions { filter_bits_per_key: 0.0, ..options.block }));
+}
+
+#[test]
+fn fails_on_corrupt_page() {
+    let (file, _, options) = four_groups();
+    for page in open_for_copy(&file, u64::MAX).row_group_layouts[2].as_ref().unwrap().pages() {
+        let mut corrupted = file.to_vec();
+        corrupted[page.bytes.end as usize - 1] ^= 1;
+        let corrupted = Bytes::from(corrupted);
+        let mut purge = new_purge(&corrupted, &RemovalSpec::KEEP_ALL, false, &options);
+        let error = loop {
+            match purge.step() {
+                Ok(MergeStep::Fetch { .. }) => {
+                    purge.supply_bytes(0, FetchedBytes::from_file(corrupted.clone()))
+                }
+                Ok(MergeStep::Output(_)) => {}
+                Ok(step) => panic!("unexpected {step:?} for a corrupt page of {:?}", page.column),
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(error, Error::Corrupt { .. }), "{error}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Container format for sections that consist of one part per row group.
+//!
+//! ```text
+//! u32 row group count · per row group: u32 part length, 0 if it is not indexed · parts
+//! ```
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::error::{Result, corrupt};
+
+/// Provides the encoded parts of a section, so that they can be decoded lazily.
+#[derive(Debug)]
+pub(crate) struct RowGroupParts {
+    section: Bytes,
+    ranges: Vec<Range<usize>>,
+}
+
+impl RowGroupParts {
+    /// Parses the part lengths. `what` names the section in errors.
+    pub(crate) fn open(section: Bytes, num_row_groups: usize, what: &'static str) -> Result<Self> {
+        let truncated = || corrupt(what, "truncated");
+        let (count, rest) = section.split_first_chunk::<4>().ok_or_else(truncated)?;
+        if u32::from_le_bytes(*count) as usize != num_row_groups || rest.len() / 4 < num_row_groups {
+            return Err(corrupt(what, "row group count does not match the footer"));
+        }
+        let mut offset = 4 + 4 * num_row_groups;
+        let mut ranges = Vec::with_capacity(num_row_groups);
+        for length in rest.as_chunks::<4>().0.iter().take(num_row_groups) {
+            let range = offset..offset + u32::from_le_bytes(*length) as usize;
+            offset = range.end;
+            ranges.push(range);
+        }
+        if offset > section.len() {
+            return Err(truncated());
+        }
+        Ok(Self { section, ranges })
+    }
+
+    /// Iterates over the parts in row group order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.ranges.iter().map(|range| &self.section[range.clone()])
+    }
+
+    /// Returns the part of a row group, which is empty if the row group is not indexed.
+    pub(crate) fn get(&self, group: usize) -> &[u8] {
+        self.ranges.get(group).map_or(&[], |range| &self.section[range.clone()])
+    }
+
+    pub(crate) fn section_len(&self) -> usize {
+        self.section.len()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.section.len() + self.ranges.capacity() * size_of::<Range<usize>>()
+    }
+}
+
+/// Builds a [`RowGroupParts`] section.
+#[derive(Debug, Default)]
+pub(crate) struct RowGroupPartsBuilder {
+    lengths: Vec<u32>,
+    parts: Vec<u8>,
+}
+
+impl RowGroupPartsBuilder {
+    /// Appends the part of the next row group. An empty part marks it as not indexed.
+    pub(crate) fn add(&mut self, part: &[u8]) {
+        self.parts.extend_from_slice(part);
+        self.lengths.push(part.len() as u32);
+    }
+
+    /// Iterates over the parts added so far.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.parts[..];
+        self.lengths.iter().map(move |length| {
+            let part;
+            (part, rest) = rest.split_at(*length as usize);
+            part
+        })
+    }
+
+    /// Returns `true` if all parts are empty.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.parts.capacity() + self.lengths.capacity() * 4
+    }
+
+    /// Returns the encoded section.
+    pub(crate) fn finish(self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(4 + 4 * self.lengths.len() + self.parts.len());
+        out.extend_from_slice(&(self.lengths.len() as u32).to_le_bytes());
+        self.lengths.iter().for_each(|length| out.extend_from_slice(&length.to_le_bytes()));
+        out.extend_from_slice(&self.parts);
+        out
+    }
+}

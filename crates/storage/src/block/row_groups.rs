@@ -1,0 +1,143 @@
+//! Physical layout of row groups, for copying them into another block without decoding.
+
+use std::ops::Range;
+
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
+use parquet::file::page_index::column_index::ColumnIndexMetaData;
+use parquet::file::statistics::Statistics;
+
+use super::fields::FieldIndex;
+use super::footer::{Bounds, ColumnChunkMeta, PageLocation, RowGroupMeta};
+use super::format::Column;
+
+/// The layout of a row group that is stored contiguously.
+#[derive(Clone, Debug)]
+pub(crate) struct RowGroupLayout {
+    /// Index of the row group in its block.
+    pub(crate) ordinal: usize,
+    /// Byte range in the file.
+    pub(crate) bytes: Range<u64>,
+    /// Block-wide indices of its line pages.
+    pub(crate) line_pages: Range<usize>,
+    /// Footer and page index metadata.
+    pub(crate) meta: RowGroupMeta,
+    /// Byte ranges of the field column pages.
+    pub(crate) field_pages: Vec<Range<u64>>,
+}
+
+/// The column and byte range of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PageRange {
+    /// `None` for a field column.
+    pub(crate) column: Option<Column>,
+    /// Byte range in the file.
+    pub(crate) bytes: Range<u64>,
+}
+
+impl RowGroupLayout {
+    /// Returns all dictionary and data pages in file order.
+    pub(crate) fn pages(&self) -> Vec<PageRange> {
+        let mut pages = Vec::new();
+        for column in Column::ALL {
+            let (chunk, column) = (&self.meta.chunks[column as usize], Some(column));
+            if let (Some(start), Some(first)) = (chunk.dictionary_offset, chunk.pages.first()) {
+                pages.push(PageRange { column, bytes: start..first.offset });
+            }
+            pages.extend(chunk.pages.iter().map(|p| {
+                let bytes = p.offset..p.offset.saturating_add(u64::from(p.size));
+                PageRange { column, bytes }
+            }));
+        }
+        pages.extend(self.field_pages.iter().map(|bytes| PageRange { column: None, bytes: bytes.clone() }));
+        pages
+    }
+}
+
+/// Returns the layout of each row group, or `None` for one whose pages are not contiguous, in schema order
+/// and before `tail_offset`. `metadata` must include the page index.
+pub(crate) fn row_group_layouts(
+    metadata: &ParquetMetaData,
+    field_index: Option<&FieldIndex>,
+    tail_offset: u64,
+) -> Vec<Option<RowGroupLayout>> {
+    let Some(index) = metadata.offset_index() else { return Vec::new() };
+    let mut line_page = 0;
+    let groups = index.iter().enumerate().map(|(ordinal, columns)| {
+        let line_pages = line_page..line_page + columns.get(Column::Line as usize)?.page_locations().len();
+        line_page = line_pages.end;
+        let meta = row_group_meta(metadata, ordinal)?;
+        let field_pages = field_index.map_or(Ok(Vec::new()), |index| index.page_ranges(ordinal)).ok()?;
+        let mut group = RowGroupLayout { ordinal, bytes: 0..0, line_pages, meta, field_pages };
+        let pages = group.pages();
+        let is_contiguous = pages.windows(2).all(|w| w[0].bytes.end == w[1].bytes.start);
+        let (first, last) = (pages.first()?, pages.last()?);
+        group.bytes = first.bytes.start..last.bytes.end;
+        let is_valid = pages.iter().all(|p| p.bytes.start < p.bytes.end) && last.bytes.end <= tail_offset;
+        (is_contiguous && is_valid).then_some(group)
+    });
+    groups.collect()
+}
+
+fn row_group_meta(metadata: &ParquetMetaData, ordinal: usize) -> Option<RowGroupMeta> {
+    let group = metadata.row_group(ordinal);
+    let chunks = Column::ALL.into_iter().zip(group.columns());
+    let chunks = chunks.map(|(column, chunk)| column_chunk_meta(metadata, ordinal, column, chunk));
+    let chunks = chunks.collect::<Option<Vec<_>>>().filter(|chunks| chunks.len() == Column::ALL.len())?;
+    Some(RowGroupMeta { num_rows: group.num_rows().try_into().ok()?, chunks })
+}
+
+fn column_chunk_meta(
+    metadata: &ParquetMetaData,
+    group: usize,
+    column: Column,
+    chunk: &ColumnChunkMetaData,
+) -> Option<ColumnChunkMeta> {
+    let locations = metadata.offset_index()?.get(group)?.get(column as usize)?.page_locations();
+    let pages = locations.iter().map(|p| {
+        let (offset, first_row) = (p.offset.try_into().ok()?, p.first_row_index.try_into().ok()?);
+        Some(PageLocation { offset, size: p.compressed_page_size.try_into().ok()?, first_row })
+    });
+    let pages = pages.collect::<Option<Vec<_>>>()?;
+    let dictionary_offset =
+        if column.has_dictionary() { Some(chunk.dictionary_page_offset()?.try_into().ok()?) } else { None };
+    let bounds = match metadata.column_index()?.get(group)?.get(column as usize)? {
+        ColumnIndexMetaData::NONE => None,
+        index => {
+            let per_page = page_bounds(index).filter(|bounds| bounds.len() == pages.len())?;
+            Some((chunk_bounds(chunk.statistics()?)?, per_page))
+        }
+    };
+    Some(ColumnChunkMeta {
+        column,
+        num_values: chunk.num_values().try_into().ok()?,
+        uncompressed_size: chunk.uncompressed_size().try_into().ok()?,
+        compressed_size: chunk.compressed_size().try_into().ok()?,
+        dictionary_offset,
+        pages,
+        bounds,
+    })
+}
+
+/// Returns the min and max of each page. The column index does not record whether they are exact, and copying
+/// does not need it.
+fn page_bounds(index: &ColumnIndexMetaData) -> Option<Vec<Bounds>> {
+    let bounds = |min: &[u8], max: &[u8]| Bounds { min: min.into(), max: max.into(), is_exact: false };
+    match index {
+        ColumnIndexMetaData::INT64(index) => {
+            let pairs = index.min_values().iter().zip(index.max_values());
+            Some(pairs.map(|(min, max)| bounds(&min.to_le_bytes(), &max.to_le_bytes())).collect())
+        }
+        ColumnIndexMetaData::BYTE_ARRAY(index) => {
+            index.min_values_iter().zip(index.max_values_iter()).map(|(a, b)| Some(bounds(a?, b?))).collect()
+        }
+        _ => None,
+    }
+}
+
+fn chunk_bounds(statistics: &Statistics) -> Option<Bounds> {
+    Some(Bounds {
+        min: statistics.min_bytes_opt()?.into(),
+        max: statistics.max_bytes_opt()?.into(),
+        is_exact: statistics.min_is_exact() && statistics.max_is_exact(),
+    })
+}

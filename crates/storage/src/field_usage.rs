@@ -1,0 +1,199 @@
+//! Field usage statistics: exponentially decayed counts of the queries that use each field.
+//!
+//! Each query frontend periodically adds its counts to its own per-tenant object,
+//! `_skald/fields/<tenant>/<frontend>.json`. Compactors sum the objects of all frontends. Scores have a
+//! half-life of two days. A field used by one query expires after a week, and one used by a busy dashboard
+//! after two weeks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
+use serde::{Deserialize, Serialize};
+use skald_model::TenantId;
+
+use crate::store::{delete_if_exists, read_if_exists};
+
+/// Path prefix of the usage files. It is not a valid tenant ID.
+const DIRECTORY: &str = "_skald/fields";
+/// Maximum number of fields tracked per tenant.
+pub const MAX_FIELDS: usize = 64;
+const HALF_LIFE_SECONDS: f64 = 2.0 * 86_400.0;
+/// Fields with a lower score are dropped.
+const MIN_SCORE: f64 = 0.1;
+/// Files that are not updated for this long are deleted. They would otherwise accumulate, because a
+/// frontend's name may change on every restart.
+const TTL_SECONDS: i64 = 14 * 86_400;
+const READ_CONCURRENCY: usize = 8;
+
+/// Decayed query count by field name.
+type Scores = BTreeMap<String, f64>;
+
+/// The JSON content of one frontend's file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct UsageFile {
+    /// When the scores were computed, in Unix seconds.
+    at: i64,
+    uses: Scores,
+}
+
+impl UsageFile {
+    fn parse(path: &Path, bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes).unwrap_or_else(|error| {
+            tracing::warn!(%path, %error, "corrupt field usage file, resetting it");
+            Self::default()
+        })
+    }
+
+    /// Returns the scores decayed to `now` (Unix seconds).
+    fn decayed(self, now: i64) -> impl Iterator<Item = (String, f64)> {
+        let weight = 0.5f64.powf(now.saturating_sub(self.at).max(0) as f64 / HALF_LIFE_SECONDS);
+        self.uses.into_iter().map(move |(name, score)| (name, score * weight))
+    }
+}
+
+/// Reads and writes field usage statistics in the object store.
+#[derive(Clone, Debug)]
+pub struct FieldUsageStore {
+    store: Arc<dyn ObjectStore>,
+}
+
+impl FieldUsageStore {
+    /// Creates a handle backed by `store`.
+    pub fn new(store: Arc<dyn ObjectStore>) -> Self {
+        Self { store }
+    }
+
+    /// Adds the per-field query counts that `frontend` collected since its last call. `now` is in Unix
+    /// seconds.
+    ///
+    /// # Errors
+    /// Fails if the object store fails. The update is atomic, but may or may not have been applied.
+    pub async fn record(
+        &self,
+        tenant: &TenantId,
+        frontend: &str,
+        counts: impl IntoIterator<Item = (String, u64)>,
+        now: i64,
+    ) -> Result<()> {
+        let path = tenant_directory(tenant).join(format!("{frontend}.json"));
+        let previous = read_if_exists(&self.store, &path).await?;
+        let mut scores = Scores::new();
+        add_scores(
+            &mut scores,
+            previous.map_or_else(UsageFile::default, |bytes| UsageFile::parse(&path, &bytes)).decayed(now),
+        );
+        add_scores(&mut scores, counts.into_iter().map(|(name, count)| (name, count as f64)));
+        let stored = UsageFile { at: now, uses: top_fields(scores).into_iter().collect() };
+        let bytes = serde_json::to_vec(&stored)
+            .map_err(|e| object_store::Error::Generic { store: "field usage", source: e.into() })?;
+        self.store.put(&path, bytes.into()).await.map(drop)
+    }
+
+    /// Returns the tenant's fields by descending score, and deletes expired files. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
+    pub async fn load(&self, tenant: &TenantId, now: i64) -> Result<Vec<(String, f64)>> {
+        let objects: Vec<ObjectMeta> = self.store.list(Some(&tenant_directory(tenant))).try_collect().await?;
+        let (expired, current): (Vec<_>, Vec<_>) = objects
+            .into_iter()
+            .filter(|object| object.location.extension() == Some("json"))
+            .partition(|object| object.last_modified.timestamp() < now - TTL_SECONDS);
+        for ObjectMeta { location, .. } in expired {
+            if let Err(error) = delete_if_exists(&self.store, &location).await {
+                tracing::warn!(%location, %error, "failed to delete expired field usage file");
+            }
+        }
+        let read = |object: ObjectMeta| async move {
+            let bytes = read_if_exists(&self.store, &object.location).await;
+            bytes.map(|bytes| bytes.map(|bytes| UsageFile::parse(&object.location, &bytes)))
+        };
+        let files: Vec<Option<UsageFile>> = stream::iter(current.into_iter().map(read))
+            .buffer_unordered(READ_CONCURRENCY)
+            .try_collect()
+            .await?;
+        let mut scores = Scores::new();
+        files.into_iter().flatten().for_each(|stored| add_scores(&mut scores, stored.decayed(now)));
+        Ok(top_fields(scores))
+    }
+}
+
+fn tenant_directory(tenant: &TenantId) -> Path {
+    Path::from(DIRECTORY).join(tenant.as_str())
+}
+
+fn add_scores(scores: &mut Scores, other: impl Iterator<Item = (String, f64)>) {
+    other.for_each(|(name, score)| *scores.entry(name).or_default() += score);
+}
+
+/// Returns up to [`MAX_FIELDS`] fields that reach [`MIN_SCORE`], by descending score.
+fn top_fields(scores: Scores) -> Vec<(String, f64)> {
+    let mut fields: Vec<_> = scores.into_iter().filter(|(_, score)| *score >= MIN_SCORE).collect();
+    fields.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    fields.truncate(MAX_FIELDS);
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    const DAY: i64 = 86_400;
+
+    fn counts(fields: &[(&str, u64)]) -> Vec<(String, u64)> {
+        fields.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
+    }
+
+    async fn format_scores(usage: &FieldUsageStore, now: i64) -> String {
+        let fields = usage.load(&TenantId::new("t").unwrap(), now).await.unwrap();
+        fields.iter().map(|(name, score)| format!("{name} {score:.1}")).collect::<Vec<_>>().join(", ")
+    }
+
+    #[tokio::test]
+    async fn sums_and_decays_scores_across_frontends() {
+        let usage = FieldUsageStore::new(Arc::new(InMemory::new()));
+        let [tenant, other] = ["t", "u"].map(|name| TenantId::new(name).unwrap());
+        let now = chrono::Utc::now().timestamp();
+        assert_eq!(format_scores(&usage, now).await, "");
+        usage.record(&tenant, "a", counts(&[("status", 4), ("path", 1)]), now).await.unwrap();
+        usage.record(&tenant, "b", counts(&[("path", 9)]), now).await.unwrap();
+        usage.record(&other, "b", counts(&[("x", 9)]), now).await.unwrap();
+        assert_eq!(format_scores(&usage, now).await, "path 10.0, status 4.0");
+        usage.record(&tenant, "a", counts(&[("status", 4)]), now + 2 * DAY).await.unwrap();
+        assert_eq!(format_scores(&usage, now + 2 * DAY).await, "status 6.0, path 5.0");
+        assert_eq!(format_scores(&usage, now + 13 * DAY).await, "status 0.1, path 0.1");
+        assert_eq!(format_scores(&usage, now + 15 * DAY).await, "");
+    }
+
+    #[tokio::test]
+    async fn deletes_expired_files() {
+        let store = Arc::new(InMemory::new());
+        let usage = FieldUsageStore::new(store.clone());
+        let now = chrono::Utc::now().timestamp();
+        usage.record(&TenantId::new("t").unwrap(), "a", counts(&[("x", 1)]), now).await.unwrap();
+        let object_count = async || store.list(None).try_collect::<Vec<_>>().await.unwrap().len();
+        format_scores(&usage, now + TTL_SECONDS - DAY).await;
+        assert_eq!(object_count().await, 1);
+        format_scores(&usage, now + TTL_SECONDS + DAY).await;
+        assert_eq!(object_count().await, 0);
+    }
+
+    #[tokio::test]
+    async fn tolerates_corruption_and_caps_field_count() {
+        let store = Arc::new(InMemory::new());
+        let usage = FieldUsageStore::new(store.clone());
+        let tenant = TenantId::new("t").unwrap();
+        store.put(&tenant_directory(&tenant).join("a.json"), "{".into()).await.unwrap();
+        let now = chrono::Utc::now().timestamp();
+        assert_eq!(format_scores(&usage, now).await, "");
+        let many = (0..1000).map(|number| (format!("f{number}"), number));
+        usage.record(&tenant, "a", many, now).await.unwrap();
+        let fields = usage.load(&tenant, now).await.unwrap();
+        assert_eq!((fields.len(), fields[0].0.as_str()), (MAX_FIELDS, "f999"));
+    }
+}

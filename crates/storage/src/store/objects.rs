@@ -1,0 +1,79 @@
+//! Helpers that write, read or delete an entire object.
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{
+    Error, Extensions, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions, Result,
+};
+
+/// Larger objects use a multipart upload.
+const MAX_SINGLE_PUT_BYTES: usize = 32 << 20;
+const PART_BYTES: usize = 16 << 20;
+const MAX_CONCURRENT_PARTS: usize = 4;
+
+/// Durably writes or replaces an object, using a multipart upload above 32 MiB.
+///
+/// # Errors
+/// Fails if the object store fails. The object is never left partially written.
+pub async fn put_object(store: &dyn ObjectStore, path: &Path, bytes: &Bytes) -> Result<()> {
+    put_object_with(store, path, bytes, &Extensions::new()).await
+}
+
+/// Like [`put_object`], but passes `extensions` to the store.
+pub(crate) async fn put_object_with(
+    store: &dyn ObjectStore,
+    path: &Path,
+    bytes: &Bytes,
+    extensions: &Extensions,
+) -> Result<()> {
+    let extensions = extensions.clone();
+    if bytes.len() <= MAX_SINGLE_PUT_BYTES {
+        return store
+            .put_opts(path, bytes.clone().into(), PutOptions { extensions, ..Default::default() })
+            .await
+            .map(drop);
+    }
+    let mut upload =
+        store.put_multipart_opts(path, PutMultipartOptions { extensions, ..Default::default() }).await?;
+    let parts: Vec<_> = (0..bytes.len())
+        .step_by(PART_BYTES)
+        .map(|offset| upload.put_part(bytes.slice(offset..bytes.len().min(offset + PART_BYTES)).into()))
+        .collect();
+    let sent = futures::stream::iter(parts.into_iter().map(Ok))
+        .try_for_each_concurrent(MAX_CONCURRENT_PARTS, |part| part);
+    let result = match sent.await {
+        Ok(()) => upload.complete().await.map(drop),
+        Err(e) => Err(e),
+    };
+    if result.is_err()
+        && let Err(e) = upload.abort().await
+    {
+        tracing::debug!(%path, error = %e, "failed to abort multipart upload");
+    }
+    result
+}
+
+/// Reads an object. Returns `None` if it does not exist.
+///
+/// # Errors
+/// Fails if the object store fails.
+pub async fn read_if_exists(store: &dyn ObjectStore, path: &Path) -> Result<Option<Bytes>> {
+    let read = async { store.get(path).await?.bytes().await };
+    match read.await {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes an object. A missing object is not an error.
+///
+/// # Errors
+/// Fails if the object store fails.
+pub async fn delete_if_exists(store: &dyn ObjectStore, path: &Path) -> Result<()> {
+    match store.delete(path).await {
+        Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}

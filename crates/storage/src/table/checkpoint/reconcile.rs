@@ -1,0 +1,265 @@
+//! Action reconciliation: builds a checkpoint from the previous checkpoint and the commits after it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::read::read_actions;
+use super::write::ActionWriter;
+use crate::table::action::{self, Action, Metadata, Protocol, Txn};
+use crate::table::entry::decode_path;
+use crate::table::error::LogError;
+use crate::table::snapshot::INGESTER_APP_PREFIX;
+
+/// How much longer than tombstones an idle ingester's `txn` action is retained: 90 days. An older WAL is
+/// replayed in full, and the resulting duplicates are removed later.
+const INGESTER_TXN_EXTRA_MS: i64 = 90 * 24 * 3600 * 1000;
+
+/// An encoded checkpoint.
+#[derive(Debug)]
+pub(in crate::table) struct Checkpoint {
+    pub(in crate::table) file: Bytes,
+    /// The total number of actions.
+    pub(in crate::table) actions: i64,
+    /// The number of `add` actions.
+    pub(in crate::table) adds: i64,
+}
+
+/// Builds a checkpoint from the files of the `previous` checkpoint (empty if there is none) and all later
+/// commits, in order. Drops tombstones older than `tombstones_since` (Unix milliseconds).
+///
+/// The commits and compressed files are held in memory, but the rows of the previous checkpoint are streamed.
+pub(in crate::table) fn from_log(
+    previous: Vec<Bytes>,
+    commits: &[Bytes],
+    tombstones_since: i64,
+) -> Result<Checkpoint, LogError> {
+    let mut recent = RecentActions::default();
+    for action in commits.iter().flat_map(|commit| action::decode(commit)) {
+        recent.apply(action.map_err(|e| LogError::Corrupt(format!("invalid commit: {e}")))?)?;
+    }
+    let mut builder = CheckpointBuilder::new(tombstones_since)?;
+    for file in previous {
+        read_actions(file, |action| if recent.supersedes(&action)? { Ok(()) } else { builder.add(&action) })?;
+    }
+    let RecentActions { protocol, metadata, txns, files } = recent;
+    let table = protocol.map(Action::Protocol).into_iter().chain(metadata.map(Action::MetaData));
+    for action in table.chain(txns.into_values().map(Action::Txn)).chain(files.into_values()) {
+        builder.add(&action)?;
+    }
+    builder.finish()
+}
+
+/// Builds a checkpoint from the complete state of a table. `tombstones_since` is as for [`from_log`].
+pub(in crate::table) fn from_actions(
+    actions: impl Iterator<Item = serde_json::Result<Action>>,
+    tombstones_since: i64,
+) -> Result<Checkpoint, LogError> {
+    let mut builder = CheckpointBuilder::new(tombstones_since)?;
+    for action in actions {
+        builder.add(&action.map_err(encode_error)?)?;
+    }
+    builder.finish()
+}
+
+/// The latest protocol, metadata, `txn` per application, and file action per path in a range of commits.
+#[derive(Default)]
+struct RecentActions {
+    protocol: Option<Protocol>,
+    metadata: Option<Metadata>,
+    txns: BTreeMap<String, Txn>,
+    /// `add` and `remove` actions by path.
+    files: BTreeMap<String, Action>,
+}
+
+impl RecentActions {
+    fn apply(&mut self, action: Action) -> Result<(), LogError> {
+        match action {
+            Action::CommitInfo(_) => {}
+            Action::Protocol(protocol) => self.protocol = Some(protocol),
+            Action::MetaData(metadata) => self.metadata = Some(metadata),
+            Action::Txn(txn) => drop(self.txns.insert(txn.app_id.clone(), txn)),
+            Action::Add(ref add) => drop(self.files.insert(decode_path(&add.path)?, action)),
+            Action::Remove(ref remove) => drop(self.files.insert(decode_path(&remove.path)?, action)),
+        }
+        Ok(())
+    }
+
+    /// Returns true if a recent action supersedes the given action of the previous checkpoint.
+    fn supersedes(&self, previous: &Action) -> Result<bool, LogError> {
+        Ok(match previous {
+            Action::CommitInfo(_) => true,
+            Action::Protocol(_) => self.protocol.is_some(),
+            Action::MetaData(_) => self.metadata.is_some(),
+            Action::Txn(txn) => self.txns.contains_key(&txn.app_id),
+            Action::Add(add) => self.files.contains_key(&decode_path(&add.path)?),
+            Action::Remove(remove) => self.files.contains_key(&decode_path(&remove.path)?),
+        })
+    }
+}
+
+/// Writes the rows of a checkpoint, dropping expired tombstones and transaction identifiers.
+struct CheckpointBuilder {
+    writer: ActionWriter,
+    tombstones_since: i64,
+    actions: i64,
+    adds: i64,
+}
+
+impl CheckpointBuilder {
+    fn new(tombstones_since: i64) -> Result<Self, LogError> {
+        Ok(Self { writer: ActionWriter::new().map_err(encode_error)?, tombstones_since, actions: 0, adds: 0 })
+    }
+
+    fn finish(self) -> Result<Checkpoint, LogError> {
+        let Self { writer, actions, adds, .. } = self;
+        Ok(Checkpoint { file: writer.finish().map_err(encode_error)?.into(), actions, adds })
+    }
+
+    fn add(&mut self, action: &Action) -> Result<(), LogError> {
+        match action {
+            Action::Remove(remove) if remove.deletion_timestamp.unwrap_or(0) < self.tombstones_since => {
+                return Ok(());
+            }
+            Action::Txn(Txn { app_id, last_updated: Some(last_updated_ms), .. })
+                if app_id.starts_with(INGESTER_APP_PREFIX)
+                    && last_updated_ms.saturating_add(INGESTER_TXN_EXTRA_MS) < self.tombstones_since =>
+            {
+                return Ok(());
+            }
+            Action::Add(_) => self.adds += 1,
+            _ => {}
+        }
+        self.actions += 1;
+        self.writer.write(action).map_err(encode_error)
+    }
+}
+
+fn encode_error(error: impl std::fmt::Display) -> LogError {
+    LogError::Corrupt(format!("failed to encode checkpoint: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+    use serde_json::Value;
+
+    use super::*;
+    use crate::table::action::{Add, Properties, Remove};
+
+    /// Reads all rows and columns of a checkpoint directly with the `parquet` crate.
+    fn rows(checkpoint: &Checkpoint) -> Vec<Value> {
+        use parquet::file::reader::{FileReader as _, SerializedFileReader};
+        let reader = SerializedFileReader::new(checkpoint.file.clone()).unwrap();
+        let rows: Vec<Value> =
+            reader.get_row_iter(None).unwrap().map(|r| r.unwrap().to_json_value()).collect();
+        assert_eq!(rows.len() as i64, checkpoint.actions);
+        assert_eq!(rows.iter().filter(|row| !row["add"].is_null()).count() as i64, checkpoint.adds);
+        rows
+    }
+
+    /// Serializes an action as JSON without null fields.
+    fn compact(value: Value) -> String {
+        fn strip(value: &mut Value) {
+            if let Value::Object(fields) = value {
+                fields.retain(|_, v| !v.is_null());
+                fields.values_mut().for_each(strip);
+            }
+        }
+        let mut value = value;
+        strip(&mut value);
+        value.to_string()
+    }
+
+    fn add(path: &str, value: &str) -> Action {
+        let tags: Properties = [("a".into(), Some(value.into())), ("b".into(), Some(String::new()))].into();
+        let partition_values = [("date".into(), Some("2026-01-31".into()))].into();
+        Action::Add(Add {
+            path: path.into(),
+            partition_values,
+            size: i64::MAX,
+            modification_time: -1,
+            data_change: true,
+            stats: Some("{}".into()),
+            tags: (!value.is_empty()).then_some(tags),
+        })
+    }
+
+    fn remove(path: &str, deleted_at: i64) -> Action {
+        Action::Remove(Remove {
+            path: path.into(),
+            deletion_timestamp: Some(deleted_at),
+            ..Default::default()
+        })
+    }
+
+    fn txn(app_id: &str, version: i64) -> Action {
+        Action::Txn(Txn { app_id: app_id.into(), version, last_updated: None })
+    }
+
+    fn table_actions() -> [Action; 2] {
+        [Action::Protocol(Protocol::for_new_table()), Action::MetaData(Metadata::for_new_table(24, 7))]
+    }
+
+    fn commit(actions: &[Action]) -> Bytes {
+        action::encode(actions.to_vec(), 0).unwrap()
+    }
+
+    #[test]
+    fn rows_match_committed_actions() {
+        let [protocol, metadata] = table_actions();
+        let actions = [protocol, metadata, txn("i", 3), add("x", "ü\""), add("y", ""), remove("z", 5)];
+        let checkpoint = from_log(Vec::new(), &[commit(&actions)], 0).unwrap();
+        let found: BTreeSet<String> = rows(&checkpoint).into_iter().map(compact).collect();
+        let expected = actions.iter().map(|action| compact(serde_json::to_value(action).unwrap()));
+        assert_eq!(found, expected.collect());
+    }
+
+    #[test]
+    fn retains_tombstones_until_expiry() {
+        let commits =
+            [commit(&table_actions()), commit(&[add("x", ""), add("y", "")]), commit(&[remove("x", 5)])];
+        let removes = |since, previous: Vec<Bytes>, commits: &[Bytes]| {
+            let checkpoint = from_log(previous, commits, since).unwrap();
+            (rows(&checkpoint).iter().filter(|row| !row["remove"].is_null()).count(), checkpoint.file)
+        };
+        let (retained, file) = removes(5, Vec::new(), &commits);
+        assert_eq!(retained, 1);
+        assert_eq!(removes(5, vec![file.clone()], &[]).0, 1);
+        assert_eq!(removes(6, vec![file], &[]).0, 0);
+        assert_eq!(removes(6, Vec::new(), &commits).0, 0);
+    }
+
+    #[test]
+    fn writes_multiple_row_groups() {
+        let tag = "x".repeat(5 << 20);
+        let adds: Vec<Action> = (0..4).map(|n| add(&n.to_string(), &tag)).collect();
+        let checkpoint = from_log(Vec::new(), &[commit(&table_actions()), commit(&adds)], 0).unwrap();
+        assert_eq!(rows(&checkpoint).len(), 6);
+        assert!(checkpoint.file.len() < tag.len());
+    }
+
+    proptest! {
+        #[test]
+        fn incremental_checkpoint_equals_full_checkpoint(
+            log in proptest::collection::vec((0u8..3, 0u8..4, 0i64..9), 0..12),
+            split in 0usize..12,
+        ) {
+            let [protocol, metadata] = table_actions();
+            let mut commits = vec![commit(&[protocol, metadata])];
+            commits.extend(log.iter().map(|(kind, name, n)| {
+                let (path, text) = (format!("p{name}"), "t".repeat(*n as usize));
+                commit(&[match kind { 0 => add(&path, &text), 1 => remove(&path, *n), _ => txn(&path, *n) }])
+            }));
+            let (first, second) = commits.split_at(1 + split.min(log.len()));
+            let sorted = |checkpoint: &Checkpoint| rows(checkpoint).into_iter().map(compact).collect::<BTreeSet<_>>();
+            let previous = from_log(Vec::new(), first, 4).unwrap();
+            let incremental = from_log(vec![previous.file], second, 4).unwrap();
+            let full = from_log(Vec::new(), &commits, 4).unwrap();
+            prop_assert_eq!(sorted(&incremental), sorted(&full));
+            prop_assert_eq!(incremental.actions, full.actions);
+        }
+    }
+}

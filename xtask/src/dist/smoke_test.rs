@@ -1,0 +1,83 @@
+//! Smoke tests that use the release artifacts as a user would after downloading them.
+//!
+//! A check is skipped with a message if its tool is missing: `dpkg-deb`, `systemd-analyze` or `sha256sum`.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use skald_harness::workspace::{output, run};
+
+use super::index::CHECKSUMS;
+use super::{BINARIES, Build};
+
+/// Returns `true` if `tool` is installed. Otherwise reports that its check is skipped.
+fn is_installed(tool: &str) -> bool {
+    let found = Command::new(tool).arg("--version").output().is_ok();
+    if !found {
+        println!("dist: skipped, missing {tool}");
+    }
+    found
+}
+
+/// Unpacks the tarball and runs each binary.
+pub(super) fn archive(path: &Path, name: &str, build: &Build) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(path)?)).unpack(dir.path())?;
+    for binary in BINARIES {
+        check_version(&dir.path().join(name).join(binary), build)?;
+    }
+    Ok(())
+}
+
+fn check_version(binary: &Path, build: &Build) -> Result<()> {
+    let stdout = output(Command::new(binary).arg("--version"))?;
+    ensure!(stdout.contains(&build.version), "{} has an unexpected version: {stdout}", binary.display());
+    Ok(())
+}
+
+/// Unpacks the package with `dpkg-deb`, runs the binary, and verifies the configuration, the maintainer
+/// scripts and the systemd unit.
+pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
+    if !is_installed("dpkg-deb") {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let root = dir.path();
+    run(Command::new("dpkg-deb").arg("--raw-extract").arg(path).arg(root))?;
+    let field = output(Command::new("dpkg-deb").arg("--field").arg(path).arg("Version"))?;
+    ensure!(field.trim() == build.version, "the package has an unexpected version: {field}");
+    let skald = root.join("usr/bin/skald");
+    check_version(&skald, build)?;
+    let configuration = root.join("etc/skald/skald.yaml");
+    output(Command::new(&skald).args(["serve", "--verify-config", "--config.file"]).arg(configuration))?;
+    for script in ["postinst", "prerm", "postrm"] {
+        run(Command::new("sh").arg("-n").arg(root.join("DEBIAN").join(script)))?;
+    }
+    if is_installed("systemd-analyze") {
+        // `systemd-analyze` checks that the unit's binary exists, so point the unit at the unpacked one.
+        let unit = root.join("usr/lib/systemd/system/skald.service");
+        let text = std::fs::read_to_string(&unit)?;
+        let text = text.replace("/usr/bin/skald", &skald.display().to_string()).replace("man:skald(1)", "");
+        let copy = root.join("skald.service");
+        std::fs::write(&copy, text)?;
+        run(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&copy))?;
+    }
+    Ok(())
+}
+
+/// Runs the image and checks its version.
+pub(super) fn image(tag: &str, build: &Build) -> Result<()> {
+    let stdout = output(Command::new("docker").args(["run", "--rm", tag, "--version"]))?;
+    ensure!(stdout.contains(&build.version), "the image has an unexpected version: {stdout}");
+    Ok(())
+}
+
+/// Verifies the checksums of the files in `dir`.
+pub(super) fn checksums(dir: &Path) -> Result<()> {
+    if !is_installed("sha256sum") {
+        return Ok(());
+    }
+    let check = ["--check", "--quiet", "--ignore-missing", CHECKSUMS];
+    run(Command::new("sha256sum").args(check).current_dir(dir)).context("checksum mismatch")
+}
