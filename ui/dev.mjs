@@ -1,70 +1,73 @@
-// Serves the page from its sources, and passes the API on to a server of Skald: `node dev.mjs [PORT] [SERVER]`.
+// Development server: serves the UI from source and proxies the API to Skald.
+//
+// Usage: `node dev.mjs [PORT] [SERVER]`.
 import { createServer, request } from 'node:http'
 import { pipeline } from 'node:stream'
-import { files } from './build.mjs'
+import { buildAssets } from './build.mjs'
 
 const port = Number(process.argv[2] ?? 3200)
-const server = new URL(process.argv[3] ?? 'http://127.0.0.1:3100')
-const types = { html: 'text/html', js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' }
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'"
+const upstream = new URL(process.argv[3] ?? 'http://127.0.0.1:3100')
+const contentTypes = { html: 'text/html', js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' }
+const contentSecurityPolicy =
+  "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'"
 
-let built
-/** Builds the page at most once a second, as a browser asks for several files. */
-const current = () => {
-  if (!built) {
-    built = files()
-    built.catch(() => {}).then(() => setTimeout(() => (built = undefined), 1000))
+let cachedBuild
+/** Rebuilds at most once per second, because one page load requests several assets. */
+const getAssets = () => {
+  if (!cachedBuild) {
+    cachedBuild = buildAssets()
+    cachedBuild.catch(() => {}).then(() => setTimeout(() => (cachedBuild = undefined), 1000))
   }
-  return built
+  return cachedBuild
 }
 
-const pass = (incoming) => {
+const proxyRequest = (incoming) => {
   const { method, url, headers } = incoming
-  return request({ host: server.hostname, port: server.port, method, path: url, headers })
+  return request({ host: upstream.hostname, port: upstream.port, method, path: url, headers })
 }
 
-createServer(async (incoming, answer) => {
+createServer(async (incoming, outgoing) => {
   const path = incoming.url.split('?')[0]
   const name = path === '/' ? 'index.html' : path.match(/^\/ui\/(.+)$/)?.[1]
   if (name) {
     try {
-      const found = (await current()).find(([file]) => file === name)
-      answer.writeHead(found ? 200 : 404, {
-        'content-type': types[name.split('.').at(-1)] ?? 'text/plain',
-        'content-security-policy': policy,
+      const asset = (await getAssets()).find(([file]) => file === name)
+      outgoing.writeHead(asset ? 200 : 404, {
+        'content-type': contentTypes[name.split('.').at(-1)] ?? 'text/plain',
+        'content-security-policy': contentSecurityPolicy,
       })
-      answer.end(found?.[1])
+      outgoing.end(asset?.[1])
     } catch (error) {
-      answer.writeHead(500).end(String(error))
+      outgoing.writeHead(500).end(String(error))
     }
     return
   }
-  const passed = pass(incoming)
-  passed.on('response', (response) => {
-    answer.writeHead(response.statusCode, response.headers)
-    // An answer that breaks off does so here, too.
-    pipeline(response, answer, () => {})
+  const proxied = proxyRequest(incoming)
+  proxied.on('response', (response) => {
+    outgoing.writeHead(response.statusCode, response.headers)
+    // If the upstream response is aborted, `pipeline` aborts this one too.
+    pipeline(response, outgoing, () => {})
   })
-  passed.on('error', (error) => answer.writeHead(502).end(String(error)))
-  answer.on('close', () => passed.destroy())
-  incoming.pipe(passed)
+  proxied.on('error', (error) => outgoing.writeHead(502).end(String(error)))
+  outgoing.on('close', () => proxied.destroy())
+  incoming.pipe(proxied)
 })
   .on('upgrade', (incoming, socket, head) => {
-    const passed = pass(incoming)
-    passed.on('upgrade', (response, remote, rest) => {
+    const proxied = proxyRequest(incoming)
+    proxied.on('upgrade', (response, remote, remoteHead) => {
       const headers = Object.entries(response.headers).map(([name, value]) => `${name}: ${value}\r\n`)
       socket.write(`HTTP/1.1 101 Switching Protocols\r\n${headers.join('')}\r\n`)
-      socket.write(rest)
+      socket.write(remoteHead)
       remote.write(head)
       remote.pipe(socket).pipe(remote)
-      for (const end of [socket, remote])
-        end.on('error', () => {
+      for (const peer of [socket, remote])
+        peer.on('error', () => {
           socket.destroy()
           remote.destroy()
         })
     })
-    passed.on('response', (response) => socket.end(`HTTP/1.1 ${response.statusCode} Refused\r\n\r\n`))
-    passed.on('error', () => socket.destroy())
-    passed.end()
+    proxied.on('response', (response) => socket.end(`HTTP/1.1 ${response.statusCode} Rejected\r\n\r\n`))
+    proxied.on('error', () => socket.destroy())
+    proxied.end()
   })
   .listen(port, '127.0.0.1', () => console.log(`http://127.0.0.1:${port}/`))

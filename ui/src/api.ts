@@ -1,25 +1,25 @@
-/** Requests to the server that the page comes from. Any client may use the same: most are Loki's, those below `api/v1` are Skald's. */
+/** HTTP client for the Loki API and for Skald's extensions under `api/v1`. The UI has no private endpoints. */
 
 import { signal } from '@preact/signals'
 
-/** The address below which the API lies, whatever prefix a proxy adds. */
-const BASE = new URL('../', import.meta.url)
+/** Root of the API, including any path prefix that a proxy adds. */
+const BASE_URL = new URL('../', import.meta.url)
 
-/** The tenant that requests name; empty where the server knows it. */
+/** Value of the `X-Scope-OrgID` header. Empty if the server determines the tenant itself. */
 export const tenant = signal(localStorage.getItem('tenant') ?? '')
 export const needsTenant = signal(false)
-/** True while the server does not answer. */
+/** True while the server is unreachable or responds with 502 or 503. */
 export const offline = signal(false)
 
 export type Labels = Record<string, string>
 
 export interface Entry {
-  /** Nanoseconds since 1970. */
+  /** Unix timestamp in nanoseconds. */
   ts: string
   line: string
-  /** The labels of the stream. */
+  /** Stream labels. */
   stream: Labels
-  /** Structured metadata, and what the query parsed. */
+  /** Structured metadata and labels extracted by the query's parsers. */
   fields: Labels
 }
 
@@ -37,22 +37,22 @@ export class ApiError extends Error {
   }
 }
 
-export type Parameters = Record<string, string | bigint | number>
+export type QueryParams = Record<string, string | bigint | number>
 
-/** Returns the address of a route. Empty parameters are left out. */
-export function address(path: string, parameters: Parameters): URL {
-  const url = new URL(path, BASE)
-  for (const [name, value] of Object.entries(parameters)) {
+/** Builds the URL of an endpoint, omitting empty parameters. */
+export function apiUrl(path: string, params: QueryParams): URL {
+  const url = new URL(path, BASE_URL)
+  for (const [name, value] of Object.entries(params)) {
     if (value !== '') url.searchParams.set(name, String(value))
   }
   return url
 }
 
-const ask = async (path: string, parameters: Parameters, abort?: AbortSignal) =>
-  (await request(path, parameters, { signal: abort })).json()
+const getJson = async (path: string, params: QueryParams, abort?: AbortSignal) =>
+  (await request(path, params, { signal: abort })).json()
 
-/** Sends a request. Its answer is one of success. */
-export async function request(path: string, parameters: Parameters, options: RequestInit = {}): Promise<Response> {
+/** Sends a request. Throws `ApiError` unless the status is 2xx. */
+export async function request(path: string, params: QueryParams, options: RequestInit = {}): Promise<Response> {
   const headers: Record<string, string> = {
     Accept: 'application/json',
     'X-Loki-Response-Encoding-Flags': 'categorize-labels',
@@ -61,7 +61,7 @@ export async function request(path: string, parameters: Parameters, options: Req
   const abort = options.signal
   let response
   try {
-    response = await fetch(address(path, parameters), { headers, ...options })
+    response = await fetch(apiUrl(path, params), { headers, ...options })
   } catch (error) {
     if (!abort?.aborted) offline.value = true
     throw error
@@ -70,12 +70,12 @@ export async function request(path: string, parameters: Parameters, options: Req
   if (response.ok) return response
   const text = (await response.text()).trim()
   if (response.status === 401 && text.includes('org id')) needsTenant.value = true
-  throw new ApiError(response.status, text || `the server answered ${response.status}`)
+  throw new ApiError(response.status, text || `request failed with status ${response.status}`)
 }
 
 export const isAbort = (error: unknown) => error instanceof DOMException && error.name === 'AbortError'
 
-export interface LinesQuery {
+export interface LogQuery {
   query: string
   start: bigint
   end: bigint
@@ -83,52 +83,52 @@ export interface LinesQuery {
   direction: 'forward' | 'backward'
 }
 
-/** Returns entries in the order of the direction. */
-export async function lines(query: LinesQuery, abort?: AbortSignal): Promise<Entry[]> {
-  const answer = await ask('loki/api/v1/query_range', { ...query }, abort)
-  if (answer.data.resultType !== 'streams') throw new ApiError(400, 'this query has numbers, not lines')
-  const found: Entry[] = answer.data.result.flatMap((part: { stream: Labels; values: [string, string, any][] }) =>
-    part.values.map(([ts, line, more]) => ({
+/** Runs a log query and returns its entries, sorted by timestamp in `query.direction`. */
+export async function queryLogs(query: LogQuery, abort?: AbortSignal): Promise<Entry[]> {
+  const body = await getJson('loki/api/v1/query_range', { ...query }, abort)
+  if (body.data.resultType !== 'streams') throw new ApiError(400, 'expected a log query, got a metric query')
+  const entries: Entry[] = body.data.result.flatMap((result: { stream: Labels; values: [string, string, any][] }) =>
+    result.values.map(([ts, line, extra]) => ({
       ts,
       line,
-      stream: part.stream,
-      fields: { ...more?.structuredMetadata, ...more?.parsed },
+      stream: result.stream,
+      fields: { ...extra?.structuredMetadata, ...extra?.parsed },
     })),
   )
   const sign = query.direction === 'forward' ? 1 : -1
-  return found.sort((a, b) => (a.ts < b.ts ? -sign : a.ts > b.ts ? sign : 0))
+  return entries.sort((a, b) => (a.ts < b.ts ? -sign : a.ts > b.ts ? sign : 0))
 }
 
-export interface EntriesQuery extends LinesQuery {
-  /** Where the last answer ended, or empty. */
+export interface EntriesQuery extends LogQuery {
+  /** Cursor from the previous response, or empty for the first page. */
   cursor: string
 }
 
-/** Returns a page of entries in the order of the direction, and the cursor of the next page, which is empty at the end. */
-export async function entries(
+/** Returns one page of entries and the cursor of the next page. The cursor is empty after the last page. */
+export async function fetchEntries(
   query: EntriesQuery,
   abort?: AbortSignal,
 ): Promise<{ entries: Entry[]; next: string }> {
-  const answer = await request('api/v1/entries', { ...query }, { signal: abort })
-  const next = answer.headers.get('x-next-cursor') ?? ''
-  const text = await answer.text()
-  const found = text
+  const response = await request('api/v1/entries', { ...query }, { signal: abort })
+  const next = response.headers.get('x-next-cursor') ?? ''
+  const text = await response.text()
+  const entries = text
     .split('\n')
     .filter((line) => line)
     .map((line): Entry => {
-      const { timestamp, line: said, labels, metadata, parsed } = JSON.parse(line)
-      return { ts: nanoseconds(timestamp), line: said, stream: labels, fields: { ...metadata, ...parsed } }
+      const { timestamp, line: logLine, labels, metadata, parsed } = JSON.parse(line)
+      return { ts: rfc3339ToNanos(timestamp), line: logLine, stream: labels, fields: { ...metadata, ...parsed } }
     })
-  return { entries: found, next }
+  return { entries, next }
 }
 
-/** Reads a time like `2026-01-31T03:15:00.123456789Z`. */
-function nanoseconds(text: string): string {
+/** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */
+function rfc3339ToNanos(text: string): string {
   const [date, fraction = ''] = text.slice(0, -1).split('.')
   return `${Date.parse(`${date}Z`) / 1000}${fraction.padEnd(9, '0')}`
 }
 
-/** A query that the server works on. */
+/** A query that is currently executing. */
 export interface ActiveQuery {
   id: string
   route: string
@@ -139,44 +139,46 @@ export interface ActiveQuery {
   entries: number
 }
 
-/** Returns the queries that run: of all tenants if the account may see them, else of its own. */
+/** Lists the active queries of all tenants, or of the current tenant if the account lacks that permission. */
 export async function activeQueries(abort?: AbortSignal): Promise<ActiveQuery[]> {
-  const all = await ask('api/v1/active-queries/all', {}, abort).catch(() => ask('api/v1/active-queries', {}, abort))
-  return all.queries
+  const body = await getJson('api/v1/active-queries/all', {}, abort).catch(() =>
+    getJson('api/v1/active-queries', {}, abort),
+  )
+  return body.queries
 }
 
-/** Returns the points of a metric query over a range. */
-export async function series(
+/** Evaluates a metric query over a time range. `step` is in seconds. */
+export async function queryRange(
   query: string,
   start: bigint,
   end: bigint,
   step: number,
   abort?: AbortSignal,
 ): Promise<Series[]> {
-  const answer = await ask('loki/api/v1/query_range', { query, start, end, step }, abort)
-  return answer.data.result.map((part: { metric: Labels; values: [number, string][] }) => ({
-    metric: part.metric,
-    values: part.values.map(([at, value]) => [at, Number(value)]),
+  const body = await getJson('loki/api/v1/query_range', { query, start, end, step }, abort)
+  return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
+    metric: result.metric,
+    values: result.values.map(([time, value]) => [time, Number(value)]),
   }))
 }
 
-/** Returns the values of a metric query at one time, the largest first. */
-export async function values(query: string, time: bigint, abort?: AbortSignal): Promise<[Labels, number][]> {
-  const answer = await ask('loki/api/v1/query', { query, time }, abort)
-  const found = answer.data.result.map((part: { metric: Labels; value: [number, string] }) => [
-    part.metric,
-    Number(part.value[1]),
+/** Evaluates a metric query at one instant and returns the samples in descending order of value. */
+export async function queryInstant(query: string, time: bigint, abort?: AbortSignal): Promise<[Labels, number][]> {
+  const body = await getJson('loki/api/v1/query', { query, time }, abort)
+  const samples = body.data.result.map((result: { metric: Labels; value: [number, string] }) => [
+    result.metric,
+    Number(result.value[1]),
   ])
-  return found.sort((a: [Labels, number], b: [Labels, number]) => b[1] - a[1])
+  return samples.sort((a: [Labels, number], b: [Labels, number]) => b[1] - a[1])
 }
 
 export async function labelNames(start: bigint, end: bigint): Promise<string[]> {
-  return (await ask('loki/api/v1/labels', { start, end })).data ?? []
+  return (await getJson('loki/api/v1/labels', { start, end })).data ?? []
 }
 
 export async function labelValues(name: string, start: bigint, end: bigint, query = ''): Promise<string[]> {
   const path = `loki/api/v1/label/${encodeURIComponent(name)}/values`
-  return (await ask(path, query ? { start, end, query } : { start, end })).data ?? []
+  return (await getJson(path, query ? { start, end, query } : { start, end })).data ?? []
 }
 
 export interface DetectedLabel {
@@ -184,38 +186,43 @@ export interface DetectedLabel {
   cardinality: number
 }
 
-export async function labels(
+export async function detectedLabels(
   query: string,
   start: bigint,
   end: bigint,
   abort?: AbortSignal,
 ): Promise<DetectedLabel[]> {
-  return (await ask('loki/api/v1/detected_labels', { query, start, end }, abort)).detectedLabels ?? []
+  return (await getJson('loki/api/v1/detected_labels', { query, start, end }, abort)).detectedLabels ?? []
 }
 
-export interface Field {
+export interface DetectedField {
   label: string
   type: string
   cardinality: number
-  /** The parsers that find it; null for structured metadata. */
+  /** Parsers that extract the field, or null for structured metadata. */
   parsers: string[] | null
 }
 
-export async function fields(query: string, start: bigint, end: bigint, abort?: AbortSignal): Promise<Field[]> {
-  return (await ask('loki/api/v1/detected_fields', { query, start, end, line_limit: 500 }, abort)).fields ?? []
+export async function detectedFields(
+  query: string,
+  start: bigint,
+  end: bigint,
+  abort?: AbortSignal,
+): Promise<DetectedField[]> {
+  return (await getJson('loki/api/v1/detected_fields', { query, start, end, line_limit: 500 }, abort)).fields ?? []
 }
 
-/** Returns for each field that has a column the share of the stored lines for which it has one. */
+/** Returns the coverage of each field column: the fraction of stored entries in blocks that have the column. */
 export async function fieldColumns(
   query: string,
   start: bigint,
   end: bigint,
   abort?: AbortSignal,
 ): Promise<Record<string, number>> {
-  return (await ask('api/v1/field-columns', { query, start, end }, abort)).fields
+  return (await getJson('api/v1/field-columns', { query, start, end }, abort)).fields
 }
 
-/** Returns the bytes of each value of a label, the largest first. */
+/** Returns the log volume in bytes for each value of `label`, largest first. */
 export async function volumes(
   query: string,
   label: string,
@@ -223,19 +230,23 @@ export async function volumes(
   end: bigint,
   abort?: AbortSignal,
 ): Promise<[string, number][]> {
-  const answer = await ask('loki/api/v1/index/volume', { query, start, end, targetLabels: label }, abort)
-  return answer.data.result.map((part: { metric: Labels; value: [number, string] }) => [
-    part.metric[label],
-    Number(part.value[1]),
+  const body = await getJson('loki/api/v1/index/volume', { query, start, end, targetLabels: label }, abort)
+  return body.data.result.map((result: { metric: Labels; value: [number, string] }) => [
+    result.metric[label],
+    Number(result.value[1]),
   ])
 }
 
-/** Returns the number of streams that a selector matches. */
-export const streams = async (query: string, start: bigint, end: bigint, abort?: AbortSignal): Promise<number> =>
-  (await ask('loki/api/v1/index/stats', { query, start, end }, abort)).streams
+/** Returns the number of streams that match a selector. */
+export const streamCount = async (
+  query: string,
+  start: bigint,
+  end: bigint,
+  abort?: AbortSignal,
+): Promise<number> => (await getJson('loki/api/v1/index/stats', { query, start, end }, abort)).streams
 
-/** Returns what a route without parameters answers. */
-export const get = <T>(path: string, abort: AbortSignal): Promise<T> => ask(path, {}, abort)
+/** Fetches JSON from an endpoint that takes no parameters. */
+export const get = <T>(path: string, abort: AbortSignal): Promise<T> => getJson(path, {}, abort)
 
 export interface Pattern {
   pattern: string
@@ -244,13 +255,13 @@ export interface Pattern {
 }
 
 export async function patterns(query: string, start: bigint, end: bigint, abort?: AbortSignal): Promise<Pattern[]> {
-  return (await ask('loki/api/v1/patterns', { query, start, end }, abort)).data ?? []
+  return (await getJson('loki/api/v1/patterns', { query, start, end }, abort)).data ?? []
 }
 
-/** Follows a query. The socket cannot name a tenant, so `undefined` is returned where one has to be named. */
+/** Opens a live tail. Returns `undefined` if a tenant header is needed, which browser WebSockets cannot send. */
 export function tail(query: string, start: bigint): WebSocket | undefined {
   if (tenant.value) return undefined
-  const url = address('loki/api/v1/tail', { query, start, limit: 1000 })
+  const url = apiUrl('loki/api/v1/tail', { query, start, limit: 1000 })
   url.protocol = url.protocol.replace('http', 'ws')
   return new WebSocket(url)
 }

@@ -1,4 +1,4 @@
-/** The page as a whole: search and time above, then counts, fields and lines. */
+/** Entry point and top-level layout: search bar, time picker, histogram, fields sidebar and tabs. */
 
 import { computed, effect, useSignal } from '@preact/signals'
 import { render } from 'preact'
@@ -6,155 +6,169 @@ import { useEffect, useLayoutEffect, useRef } from 'preact/hooks'
 import { labelNames, labelValues, needsTenant, offline, tenant } from './api'
 import { Chart } from './chart'
 import { Feed } from './feed'
-import { Fields, knownFields } from './fields'
+import { Fields, detectedFieldNames } from './fields'
 import { Histogram } from './histogram'
 import { Icon } from './icons'
-import { everything, parse, remove } from './logql'
+import { matchAllSelector, parseQuery, removeFilter } from './logql'
 import { Help, ShareMenu, TenantForm, TimeMenu, ViewMenu } from './menus'
 import { Patterns } from './patterns'
 import { Rows, isTyping } from './rows'
 import { Runs } from './runs'
 import { SearchField } from './search'
-import { Store } from './store'
-import { type Tab, copy, following, isMetric, notice, painted, query, runs, show, showFields, view } from './state'
-import { SECOND, isLive, now, parseTime, resolve } from './time'
+import { Status } from './status'
+import {
+  type Tab,
+  copyToClipboard,
+  following,
+  isMetric,
+  navigate,
+  nextPaint,
+  query,
+  refreshCount,
+  showFields,
+  toast,
+  view,
+} from './state'
+import { SECOND, isLive, now, parseTime, resolveRange } from './time'
 
 const TABS: [Tab, string][] = [
   ['lines', 'Lines'],
   ['patterns', 'Patterns'],
   ['runs', 'Runs'],
-  ['store', 'Store'],
+  ['store', 'Status'],
 ]
-const RETRY_EVERY = 2000
-/** The page waits so long for its first lines before it is drawn without them, in milliseconds. */
-const FIRST_LINES_WAIT = 80
-const READY = new URL('../ready', import.meta.url)
+const RETRY_INTERVAL_MS = 2000
+/** How long the first render waits for the initial query. */
+const INITIAL_RENDER_TIMEOUT_MS = 80
+const READY_URL = new URL('../ready', import.meta.url)
 
-/** The names of labels, which tell them from fields where the API mixes them. */
-let labels = new Set<string>()
+/** Stream label names. Tail responses mix labels and fields, and this set separates them. */
+let streamLabels = new Set<string>()
 
-async function learnLabels() {
+async function loadLabelNames() {
   const end = now()
-  labels = new Set(await labelNames(end - 30n * 86400n * SECOND, end).catch(() => []))
-  // Without service names, another label has to stand for everything.
-  if (labels.size && !labels.has('service_name')) {
-    everything.value = `{${['app', 'job'].find((name) => labels.has(name)) ?? [...labels][0]}=~".+"}`
+  streamLabels = new Set(await labelNames(end - 30n * 86400n * SECOND, end).catch(() => []))
+  // If no stream has a `service_name`, build the match-all selector from another label.
+  if (streamLabels.size && !streamLabels.has('service_name')) {
+    matchAllSelector.value = `{${['app', 'job'].find((name) => streamLabels.has(name)) ?? [...streamLabels][0]}=~".+"}`
   }
 }
 
-/** Begins to fetch the lines that the view asks for. */
-function beginSearch() {
+/** Starts fetching the log lines for the current view. */
+function startSearch() {
   const { range, at } = view.value
-  const feed = new Feed(query.value, resolve(range), isLive(range) && !at, () => labels)
+  const feed = new Feed(query.value, resolveRange(range), isLive(range) && !at, () => streamLabels)
   return { feed, started: feed.start(at ? parseTime(at, now()) : undefined) }
 }
 
-/** The first search. It begins before the page is drawn, so that the server works meanwhile. */
-let first = view.value.tab === 'lines' && !isMetric.value ? beginSearch() : undefined
+/** Started before the first render, so that the query runs concurrently with it. */
+let initialSearch = view.value.tab === 'lines' && !isMetric.value ? startSearch() : undefined
 
 function App() {
-  const feed = useSignal<Feed | undefined>(first?.feed.state.value.entries.length ? first.feed : undefined)
+  const feed = useSignal<Feed | undefined>(
+    initialSearch?.feed.state.value.entries.length ? initialSearch.feed : undefined,
+  )
   const isSearching = useSignal(!feed.value)
   const error = useSignal('')
   const isEmptyStore = useSignal(false)
-  const help = useSignal(false)
+  const isHelpOpen = useSignal(false)
   const { range, at, tab } = view.value
-  const isLines = tab === 'lines' && !isMetric.value
+  const showsLines = tab === 'lines' && !isMetric.value
 
-  // A search begins. The lines of the one before stay until there are others. A layout effect runs before the parts of the page
-  // set themselves up, so the request is under way meanwhile.
+  // Start a search, keeping the previous results visible until the new ones arrive. A layout effect runs before the
+  // effects of child components, so this request is sent first.
   useLayoutEffect(() => {
-    if (!isLines) return
+    if (!showsLines) return
     const live = isLive(range) && !at
-    const { feed: next, started } = first ?? beginSearch()
-    first = undefined
-    let isOver = false
+    const { feed: next, started } = initialSearch ?? startSearch()
+    initialSearch = undefined
+    let cancelled = false
     isSearching.value = feed.value !== next
     const search = async () => {
       await started
-      const { entries, error: reason } = next.state.value
-      // Nothing was found: whoever has just started Skald is greeted, and is not told of a search.
-      if (!isOver && !entries.length && !reason) await learnLabels()
-      if (isOver) return
+      const { entries, error: queryError } = next.state.value
+      // An empty result may mean an empty store, which gets the welcome screen instead of "no results".
+      if (!cancelled && !entries.length && !queryError) await loadLabelNames()
+      if (cancelled) return
       isSearching.value = false
       if (offline.value && feed.value) return
-      error.value = reason
-      if (reason && feed.value) return
-      isEmptyStore.value = !labels.size && !entries.length && !reason
-      if (feed.value !== next) feed.value?.end()
+      error.value = queryError
+      if (queryError && feed.value) return
+      isEmptyStore.value = !streamLabels.size && !entries.length && !queryError
+      if (feed.value !== next) feed.value?.close()
       feed.value = next
-      if (!labels.size) {
-        await painted()
-        await learnLabels()
+      if (!streamLabels.size) {
+        await nextPaint()
+        await loadLabelNames()
       }
-      if (live && following.value && !isOver && !reason) next.follow(() => void resume())
+      if (live && following.value && !cancelled && !queryError) next.follow(() => void reconnect())
     }
-    /** A server may end a tail after a while, or it has gone away. */
-    const resume = async () => {
-      const answer = await fetch(READY).catch(() => undefined)
-      if (!answer?.ok) offline.value = true
-      else if (!next.atNewest) next.fallBehind()
-      else setTimeout(() => !isOver && runs.value++, RETRY_EVERY)
+    /** Handles a closed tail: either it reached the server's maximum duration or the server is down. */
+    const reconnect = async () => {
+      const response = await fetch(READY_URL).catch(() => undefined)
+      if (!response?.ok) offline.value = true
+      else if (!next.atNewest) next.markStale()
+      else setTimeout(() => !cancelled && refreshCount.value++, RETRY_INTERVAL_MS)
     }
     void search()
     return () => {
-      isOver = true
+      cancelled = true
       next.stopFollowing()
     }
-  }, [isLines, query.value, range.from, range.to, at, runs.value, tenant.value])
+  }, [showsLines, query.value, range.from, range.to, at, refreshCount.value, tenant.value])
 
-  // The code of the editor and the questions of the fields would hold up the first lines.
-  const hasBegun = !isLines || feed.value !== undefined
-  useEffect(() => void (hasBegun && painted().then(() => field.improve())), [hasBegun])
+  // Defer the editor bundle and the sidebar's queries, which would delay the first lines.
+  const isInitialLoadDone = !showsLines || feed.value !== undefined
+  useEffect(() => void (isInitialLoadDone && nextPaint().then(() => searchField.loadEditor())), [isInitialLoadDone])
 
-  // A server that went away is asked again until it is back. An empty store may get its first lines at any time.
-  const isWaiting = offline.value || isEmptyStore.value
+  // Poll while the server is unreachable, or while the store is empty and may receive its first entries.
+  const shouldPoll = offline.value || isEmptyStore.value
   useEffect(() => {
-    if (!isWaiting) return
+    if (!shouldPoll) return
     const timer = setInterval(async () => {
-      const answer = await fetch(READY).catch(() => undefined)
-      if (!answer?.ok) return
+      const response = await fetch(READY_URL).catch(() => undefined)
+      if (!response?.ok) return
       offline.value = false
-      runs.value++
-    }, RETRY_EVERY)
+      refreshCount.value++
+    }, RETRY_INTERVAL_MS)
     return () => clearInterval(timer)
-  }, [isWaiting])
+  }, [shouldPoll])
 
-  const newest = () => {
-    if (at || !isLive(range)) show({ range: { from: 'now-1h', to: 'now' } })
-    else runs.value++
+  const jumpToNewest = () => {
+    if (at || !isLive(range)) navigate({ range: { from: 'now-1h', to: 'now' } })
+    else refreshCount.value++
   }
-  const follow = () => {
+  const toggleLive = () => {
     following.value = !(following.value && isLive(range) && !at)
     if (!following.value) feed.value?.stopFollowing()
-    else newest()
+    else jumpToNewest()
   }
 
   useEffect(() => {
-    const onKey = (event: KeyboardEvent) => {
+    const onKeyDown = (event: KeyboardEvent) => {
       if (isTyping(event) || event.metaKey || event.ctrlKey || event.altKey) return
-      if (event.key === '/') field.focus()
-      else if (event.key === '?') help.value = true
-      else if (event.key === 'l') follow()
+      if (event.key === '/') searchField.focus()
+      else if (event.key === '?') isHelpOpen.value = true
+      else if (event.key === 'l') toggleLive()
       else if (event.key === 'f') showFields.value = !showFields.value
       else return
       event.preventDefault()
     }
-    addEventListener('keydown', onKey)
-    return () => removeEventListener('keydown', onKey)
+    addEventListener('keydown', onKeyDown)
+    return () => removeEventListener('keydown', onKeyDown)
   })
 
   if (needsTenant.value)
     return (
       <TenantForm
-        done={() => {
+        onDone={() => {
           needsTenant.value = false
-          runs.value++
+          refreshCount.value++
         }}
       />
     )
   const isFollowing = following.value && isLive(range) && !at
-  const found = feed.value?.state.value
+  const feedState = feed.value?.state.value
   const hasFields = showFields.value && tab !== 'store'
   return (
     <>
@@ -162,50 +176,50 @@ function App() {
         <a
           class="name"
           href="."
-          title="All logs of the last hour"
+          title="Show all logs from the last hour"
           onClick={(event) => {
             event.preventDefault()
-            field.text = ''
-            show({ query: '', range: { from: 'now-1h', to: 'now' }, tab: 'lines' })
+            searchField.text = ''
+            navigate({ query: '', range: { from: 'now-1h', to: 'now' }, tab: 'lines' })
           }}
         >
           <img src={new URL('icon.svg', import.meta.url).href} alt="" width="24" height="24" />
           <span>Skald</span>
         </a>
-        <Search error={error} />
+        <SearchBar error={error} />
         <TimeMenu />
         <button
-          class={`follow${isFollowing ? ' on' : ''}`}
+          class={`follow${isFollowing ? ' active' : ''}`}
           aria-pressed={isFollowing}
-          onClick={follow}
-          title={isFollowing ? 'New lines are added as they come in' : 'Follow new lines'}
+          onClick={toggleLive}
+          title={isFollowing ? 'Pause live tail' : 'Start live tail'}
         >
           <Icon name={isFollowing ? 'pause' : 'play'} />
           <span>Live</span>
         </button>
         {tenant.value && (
-          <button class="opener" title="Tenant" onClick={() => (needsTenant.value = true)}>
+          <button class="menu-button" title="Switch tenant" onClick={() => (needsTenant.value = true)}>
             {tenant.value}
           </button>
         )}
       </header>
       {offline.value && (
         <p class="banner" role="alert">
-          The server does not answer. Trying again…
+          Cannot reach the server. Retrying…
         </p>
       )}
-      <Filters />
+      <FilterChips />
       {isEmptyStore.value ? (
         <Welcome />
       ) : isMetric.value ? (
         <main class="single">
-          <Chart failed={(message) => (error.value = message)} />
+          <Chart onError={(message) => (error.value = message)} />
         </main>
       ) : (
         <>
           <Histogram />
           <main class={hasFields ? 'with-fields' : ''}>
-            <nav class={showFields.value ? 'beside' : ''}>
+            <nav class={showFields.value ? 'with-sidebar' : ''}>
               <button
                 class="toggle"
                 disabled={tab === 'store'}
@@ -222,7 +236,7 @@ function App() {
                     key={name}
                     role="tab"
                     aria-selected={tab === name}
-                    onClick={() => show({ tab: name, at })}
+                    onClick={() => navigate({ tab: name, at })}
                   >
                     {label}
                   </button>
@@ -230,63 +244,63 @@ function App() {
               </div>
               <ViewMenu />
               <ShareMenu />
-              <button class="opener" title="Help" aria-label="Help" onClick={() => (help.value = true)}>
+              <button class="menu-button" title="Help" aria-label="Help" onClick={() => (isHelpOpen.value = true)}>
                 ?
               </button>
             </nav>
-            {hasFields && hasBegun && <Fields />}
-            <div class={`content${isSearching.value && isLines ? ' searching' : ''}`}>
+            {hasFields && isInitialLoadDone && <Fields />}
+            <div class={`content${isSearching.value && showsLines ? ' searching' : ''}`}>
               {tab === 'patterns' ? (
                 <Patterns />
               ) : tab === 'runs' ? (
                 <Runs />
               ) : tab === 'store' ? (
-                <Store />
-              ) : !feed.value || !found ? (
-                <p class="empty quiet">Loading…</p>
-              ) : found.entries.length ? (
-                <Rows feed={feed.value} newest={newest} />
+                <Status />
+              ) : !feed.value || !feedState ? (
+                <p class="empty muted">Loading…</p>
+              ) : feedState.entries.length ? (
+                <Rows feed={feed.value} onJumpToNewest={jumpToNewest} />
               ) : (
-                <Nothing error={found.error} />
+                <NoResults error={feedState.error} />
               )}
             </div>
           </main>
         </>
       )}
-      <p class={`notice${notice.value ? ' on' : ''}`} role="status">
-        {notice.value}
+      <p class={`toast${toast.value ? ' active' : ''}`} role="status">
+        {toast.value}
       </p>
-      {help.value && <Help close={() => (help.value = false)} />}
+      {isHelpOpen.value && <Help close={() => (isHelpOpen.value = false)} />}
     </>
   )
 }
 
-const month = () => ({ start: now() - 30n * 86400n * SECOND, end: now() })
-/** The one field for queries. It outlives the component that shows it. */
-const field = new SearchField(
+const last30Days = () => ({ start: now() - 30n * 86400n * SECOND, end: now() })
+/** The search field is a singleton that outlives the component that mounts it. */
+const searchField = new SearchField(
   {
-    labels: async () => (labels.size ? [...labels] : labelNames(month().start, month().end)),
-    values: (name, selector) => labelValues(name, month().start, month().end, selector).catch(() => []),
-    fields: () => knownFields,
+    labels: async () => (streamLabels.size ? [...streamLabels] : labelNames(last30Days().start, last30Days().end)),
+    values: (name, selector) => labelValues(name, last30Days().start, last30Days().end, selector).catch(() => []),
+    fields: () => detectedFieldNames,
   },
-  (text) => show({ query: text.trim() }),
+  (text) => navigate({ query: text.trim() }),
 )
-const typed = computed(() => view.value.query)
+const searchText = computed(() => view.value.query)
 effect(() => {
-  field.text = typed.value
+  searchField.text = searchText.value
 })
 
-/** The field for queries, and what the server says is wrong with them. */
-function Search({ error }: { error: { value: string } }) {
-  const place = useRef<HTMLDivElement>(null)
-  useLayoutEffect(() => place.current!.append(field.element), [])
-  useEffect(() => field.mark(error.value), [error.value])
+/** The search field and the server's error message for the current query. */
+function SearchBar({ error }: { error: { value: string } }) {
+  const container = useRef<HTMLDivElement>(null)
+  useLayoutEffect(() => container.current!.append(searchField.element), [])
+  useEffect(() => searchField.showError(error.value), [error.value])
   return (
-    <div class={`search${error.value && !offline.value ? ' wrong' : ''}`} onClick={() => field.focus()}>
+    <div class={`search${error.value && !offline.value ? ' invalid' : ''}`} onClick={() => searchField.focus()}>
       <Icon name="search" />
-      <div class="editor" ref={place} />
+      <div class="editor" ref={container} />
       {view.value.query && (
-        <button class="clear" aria-label="Clear the search" title="Clear" onClick={() => show({ query: '' })}>
+        <button class="clear" aria-label="Clear search" title="Clear" onClick={() => navigate({ query: '' })}>
           <Icon name="close" />
         </button>
       )}
@@ -295,25 +309,25 @@ function Search({ error }: { error: { value: string } }) {
   )
 }
 
-/** The conditions of the query, each with a button that takes it out. */
-function Filters() {
+/** Shows each filter of the query as a removable chip. */
+function FilterChips() {
   const text = query.value
-  // Words stand in the field as they were typed, and need no other form.
+  // A plain-text search needs no chips.
   if (text !== view.value.query.trim() || isMetric.value) return null
-  const { filters } = parse(text)
+  const { filters } = parseQuery(text)
   if (!filters.length) return null
   return (
     <ul class="filters" aria-label="Filters">
       {filters.map((filter) => {
-        const rest = remove(text, filter)
+        const remaining = removeFilter(text, filter)
         return (
           <li key={filter.from} class={filter.kind}>
-            {filter.words && <span>{filter.words}</span>}
+            {filter.description && <span>{filter.description}</span>}
             <code>{filter.value}</code>
             <button
               aria-label={`Remove ${filter.text}`}
               title="Remove"
-              onClick={() => show({ query: rest === everything.value ? '' : rest })}
+              onClick={() => navigate({ query: remaining === matchAllSelector.value ? '' : remaining })}
             >
               <Icon name="close" />
             </button>
@@ -324,46 +338,46 @@ function Filters() {
   )
 }
 
-function Nothing({ error }: { error: string }) {
-  if (error) return <p class="empty">The search did not work. The reason stands below the search field.</p>
-  const { range, query: typed } = view.value
+function NoResults({ error }: { error: string }) {
+  if (error) return <p class="empty">The query failed. See the error below the search field.</p>
+  const { range, query: searchText } = view.value
   return (
     <div class="empty">
-      <h2>No lines in this range</h2>
-      <div class="choices">
+      <h2>No logs in this time range</h2>
+      <div class="options">
         {[
-          ['1d', 'Look at the last 24 hours'],
-          ['7d', 'Look at the last 7 days'],
+          ['1d', 'Search the last 24 hours'],
+          ['7d', 'Search the last 7 days'],
         ]
-          .filter(([text]) => range.from !== `now-${text}`)
-          .map(([text, label]) => (
-            <button key={text} onClick={() => show({ range: { from: `now-${text}`, to: 'now' } })}>
+          .filter(([duration]) => range.from !== `now-${duration}`)
+          .map(([duration, label]) => (
+            <button key={duration} onClick={() => navigate({ range: { from: `now-${duration}`, to: 'now' } })}>
               {label}
             </button>
           ))}
-        {typed && <button onClick={() => show({ query: '' })}>Search everything</button>}
+        {searchText && <button onClick={() => navigate({ query: '' })}>Show all logs</button>}
       </div>
     </div>
   )
 }
 
-/** What somebody sees who has just started Skald. */
+/** Welcome screen for an empty store. */
 function Welcome() {
-  const server = new URL('../', import.meta.url).href
-  const command = `curl ${server}loki/api/v1/push -H 'Content-Type: application/json' -d '{"streams": [{
+  const baseUrl = new URL('../', import.meta.url).href
+  const command = `curl ${baseUrl}loki/api/v1/push -H 'Content-Type: application/json' -d '{"streams": [{
   "stream": {"app": "hello"}, "values": [["'$(date +%s%N)'", "the first line"]]}]}'`
   return (
     <div class="empty welcome">
-      <h2>Skald runs, and waits for logs</h2>
-      <p>Send the first line. It appears here at once:</p>
+      <h2>Skald is ready to receive logs</h2>
+      <p>Push a test line, and it will appear here:</p>
       <pre>{command}</pre>
-      <button class="main" onClick={() => copy(command, 'Command')}>
+      <button class="primary" onClick={() => copyToClipboard(command, 'Command')}>
         <Icon name="copy" />
-        Copy the command
+        Copy command
       </button>
-      <p class="quiet">
-        Promtail, Alloy, Fluent Bit, Vector and OpenTelemetry send to <code>{server}loki/api/v1/push</code> or{' '}
-        <code>{server}otlp/v1/logs</code>. To look around in an example, run <code>skald demo</code>.
+      <p class="muted">
+        Point Promtail, Alloy, Fluent Bit, Vector or OpenTelemetry at <code>{baseUrl}loki/api/v1/push</code> or{' '}
+        <code>{baseUrl}otlp/v1/logs</code>. To explore sample data, run <code>skald demo</code>.
       </p>
     </div>
   )
@@ -372,6 +386,9 @@ function Welcome() {
 effect(() => {
   document.title = view.value.query ? `${view.value.query} – Skald` : 'Skald'
 })
-// Lines that come at once are drawn with the page, which takes less time than one after the other.
-await Promise.race([first?.started, new Promise((done) => setTimeout(done, FIRST_LINES_WAIT))])
+// If the initial query is fast, one render with its results is cheaper than a second render after it.
+await Promise.race([
+  initialSearch?.started,
+  new Promise((resolve) => setTimeout(resolve, INITIAL_RENDER_TIMEOUT_MS)),
+])
 render(<App />, document.body)

@@ -1,48 +1,51 @@
-/** The answer of a metric query as a chart with a legend that selects, and as a table. */
+/** Displays the result of a metric query as a line chart and a legend table. Clicking a series isolates it. */
 
 import { useSignal } from '@preact/signals'
 import { useEffect, useRef } from 'preact/hooks'
 import * as api from './api'
-import { linesOf } from './logql'
-import { following, query, runs, show, utc, view } from './state'
-import { SECOND, type Span, axisText, clock, isLive, niceStep, resolve, roundTimes } from './time'
+import { extractLogQuery } from './logql'
+import { following, navigate, query, refreshCount, utc, view } from './state'
+import { SECOND, type TimeSpan, axisTicks, dateTimeParts, formatTick, isLive, niceStep, resolveRange } from './time'
 
-const SHOWN_MAX = 40
-const COLOURS = 12
+const MAX_SERIES = 40
+const COLOR_COUNT = 12
 const HEIGHT = 260
-const REFRESH_EVERY = 10_000
+const REFRESH_INTERVAL_MS = 10_000
 
-const nameOf = (metric: api.Labels) =>
+const seriesName = (metric: api.Labels) =>
   Object.entries(metric)
     .map(([name, value]) => `${name}=${value}`)
     .join(' ') || 'value'
 
-export function readable(value: number): string {
+export function formatValue(value: number): string {
   if (!Number.isFinite(value)) return String(value)
-  const size = Math.abs(value)
-  for (const [unit, name] of [
+  const magnitude = Math.abs(value)
+  for (const [unit, suffix] of [
     [1e12, 'T'],
     [1e9, 'G'],
     [1e6, 'M'],
     [1e4, 'k'],
   ] as const) {
-    if (size >= unit) return `${Number((value / (name === 'k' ? 1e3 : unit)).toPrecision(3))} ${name}`
+    if (magnitude >= unit) return `${Number((value / (suffix === 'k' ? 1e3 : unit)).toPrecision(3))} ${suffix}`
   }
   return String(Number(value.toPrecision(4)))
 }
 
-/** Returns the next number that reads well, and whose half does, such as 0.2, 5 or 40. */
-function roundUp(value: number): number {
+/** Rounds up to a number such as 0.2, 5 or 40, so that the top and middle axis labels are both round. */
+function niceCeiling(value: number): number {
   const unit = 10 ** Math.floor(Math.log10(value))
-  return [1, 2, 3, 4, 5, 6, 8, 10].map((part) => part * unit).find((round) => round >= value * 0.999) ?? value
+  return (
+    [1, 2, 3, 4, 5, 6, 8, 10].map((factor) => factor * unit).find((candidate) => candidate >= value * 0.999) ??
+    value
+  )
 }
 
-export function Chart({ failed }: { failed: (message: string) => void }) {
-  const found = useSignal<{ series: api.Series[]; span: Span; step: number } | undefined>(undefined)
-  const only = useSignal('')
-  const pointed = useSignal<number | undefined>(undefined)
-  /** Where a drag began, in seconds since 1970. */
-  const dragged = useSignal<number | undefined>(undefined)
+export function Chart({ onError }: { onError: (message: string) => void }) {
+  const result = useSignal<{ series: api.Series[]; span: TimeSpan; step: number } | undefined>(undefined)
+  const isolated = useSignal('')
+  const hoverTime = useSignal<number | undefined>(undefined)
+  /** Start of the current drag, in Unix seconds. */
+  const dragStart = useSignal<number | undefined>(undefined)
   const plot = useRef<SVGSVGElement>(null)
   const text = query.value
   const { from, to } = view.value.range
@@ -50,78 +53,78 @@ export function Chart({ failed }: { failed: (message: string) => void }) {
   useEffect(() => {
     const abort = new AbortController()
     const load = () => {
-      const span = resolve({ from, to })
+      const span = resolveRange({ from, to })
       const step = niceStep(span, 240)
       api
-        .series(text, span.start, span.end, step, abort.signal)
-        .then((series) => (found.value = { series, span, step }))
+        .queryRange(text, span.start, span.end, step, abort.signal)
+        .then((series) => (result.value = { series, span, step }))
         .catch((error) => {
-          // Numbers that are there stay while the server is away.
-          if (api.isAbort(error) || found.value) return
-          failed(error.message)
-          found.value = { series: [], span, step }
+          // If a refresh fails, keep the previous result.
+          if (api.isAbort(error) || result.value) return
+          onError(error.message)
+          result.value = { series: [], span, step }
         })
     }
-    found.value = undefined
-    only.value = ''
-    failed('')
+    result.value = undefined
+    isolated.value = ''
+    onError('')
     load()
     const timer = setInterval(() => {
       if (isLive({ from, to }) && following.value && !document.hidden) load()
-    }, REFRESH_EVERY)
+    }, REFRESH_INTERVAL_MS)
     return () => {
       abort.abort()
       clearInterval(timer)
     }
-  }, [text, from, to, runs.value])
+  }, [text, from, to, refreshCount.value])
 
-  if (!found.value) return <p class="empty quiet">Loading…</p>
-  const { span, step } = found.value
-  const all = found.value.series
-    .map((one, i) => {
-      const numbers = one.values.map(([, value]) => value).filter(Number.isFinite)
-      const sum = numbers.reduce((all, value) => all + value, 0)
+  if (!result.value) return <p class="empty muted">Loading…</p>
+  const { span, step } = result.value
+  const allSeries = result.value.series
+    .map((series, i) => {
+      const numbers = series.values.map(([, value]) => value).filter(Number.isFinite)
+      const sum = numbers.reduce((total, value) => total + value, 0)
       return {
-        ...one,
-        name: nameOf(one.metric),
-        colour: i % COLOURS,
-        last: one.values.at(-1)?.[1] ?? 0,
-        highest: Math.max(0, ...numbers),
-        lowest: Math.min(0, ...numbers),
+        ...series,
+        name: seriesName(series.metric),
+        color: i % COLOR_COUNT,
+        last: series.values.at(-1)?.[1] ?? 0,
+        max: Math.max(0, ...numbers),
+        min: Math.min(0, ...numbers),
         mean: sum / (numbers.length || 1),
       }
     })
     .sort((a, b) => b.mean - a.mean)
-  if (!all.length) return <p class="empty">No numbers in this range.</p>
-  const drawn = all.filter(({ name }) => !only.value || name === only.value).slice(0, SHOWN_MAX)
-  const highest = roundUp(Math.max(1e-9, ...drawn.map((one) => one.highest)))
-  const lowest = Math.min(...drawn.map((one) => one.lowest))
+  if (!allSeries.length) return <p class="empty">No data in this time range.</p>
+  const visible = allSeries.filter(({ name }) => !isolated.value || name === isolated.value).slice(0, MAX_SERIES)
+  const max = niceCeiling(Math.max(1e-9, ...visible.map((series) => series.max)))
+  const min = Math.min(...visible.map((series) => series.min))
   const [start, end] = [Number(span.start / SECOND), Number(span.end / SECOND)]
-  const x = (at: number) => ((at - start) / (end - start)) * 1000
-  const y = (value: number) => HEIGHT - ((value - lowest) / (highest - lowest || 1)) * (HEIGHT - 8)
+  const x = (time: number) => ((time - start) / (end - start)) * 1000
+  const y = (value: number) => HEIGHT - ((value - min) / (max - min || 1)) * (HEIGHT - 8)
   const path = (values: [number, number][]) =>
     values
       .map(
-        ([at, value], i) =>
-          `${i && at - values[i - 1][0] <= step * 1.5 ? 'L' : 'M'}${x(at).toFixed(1)} ${y(value).toFixed(1)}`,
+        ([time, value], i) =>
+          `${i && time - values[i - 1][0] <= step * 1.5 ? 'L' : 'M'}${x(time).toFixed(1)} ${y(value).toFixed(1)}`,
       )
       .join('')
   const timeAt = (event: PointerEvent) => {
-    const box = plot.current!.getBoundingClientRect()
-    const part = Math.max(0, Math.min(1, (event.clientX - box.left) / box.width))
-    return start + part * (end - start)
+    const rect = plot.current!.getBoundingClientRect()
+    const fraction = Math.max(0, Math.min(1, (event.clientX - rect.left) / rect.width))
+    return start + fraction * (end - start)
   }
-  const nanoseconds = (at: number) => String(BigInt(Math.round(at)) * SECOND)
-  const when = pointed.value
-  const valueAt = (one: api.Series) =>
-    one.values.find(([at]) => when !== undefined && Math.abs(at - when) <= step / 2)?.[1]
+  const toNanos = (time: number) => String(BigInt(Math.round(time)) * SECOND)
+  const cursorTime = hoverTime.value
+  const valueAt = (series: api.Series) =>
+    series.values.find(([time]) => cursorTime !== undefined && Math.abs(time - cursorTime) <= step / 2)?.[1]
 
   return (
     <div class="chart">
-      <div class="drawing">
-        <div class="scale" aria-hidden="true">
-          {[1, 0.5, 0].map((part) => (
-            <span key={part}>{readable(lowest + (highest - lowest) * part)}</span>
+      <div class="chart-plot">
+        <div class="y-axis" aria-hidden="true">
+          {[1, 0.5, 0].map((fraction) => (
+            <span key={fraction}>{formatValue(min + (max - min) * fraction)}</span>
           ))}
         </div>
         <svg
@@ -129,55 +132,57 @@ export function Chart({ failed }: { failed: (message: string) => void }) {
           viewBox={`0 0 1000 ${HEIGHT}`}
           preserveAspectRatio="none"
           role="img"
-          aria-label={`${all.length} series`}
+          aria-label={`${allSeries.length} series`}
           onPointerDown={(event) => {
             if (event.button) return
             plot.current!.setPointerCapture(event.pointerId)
-            dragged.value = pointed.value = timeAt(event)
+            dragStart.value = hoverTime.value = timeAt(event)
           }}
-          onPointerMove={(event) => (pointed.value = timeAt(event))}
+          onPointerMove={(event) => (hoverTime.value = timeAt(event))}
           onPointerUp={(event) => {
-            const [from, to] = [dragged.value ?? 0, timeAt(event)].sort((a, b) => a - b)
-            dragged.value = undefined
-            if (to - from >= step) show({ range: { from: nanoseconds(from), to: nanoseconds(to) } })
+            const [from, to] = [dragStart.value ?? 0, timeAt(event)].sort((a, b) => a - b)
+            dragStart.value = undefined
+            if (to - from >= step) navigate({ range: { from: toNanos(from), to: toNanos(to) } })
           }}
-          onPointerCancel={() => (dragged.value = undefined)}
-          onPointerLeave={() => (pointed.value = undefined)}
+          onPointerCancel={() => (dragStart.value = undefined)}
+          onPointerLeave={() => (hoverTime.value = undefined)}
         >
-          {[0, 0.5, 1].map((part) => (
+          {[0, 0.5, 1].map((fraction) => (
             <line
-              key={part}
+              key={fraction}
               class="grid"
               x1="0"
               x2="1000"
-              y1={8 + part * (HEIGHT - 8.5)}
-              y2={8 + part * (HEIGHT - 8.5)}
+              y1={8 + fraction * (HEIGHT - 8.5)}
+              y2={8 + fraction * (HEIGHT - 8.5)}
             />
           ))}
-          {drawn.map((one) => (
+          {visible.map((series) => (
             <path
-              key={one.name}
-              class={`series-${one.colour}`}
-              d={path(one.values)}
+              key={series.name}
+              class={`series-${series.color}`}
+              d={path(series.values)}
               fill="none"
               vector-effect="non-scaling-stroke"
             />
           ))}
-          {dragged.value !== undefined && when !== undefined && (
+          {dragStart.value !== undefined && cursorTime !== undefined && (
             <rect
-              class="chosen"
-              x={x(Math.min(dragged.value, when))}
-              width={Math.abs(x(when) - x(dragged.value))}
+              class="selection"
+              x={x(Math.min(dragStart.value, cursorTime))}
+              width={Math.abs(x(cursorTime) - x(dragStart.value))}
               y="0"
               height={HEIGHT}
             />
           )}
-          {when !== undefined && <line class="pointer" x1={x(when)} x2={x(when)} y1="0" y2={HEIGHT} />}
+          {cursorTime !== undefined && (
+            <line class="crosshair" x1={x(cursorTime)} x2={x(cursorTime)} y1="0" y2={HEIGHT} />
+          )}
         </svg>
         <div class="axis" aria-hidden="true">
-          {roundTimes(start, end - (end - start) * 0.03, innerWidth < 600 ? 4 : 8, utc.value).map((at) => (
-            <span key={at} style={{ left: `${x(at) / 10}%` }}>
-              {axisText(at, end - start, utc.value)}
+          {axisTicks(start, end - (end - start) * 0.03, innerWidth < 600 ? 4 : 8, utc.value).map((time) => (
+            <span key={time} style={{ left: `${x(time) / 10}%` }}>
+              {formatTick(time, end - start, utc.value)}
             </span>
           ))}
         </div>
@@ -186,36 +191,39 @@ export function Chart({ failed }: { failed: (message: string) => void }) {
         <thead>
           <tr>
             <th>
-              {when === undefined
-                ? `${all.length} series`
-                : clock(BigInt(Math.round(when)) * SECOND, utc.value).time.slice(0, 8)}
+              {cursorTime === undefined
+                ? `${allSeries.length} series`
+                : dateTimeParts(BigInt(Math.round(cursorTime)) * SECOND, utc.value).time.slice(0, 8)}
             </th>
-            <th class="number">{when === undefined ? 'Last' : 'Then'}</th>
+            <th class="number">{cursorTime === undefined ? 'Last' : 'Value'}</th>
             <th class="number">Mean</th>
-            <th class="number">Highest</th>
+            <th class="number">Max</th>
           </tr>
         </thead>
         <tbody>
-          {all.slice(0, 200).map((one) => (
-            <tr key={one.name} class={only.value && only.value !== one.name ? 'off' : ''}>
+          {allSeries.slice(0, 200).map((series) => (
+            <tr key={series.name} class={isolated.value && isolated.value !== series.name ? 'dimmed' : ''}>
               <td>
-                <button class="link" onClick={() => (only.value = only.value === one.name ? '' : one.name)}>
-                  <i class={`dot series-${one.colour}`} />
-                  {one.name}
+                <button
+                  class="link"
+                  onClick={() => (isolated.value = isolated.value === series.name ? '' : series.name)}
+                >
+                  <i class={`dot series-${series.color}`} />
+                  {series.name}
                 </button>
               </td>
               <td class="number">
-                {readable((when === undefined ? one.last : valueAt(one)) ?? NaN).replace('NaN', '–')}
+                {formatValue((cursorTime === undefined ? series.last : valueAt(series)) ?? NaN).replace('NaN', '–')}
               </td>
-              <td class="number">{readable(one.mean)}</td>
-              <td class="number">{readable(one.highest)}</td>
+              <td class="number">{formatValue(series.mean)}</td>
+              <td class="number">{formatValue(series.max)}</td>
             </tr>
           ))}
         </tbody>
       </table>
       <p>
-        <button class="plain" onClick={() => show({ query: linesOf(text) })}>
-          Show the lines behind these numbers
+        <button class="plain" onClick={() => navigate({ query: extractLogQuery(text) })}>
+          Show matching logs
         </button>
       </p>
     </div>

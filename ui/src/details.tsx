@@ -1,30 +1,30 @@
-/** What an open line shows: its fields, and where to go on from them. */
+/** Details of an expanded log line: its fields and the actions on it. */
 
 import type { Entry } from './api'
 import { Icon } from './icons'
-import { read, threads } from './line'
-import { type Condition, everything, filterBy, streamSelector } from './logql'
-import { address, copy, query, show, toggleColumn, utc, view } from './state'
-import { SECOND, ago, clock, now } from './time'
+import { correlationIds, parseEntry } from './line'
+import { type Condition, filterBy, matchAllSelector, streamSelector } from './logql'
+import { copyToClipboard, navigate, query, toggleColumn, utc, view, viewToUrl } from './state'
+import { SECOND, dateTimeParts, formatAgo, now } from './time'
 
-/** Shows the lines of the same stream before and after an entry. */
-export function showAround(entry: Entry) {
+/** Navigates to the entry's stream, from one hour before the entry to one hour after it. */
+export function showContext(entry: Entry) {
   const at = BigInt(entry.ts)
-  const [after, present] = [at + 3600n * SECOND, now()]
-  const range = { from: String(at - 3600n * SECOND), to: String(after < present ? after : present) }
-  show({ query: streamSelector(entry.stream), at: entry.ts, tab: 'lines', range })
+  const [hourLater, currentTime] = [at + 3600n * SECOND, now()]
+  const range = { from: String(at - 3600n * SECOND), to: String(hourLater < currentTime ? hourLater : currentTime) }
+  navigate({ query: streamSelector(entry.stream), at: entry.ts, tab: 'lines', range })
 }
 
 export function Details({ entry }: { entry: Entry }) {
-  const { message, pairs, parser } = read(entry)
+  const { message, pairs, parser } = parseEntry(entry)
   const at = BigInt(entry.ts)
-  const link = () => {
+  const permalink = () => {
     const range = { from: String(at - 1800n * SECOND), to: String(at + 1800n * SECOND) }
     return (
       location.origin +
-      address({
+      viewToUrl({
         ...view.value,
-        query: query.value === everything.value ? '' : view.value.query,
+        query: query.value === matchAllSelector.value ? '' : view.value.query,
         range,
         at: entry.ts,
         tab: 'lines',
@@ -34,45 +34,47 @@ export function Details({ entry }: { entry: Entry }) {
   return (
     <div class="details">
       <div class="actions">
-        <button onClick={() => showAround(entry)}>
-          <Icon name="around" />
-          Before and after
+        <button onClick={() => showContext(entry)}>
+          <Icon name="context" />
+          Show context
         </button>
-        {threads(entry).map(({ name, value, parser }) => (
+        {correlationIds(entry).map(({ name, value, parser }) => (
           <button
             key={name}
             onClick={() =>
-              show({ query: filterBy(everything.value, { name, value, parser, isLabel: name in entry.stream }) })
+              navigate({
+                query: filterBy(matchAllSelector.value, { name, value, parser, isLabel: name in entry.stream }),
+              })
             }
             title={value}
           >
-            <Icon name="thread" />
+            <Icon name="correlate" />
             Same {name}
           </button>
         ))}
-        <button onClick={() => copy(entry.line, 'Line')}>
+        <button onClick={() => copyToClipboard(entry.line, 'Line')}>
           <Icon name="copy" />
           Copy line
         </button>
-        <button onClick={() => copy(link(), 'Link')}>
+        <button onClick={() => copyToClipboard(permalink(), 'Link')}>
           <Icon name="link" />
           Copy link
         </button>
-        <span class="quiet">
-          {clock(at, utc.value).date} {clock(at, utc.value).time}, {ago(at)}
+        <span class="muted">
+          {dateTimeParts(at, utc.value).date} {dateTimeParts(at, utc.value).time}, {formatAgo(at)}
         </span>
       </div>
       {(message.length > 140 || message.includes('\n')) && <pre class="message">{message}</pre>}
       <div class="tables">
-        {pairs.length > 0 && <Table title="In the line" entry={entry} pairs={pairs} parser={parser} />}
-        <Table title="Metadata" entry={entry} pairs={Object.entries(entry.fields)} />
-        <Table title="Stream" entry={entry} pairs={Object.entries(entry.stream)} isLabel />
+        {pairs.length > 0 && <FieldTable title="Parsed fields" entry={entry} pairs={pairs} parser={parser} />}
+        <FieldTable title="Structured metadata" entry={entry} pairs={Object.entries(entry.fields)} />
+        <FieldTable title="Labels" entry={entry} pairs={Object.entries(entry.stream)} isLabel />
       </div>
     </div>
   )
 }
 
-function Table(props: {
+function FieldTable(props: {
   title: string
   entry: Entry
   pairs: [string, string][]
@@ -81,8 +83,8 @@ function Table(props: {
 }) {
   const { title, pairs, isLabel = false, parser } = props
   if (!pairs.length) return null
-  const by = (condition: Pick<Condition, 'name' | 'value' | 'without'>) =>
-    show({ query: filterBy(query.value, { ...condition, isLabel, parser }) })
+  const addFilter = (condition: Pick<Condition, 'name' | 'value' | 'exclude'>) =>
+    navigate({ query: filterBy(query.value, { ...condition, isLabel, parser }) })
   return (
     <section>
       <h3>{title}</h3>
@@ -93,21 +95,21 @@ function Table(props: {
             <dd>{value}</dd>
             <span class="tools">
               <button
-                title={`Only ${name} = ${value}`}
-                aria-label={`Only lines with ${name} ${value}`}
-                onClick={() => by({ name, value })}
+                title={`Filter by ${name} = ${value}`}
+                aria-label={`Filter by ${name} = ${value}`}
+                onClick={() => addFilter({ name, value })}
               >
-                <Icon name="only" />
+                <Icon name="include" />
               </button>
               <button
-                title={`Without ${name} = ${value}`}
-                aria-label={`Lines without ${name} ${value}`}
-                onClick={() => by({ name, value, without: true })}
+                title={`Exclude ${name} = ${value}`}
+                aria-label={`Exclude ${name} = ${value}`}
+                onClick={() => addFilter({ name, value, exclude: true })}
               >
-                <Icon name="without" />
+                <Icon name="exclude" />
               </button>
               <button
-                title={`${name} as a column`}
+                title={`Show ${name} as a column`}
                 aria-label={`Show ${name} as a column`}
                 onClick={() => toggleColumn(name)}
               >

@@ -1,4 +1,4 @@
-/** The field for queries: LogQL with colours and completion, or just words. */
+/** CodeMirror editor for the search field, with LogQL syntax highlighting and autocompletion. */
 
 import {
   type Completion,
@@ -26,8 +26,8 @@ import { EditorView, keymap, placeholder } from '@codemirror/view'
 import { parser } from '@grafana/lezer-logql'
 import { styleTags, tags } from '@lezer/highlight'
 
-/** What completion offers, from the server. */
-export interface Vocabulary {
+/** Supplies label names, label values and field names for autocompletion. */
+export interface CompletionProvider {
   labels(): Promise<string[]>
   values(label: string, selector: string): Promise<string[]>
   fields(): string[]
@@ -51,15 +51,15 @@ const language = LRLanguage.define({
   languageData: { closeBrackets: { brackets: ['{', '(', '[', '"', '`'] }, commentTokens: { line: '#' } },
 })
 
-const colours = HighlightStyle.define([
+const highlightStyle = HighlightStyle.define([
   { tag: tags.propertyName, color: 'var(--code-name)' },
-  { tag: tags.string, color: 'var(--code-text)' },
+  { tag: tags.string, color: 'var(--code-string)' },
   { tag: tags.number, color: 'var(--code-number)' },
-  { tag: tags.keyword, color: 'var(--code-word)' },
-  { tag: [tags.operator, tags.comment], color: 'var(--quiet)' },
+  { tag: tags.keyword, color: 'var(--code-keyword)' },
+  { tag: [tags.operator, tags.comment], color: 'var(--muted)' },
 ])
 
-const look = EditorView.theme({
+const theme = EditorView.theme({
   '&': { fontSize: '13px', color: 'var(--text)' },
   '&.cm-focused': { outline: 'none' },
   '.cm-content': {
@@ -70,14 +70,14 @@ const look = EditorView.theme({
   },
   '.cm-line': { padding: '0 10px' },
   '.cm-cursor': { borderLeftColor: 'var(--text)' },
-  '.cm-placeholder': { color: 'var(--quiet)', fontFamily: 'var(--sans)' },
+  '.cm-placeholder': { color: 'var(--muted)', fontFamily: 'var(--sans)' },
   '.cm-scroller': { maxHeight: '140px', lineHeight: '20px' },
   '.cm-selectionBackground, &.cm-focused > .cm-scroller > .cm-selectionLayer .cm-selectionBackground': {
     background: 'var(--selection)',
   },
   '.cm-tooltip': {
     background: 'var(--surface)',
-    border: '1px solid var(--line)',
+    border: '1px solid var(--border)',
     borderRadius: '6px',
     boxShadow: 'var(--shadow)',
     overflow: 'hidden',
@@ -100,60 +100,63 @@ const STAGES: [string, string, string][] = [
   ['|= ""', 'line contains', '|= "'],
   ['!= ""', 'line does not contain', '!= "'],
   ['|~ ""', 'line matches a regular expression', '|~ "'],
-  ['| json', 'fields of JSON lines', '| json '],
-  ['| logfmt', 'fields of key=value lines', '| logfmt '],
-  ['| detected_level="error"', 'only errors', '| detected_level="error"'],
-  ['| line_format ""', 'write lines anew', '| line_format "'],
+  ['| json', 'parse JSON fields', '| json '],
+  ['| logfmt', 'parse key=value fields', '| logfmt '],
+  ['| detected_level="error"', 'errors only', '| detected_level="error"'],
+  ['| line_format ""', 'reformat lines', '| line_format "'],
 ]
 
-/** What a query can begin with. */
-const BEGINNINGS: [string, string, string][] = [
-  ['{', 'choose streams', '{'],
+/** Completions for the start of a query, as `[label, detail, inserted text]`. */
+const QUERY_STARTERS: [string, string, string][] = [
+  ['{', 'stream selector', '{'],
   ['count_over_time', 'lines per step', 'sum(count_over_time({'],
   ['rate', 'lines per second', 'sum(rate({'],
-  ['sum by', 'add up by a label', 'sum by ('],
-  ['topk', 'the largest series', 'topk(10, '],
-  ['quantile_over_time', 'such as the 99th percentile', 'quantile_over_time(0.99, {'],
+  ['sum by', 'sum grouped by label', 'sum by ('],
+  ['topk', 'largest k series', 'topk(10, '],
+  ['quantile_over_time', 'quantile, such as p99', 'quantile_over_time(0.99, {'],
 ]
 
 const FUNCTIONS: [string, string, string][] = [
-  ...['sum', 'avg', 'min', 'max', 'count', 'stddev', 'sort', 'sort_desc'].map((name) => [name, 'of series']),
-  ...['topk', 'bottomk'].map((name) => [name, 'some series']),
+  ...['sum', 'avg', 'min', 'max', 'count', 'stddev', 'sort', 'sort_desc'].map((name) => [
+    name,
+    'vector aggregation',
+  ]),
+  ...['topk', 'bottomk'].map((name) => [name, 'select k series']),
   ...['rate', 'count_over_time', 'bytes_rate', 'bytes_over_time', 'absent_over_time'].map((name) => [
     name,
-    'of lines',
+    'log range aggregation',
   ]),
   ...['sum', 'avg', 'min', 'max', 'first', 'last', 'stddev', 'quantile'].map((name) => [
     `${name}_over_time`,
-    'of an unwrapped field',
+    'unwrapped range aggregation',
   ]),
-  ['label_replace', 'a new label'],
+  ['label_replace', 'set a label from a regex match'],
 ].map(([name, detail]) => [name, detail, `${name}(`])
-const WINDOWS = ['1m', '5m', '15m', '1h', '1d']
+const RANGE_DURATIONS = ['1m', '5m', '15m', '1h', '1d']
 
-const option = ([label, detail, apply]: [string, string, string]) => ({ label, detail, apply })
+const toCompletion = ([label, detail, apply]: [string, string, string]) => ({ label, detail, apply })
 
-function completion(words: Vocabulary) {
+function completionSource(completions: CompletionProvider) {
   return async (context: CompletionContext): Promise<CompletionResult | null> => {
     const before = context.state.sliceDoc(0, context.pos)
     const value = before.match(/[{,]\s*([a-zA-Z_]\w*)\s*(?:=~|!~|!=|=)\s*"([^"]*)$/)
     if (value) {
       const from = context.pos - value[2].length
-      const others = before.slice(before.lastIndexOf('{')).replace(/[{,][^{,]*$/, '')
-      const found = await words.values(value[1], others.length > 1 ? `${others}}` : '')
-      // The closing quote may be there already. The cursor ends behind it.
+      const otherMatchers = before.slice(before.lastIndexOf('{')).replace(/[{,][^{,]*$/, '')
+      const values = await completions.values(value[1], otherMatchers.length > 1 ? `${otherMatchers}}` : '')
+      // Reuse the closing quote if there is one, and place the cursor after it.
       const apply = (view: EditorView, { label }: Completion, from: number, to: number) => {
         const insert = `${JSON.stringify(label).slice(1, -1)}"`
         const end = view.state.sliceDoc(to, to + 1) === '"' ? to + 1 : to
         view.dispatch({ changes: { from, to: end, insert }, selection: { anchor: from + insert.length } })
       }
-      return { from, options: found.map((label) => ({ label, apply })), validFor: /^[^"]*$/ }
+      return { from, options: values.map((label) => ({ label, apply })), validFor: /^[^"]*$/ }
     }
-    const isInText = /"/.test(before.replace(/"(?:[^"\\]|\\.)*"/g, ''))
-    if (isInText) return null
+    const isInString = /"/.test(before.replace(/"(?:[^"\\]|\\.)*"/g, ''))
+    if (isInString) return null
     const label = before.match(/[{,]\s*([a-zA-Z_]\w*)?$/)
     if (label && before.lastIndexOf('{') > before.lastIndexOf('}')) {
-      const options = (await words.labels()).map((name) => ({ label: name, apply: `${name}="` }))
+      const options = (await completions.labels()).map((name) => ({ label: name, apply: `${name}="` }))
       return { from: context.pos - (label[1]?.length ?? 0), options, validFor: /^\w*$/ }
     }
     const field = before.match(/\|\s*([a-zA-Z_]\w*)$/)
@@ -170,30 +173,36 @@ function completion(words: Vocabulary) {
         'keep ',
       ]
       const options = [
-        ...words.fields().map((name) => ({ label: name, detail: 'field', apply: `${name}="` })),
+        ...completions.fields().map((name) => ({ label: name, detail: 'field', apply: `${name}="` })),
         ...stages.map((text) => ({ label: text.trim(), apply: text })),
       ]
       return { from: context.pos - field[1].length, options, validFor: /^\w*$/ }
     }
     const grouping = before.match(/\b(?:by|without)\s*\((?:[^()]*,)?\s*(\w*)$/)
     if (grouping) {
-      const names = [...new Set([...(await words.labels()), ...words.fields()])]
+      const names = [...new Set([...(await completions.labels()), ...completions.fields()])]
       return {
         from: context.pos - grouping[1].length,
         options: names.map((label) => ({ label })),
         validFor: /^\w*$/,
       }
     }
-    const window = before.match(/\[(\w*)$/)
-    if (window) return { from: context.pos - window[1].length, options: WINDOWS.map((label) => ({ label })) }
-    // A first word may be one to search for. What stands behind a parenthesis is LogQL.
+    const range = before.match(/\[(\w*)$/)
+    if (range) return { from: context.pos - range[1].length, options: RANGE_DURATIONS.map((label) => ({ label })) }
+    // The first word may be a plain-text search, so suggest functions only after a parenthesis, comma or operator.
     const call = before.match(/[(,+\-*\/]\s*([a-z_]+)$/)
-    if (call) return { from: context.pos - call[1].length, options: FUNCTIONS.map(option), validFor: /^[a-z_]*$/ }
+    if (call)
+      return { from: context.pos - call[1].length, options: FUNCTIONS.map(toCompletion), validFor: /^[a-z_]*$/ }
     const stage = before.match(/[}"`\w]\s+(\|?)$/)
-    if (stage && before.includes('}')) return { from: context.pos - stage[1].length, options: STAGES.map(option) }
+    if (stage && before.includes('}'))
+      return { from: context.pos - stage[1].length, options: STAGES.map(toCompletion) }
     const word = before.match(/^\s*([a-z_]*)$/)
     if (word && context.explicit)
-      return { from: context.pos - word[1].length, options: BEGINNINGS.map(option), validFor: /^[a-z_]*$/ }
+      return {
+        from: context.pos - word[1].length,
+        options: QUERY_STARTERS.map(toCompletion),
+        validFor: /^[a-z_]*$/,
+      }
     return null
   }
 }
@@ -201,11 +210,17 @@ function completion(words: Vocabulary) {
 export class Editor {
   private readonly view: EditorView
 
-  constructor(parent: HTMLElement, hint: string, words: Vocabulary, run: (text: string) => void) {
-    // In a shadow root the editor adds its styles in the one way that the content security policy allows.
+  constructor(
+    parent: HTMLElement,
+    placeholderText: string,
+    completions: CompletionProvider,
+    onSubmit: (text: string) => void,
+  ) {
+    // In a shadow root, CodeMirror uses adopted style sheets. The content security policy blocks `<style>`
+    // elements.
     const root = parent.attachShadow({ mode: 'open' })
-    const enter = () => {
-      run(this.text)
+    const submit = () => {
+      onSubmit(this.text)
       return true
     }
     this.view = new EditorView({
@@ -217,20 +232,20 @@ export class Editor {
           bracketMatching(),
           closeBrackets(),
           new LanguageSupport(language),
-          syntaxHighlighting(colours),
-          look,
+          syntaxHighlighting(highlightStyle),
+          theme,
           EditorView.lineWrapping,
           EditorView.contentAttributes.of({ 'aria-label': 'Search', spellcheck: 'false', autocapitalize: 'off' }),
-          placeholder(hint),
-          autocompletion({ override: [completion(words)], icons: false }),
+          placeholder(placeholderText),
+          autocompletion({ override: [completionSource(completions)], icons: false }),
           Prec.highest(
             keymap.of([
               { key: 'Tab', run: (view) => completionStatus(view.state) === 'active' && acceptCompletion(view) },
               {
                 key: 'Enter',
-                run: (view) => (completionStatus(view.state) === 'active' && acceptCompletion(view)) || enter(),
+                run: (view) => (completionStatus(view.state) === 'active' && acceptCompletion(view)) || submit(),
               },
-              { key: 'Mod-Enter', run: enter },
+              { key: 'Mod-Enter', run: submit },
               {
                 key: 'Escape',
                 run: (view) => completionStatus(view.state) !== 'active' && (view.contentDOM.blur(), true),
@@ -239,7 +254,7 @@ export class Editor {
           ),
           keymap.of([...closeBracketsKeymap, ...completionKeymap, ...defaultKeymap, ...historyKeymap]),
           EditorView.updateListener.of((update) => {
-            // After a name was taken over, its values are next.
+            // After a name is completed, open the completion list for its values.
             if (
               update.docChanged &&
               update.transactions.some((t) => t.isUserEvent('input.complete')) &&
@@ -273,18 +288,18 @@ export class Editor {
     this.view.focus()
   }
 
-  /** Marks the place that an error of the server names. */
-  mark(message: string) {
-    const place = message.match(/line (\d+), col (\d+)/)
+  /** Underlines the position (`line N, col M`) that a server error refers to. */
+  showError(message: string) {
+    const position = message.match(/line (\d+), col (\d+)/)
     const { doc } = this.view.state
     const diagnostics = []
-    if (place) {
-      const line = doc.line(Math.min(Number(place[1]) || 1, doc.lines))
-      const at = Math.min(line.from + Math.max(0, Number(place[2]) - 1), line.to)
-      const from = at === line.to ? Math.max(line.from, at - 1) : at
+    if (position) {
+      const line = doc.line(Math.min(Number(position[1]) || 1, doc.lines))
+      const offset = Math.min(line.from + Math.max(0, Number(position[2]) - 1), line.to)
+      const from = offset === line.to ? Math.max(line.from, offset - 1) : offset
       diagnostics.push({
         from,
-        to: Math.max(from + 1, Math.min(line.to, at + 1)),
+        to: Math.max(from + 1, Math.min(line.to, offset + 1)),
         severity: 'error' as const,
         message,
       })

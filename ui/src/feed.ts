@@ -1,178 +1,185 @@
 /**
- * The lines that are on the screen, and those a little before and after. More are fetched while somebody scrolls, and as many
- * are let go at the other end, so that the memory does not depend on how far one scrolls.
+ * A sliding window over the result of a log query, for infinite scrolling and live tailing.
+ *
+ * Loading a page at one end evicts pages at the other, so memory use is independent of the scroll distance.
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, entries, isAbort, lines, tail } from './api'
-import { type Span, now, SECOND } from './time'
+import { type Entry, fetchEntries, isAbort, queryLogs, tail } from './api'
+import { SECOND, type TimeSpan, now } from './time'
 
-const PAGE = 300
-/** The first lines fill the screen below the bars, and are there sooner if they are few. */
-const FIRST = Math.max(10, Math.ceil((innerHeight - 200) / 20))
-const KEPT_MAX = 1800
-/** Loki's largest answer unless it is configured otherwise. */
-const ANSWER_MAX = 5000
-/** New lines are shown this often, in milliseconds. */
-const SHOW_EVERY = 250
+const PAGE_SIZE = 300
+/** Just enough rows to fill the viewport below the histogram. A small first page loads faster. */
+const FIRST_PAGE_SIZE = Math.max(10, Math.ceil((innerHeight - 200) / 20))
+const MAX_ENTRIES = 1800
+/** Loki's default for `max_entries_limit_per_query`. */
+const POLL_LIMIT = 5000
+/** How often tailed entries are rendered. */
+const FLUSH_INTERVAL_MS = 250
 
 export interface FeedState {
   /** Newest first. */
   entries: Entry[]
-  /** True if there is nothing older (newer) in the range. */
+  /** True if the window includes the oldest entry of the range. Likewise `hasNewest` for the newest. */
   hasOldest: boolean
   hasNewest: boolean
   loading: '' | 'first' | 'older' | 'newer'
   error: string
-  /** Lines that came in while the newest were not on the screen. */
-  waiting: number
-  /** Lines that the server left out of the tail because they were too many. */
+  /** Number of entries that arrived while the user was scrolled away from the newest ones. */
+  unseen: number
+  /** Number of entries that the server dropped from the tail because their rate was too high. */
   dropped: number
 }
 
-const EMPTY: FeedState = {
+const INITIAL_STATE: FeedState = {
   entries: [],
   hasOldest: false,
   hasNewest: false,
   loading: 'first',
   error: '',
-  waiting: 0,
+  unseen: 0,
   dropped: 0,
 }
 
-/** Lines between two cursors, newest first. */
+/** The entries between two cursors, newest first. */
 interface Page {
   entries: Entry[]
-  newer: string
-  older: string
+  newerCursor: string
+  olderCursor: string
 }
 
-const identity = ({ ts, line, stream, fields }: Entry) =>
+const dedupKey = ({ ts, line, stream, fields }: Entry) =>
   `${ts} ${line} ${JSON.stringify(Object.entries({ ...stream, ...fields }).sort())}`
 
-/** Returns the cursor behind all lines of a time. */
-const after = (ts: string) => String(BigInt(ts) + 1n)
+/** Returns the cursor just after all entries with timestamp `ts`. */
+const cursorAfter = (ts: string) => String(BigInt(ts) + 1n)
 
-const count = (pages: Page[]) => pages.reduce((sum, page) => sum + page.entries.length, 0)
+const countEntries = (pages: Page[]) => pages.reduce((sum, page) => sum + page.entries.length, 0)
 
-/** Divides a page that has grown into pages of the usual size. Lines of one time stay together. */
-function divided(page: Page): Page[] {
-  const { entries, newer, older } = page
-  if (entries.length < 2 * PAGE) return [page]
-  const cut = entries.findIndex(({ ts }, i) => i >= PAGE && ts !== entries[i - 1].ts)
-  if (cut < 0) return [page]
-  const cursor = entries[cut - 1].ts
+/** Splits a page that has grown to twice `PAGE_SIZE` or more. Entries with equal timestamps stay on one page. */
+function splitPage(page: Page): Page[] {
+  const { entries, newerCursor, olderCursor } = page
+  if (entries.length < 2 * PAGE_SIZE) return [page]
+  const splitAt = entries.findIndex(({ ts }, i) => i >= PAGE_SIZE && ts !== entries[i - 1].ts)
+  if (splitAt < 0) return [page]
+  const cursor = entries[splitAt - 1].ts
   return [
-    { entries: entries.slice(0, cut), newer, older: cursor },
-    ...divided({ entries: entries.slice(cut), newer: cursor, older }),
+    { entries: entries.slice(0, splitAt), newerCursor, olderCursor: cursor },
+    ...splitPage({ entries: entries.slice(splitAt), newerCursor: cursor, olderCursor }),
   ]
 }
 
 export class Feed {
-  readonly state = signal<FeedState>(EMPTY)
-  /** True while the newest lines are on the screen. Otherwise new ones are only counted. */
+  readonly state = signal<FeedState>(INITIAL_STATE)
+  /** True while the newest entries are visible. Otherwise, tailed entries are only counted. */
   atNewest = true
-  /** New lines wait until then, in milliseconds since 1970, because somebody is about to click on one. */
-  heldUntil = 0
-  /** The newest first. */
+  /** Tailed entries are buffered until this Unix time in milliseconds, so that rows stay under the pointer. */
+  pausedUntil = 0
+  /** Newest first. */
   private pages: Page[] = []
   private abort = new AbortController()
   private socket?: WebSocket
   private timer = 0
-  private arrived: Entry[] = []
-  /** Lines that came in and were let go before they could be shown. */
-  private uncounted = 0
+  private pending: Entry[] = []
+  /** Number of tailed entries that were discarded because `pending` overflowed. */
+  private discarded = 0
 
-  /** A `live` feed has no end: its newest line is the newest of all. `labels` has the names of labels, which a tail does not tell. */
+  /**
+   * A `live` feed ignores `span.end` and extends to the current time. `labels` returns the stream label names,
+   * because tail responses do not distinguish labels from fields.
+   */
   constructor(
     readonly query: string,
-    private readonly span: Span,
+    private readonly span: TimeSpan,
     private readonly live: boolean,
     private readonly labels: () => Set<string>,
   ) {}
 
-  /** Fetches the newest lines, or those around a time. */
+  /** Loads the newest entries, or the entries around the timestamp `at`. */
   async start(at?: bigint) {
     try {
       if (at === undefined) {
-        const page = await this.fetch('backward', '', FIRST)
+        const page = await this.fetchPage('backward', '', FIRST_PAGE_SIZE)
         this.pages = [page]
-        this.show({ ...EMPTY, loading: '', hasOldest: !page.older, hasNewest: true })
+        this.publish({ ...INITIAL_STATE, loading: '', hasOldest: !page.olderCursor, hasNewest: true })
         return
       }
-      const middle = String(at + 1n)
-      const [older, newer] = await Promise.all([this.fetch('backward', middle), this.fetch('forward', middle)])
-      const hasNewest = !newer.newer
-      if (hasNewest) newer.newer = after(newer.entries[0]?.ts ?? String(at))
+      const cursor = String(at + 1n)
+      const [older, newer] = await Promise.all([
+        this.fetchPage('backward', cursor),
+        this.fetchPage('forward', cursor),
+      ])
+      const hasNewest = !newer.newerCursor
+      if (hasNewest) newer.newerCursor = cursorAfter(newer.entries[0]?.ts ?? String(at))
       this.pages = [newer, older]
-      this.show({ ...EMPTY, loading: '', hasOldest: !older.older, hasNewest })
+      this.publish({ ...INITIAL_STATE, loading: '', hasOldest: !older.olderCursor, hasNewest })
     } catch (error) {
       this.fail(error)
     }
   }
 
-  async older() {
+  async loadOlder() {
     const { loading, hasOldest } = this.state.value
     const last = this.pages.at(-1)
     if (loading || hasOldest || !last) return
-    this.set({ loading: 'older' })
+    this.update({ loading: 'older' })
     try {
-      const page = await this.fetch('backward', last.older)
+      const page = await this.fetchPage('backward', last.olderCursor)
       this.pages.push(page)
       let { hasNewest } = this.state.value
-      while (count(this.pages) - this.pages[0].entries.length > KEPT_MAX - PAGE) {
+      while (countEntries(this.pages) - this.pages[0].entries.length > MAX_ENTRIES - PAGE_SIZE) {
         this.pages.shift()
         hasNewest = false
       }
-      this.show({ loading: '', hasOldest: !page.older, hasNewest })
+      this.publish({ loading: '', hasOldest: !page.olderCursor, hasNewest })
     } catch (error) {
       this.fail(error)
     }
   }
 
-  async newer() {
+  async loadNewer() {
     const { loading, hasNewest } = this.state.value
     const first = this.pages[0]
     if (loading || hasNewest || !first) return
-    this.set({ loading: 'newer' })
+    this.update({ loading: 'newer' })
     try {
-      const page = await this.fetch('forward', first.newer)
-      const isNewest = !page.newer
-      // Later there may be others.
-      if (isNewest) page.newer = page.entries.length ? after(page.entries[0].ts) : first.newer
+      const page = await this.fetchPage('forward', first.newerCursor)
+      const isNewest = !page.newerCursor
+      // Keep a valid cursor, because newer entries may arrive later.
+      if (isNewest) page.newerCursor = page.entries.length ? cursorAfter(page.entries[0].ts) : first.newerCursor
       this.pages.unshift(page)
-      this.show({ loading: '', hasNewest: isNewest, ...(isNewest && { waiting: 0 }), ...this.letGoOfOldest() })
+      this.publish({ loading: '', hasNewest: isNewest, ...(isNewest && { unseen: 0 }), ...this.evictOldest() })
     } catch (error) {
       this.fail(error)
     }
   }
 
-  /** Adds lines as they come in, until the feed ends. `lost` is called if the server ends that. */
-  follow(lost: () => void) {
+  /** Tails the query until `stopFollowing`. Calls `onDisconnect` if an established connection closes. */
+  follow(onDisconnect: () => void) {
     const newest = this.state.value.entries[0]
     const start = newest ? BigInt(newest.ts) : now() - SECOND
     const socket = tail(this.query, start)
-    const poll = () => {
+    const startPolling = () => {
       clearInterval(this.timer)
       this.timer = window.setInterval(() => void this.poll(), 1000)
     }
-    if (!socket) return poll()
+    if (!socket) return startPolling()
     this.socket = socket
-    this.timer = window.setInterval(() => this.showArrived(), SHOW_EVERY)
+    this.timer = window.setInterval(() => this.flushPending(), FLUSH_INTERVAL_MS)
     let isOpen = false
     socket.onopen = () => (isOpen = true)
-    socket.onmessage = ({ data }) => this.take(JSON.parse(data))
+    socket.onmessage = ({ data }) => this.onFrame(JSON.parse(data))
     socket.onclose = () => {
       if (this.socket !== socket) return
-      // Proxies may refuse sockets, and servers have a limit for them.
-      if (isOpen) lost()
-      else poll()
+      // Fall back to polling if the socket never opened: proxies may reject WebSockets, and servers limit tails.
+      if (isOpen) onDisconnect()
+      else startPolling()
     }
   }
 
-  /** Says that there may be newer lines, which nobody counts. */
-  fallBehind() {
-    this.set({ hasNewest: false })
+  /** Records that an unknown number of newer entries may exist. */
+  markStale() {
+    this.update({ hasNewest: false })
   }
 
   stopFollowing() {
@@ -180,125 +187,135 @@ export class Feed {
     const socket = this.socket
     this.socket = undefined
     socket?.close()
-    this.showArrived()
+    this.flushPending()
   }
 
-  end() {
+  close() {
     this.stopFollowing()
     this.abort.abort()
   }
 
-  private take(frame: {
+  private onFrame(frame: {
     streams?: { stream: Record<string, string>; values: [string, string][] }[]
     dropped_entries?: unknown[]
   }) {
     const labels = this.labels()
-    for (const { stream: all, values } of frame.streams ?? []) {
+    for (const { stream: merged, values } of frame.streams ?? []) {
       const stream: Record<string, string> = {}
       const fields: Record<string, string> = {}
-      for (const [name, value] of Object.entries(all)) (labels.has(name) ? stream : fields)[name] = value
-      for (const [ts, line] of values) this.arrived.push({ ts, line, stream, fields })
+      for (const [name, value] of Object.entries(merged)) (labels.has(name) ? stream : fields)[name] = value
+      for (const [ts, line] of values) this.pending.push({ ts, line, stream, fields })
     }
     const dropped = frame.dropped_entries?.length ?? 0
-    if (dropped) this.set({ dropped: this.state.value.dropped + dropped })
-    // Nobody looks, or they come too fast to be read: the newest are fetched when they are wanted.
-    if (this.arrived.length > KEPT_MAX) {
-      this.uncounted += this.arrived.length
-      this.arrived = []
+    if (dropped) this.update({ dropped: this.state.value.dropped + dropped })
+    // The tab is in the background or the rate is too high. Discard the buffer; the newest page is reloaded later.
+    if (this.pending.length > MAX_ENTRIES) {
+      this.discarded += this.pending.length
+      this.pending = []
     }
   }
 
-  private showArrived() {
-    if (!(this.arrived.length || this.uncounted) || Date.now() < this.heldUntil) return
-    const { waiting, hasNewest } = this.state.value
-    const { arrived, uncounted } = this
-    this.arrived = []
-    this.uncounted = 0
+  private flushPending() {
+    if (!(this.pending.length || this.discarded) || Date.now() < this.pausedUntil) return
+    const { unseen, hasNewest } = this.state.value
+    const { pending, discarded } = this
+    this.pending = []
+    this.discarded = 0
     if (!this.atNewest || !hasNewest) {
-      this.set({ waiting: waiting + uncounted + arrived.length, hasNewest: false })
+      this.update({ unseen: unseen + discarded + pending.length, hasNewest: false })
       return
     }
-    if (uncounted) {
-      this.heldUntil = Date.now() + 1000
+    if (discarded) {
+      this.pausedUntil = Date.now() + 1000
       void this.start()
       return
     }
-    if (this.merge(arrived)) this.show(this.letGoOfOldest())
+    if (this.merge(pending)) this.publish(this.evictOldest())
   }
 
-  /** Adds lines to the pages of their times. Those that are there already, or older than all, are left out. */
-  private merge(arrived: Entry[]): boolean {
-    // Lines of different senders do not come in order.
-    const added = new Map<Page, Entry[]>()
-    for (const entry of arrived) {
-      const page = this.pages.find(({ older }) => !older || entry.ts >= older)
-      if (page) added.set(page, [...(added.get(page) ?? []), entry])
+  /**
+   * Inserts entries into the pages that cover their timestamps. Skips duplicates and entries older than the window.
+   * Returns true if any entry was inserted.
+   */
+  private merge(pending: Entry[]): boolean {
+    // Entries from different clients can arrive out of order.
+    const byPage = new Map<Page, Entry[]>()
+    for (const entry of pending) {
+      const page = this.pages.find(({ olderCursor }) => !olderCursor || entry.ts >= olderCursor)
+      if (page) byPage.set(page, [...(byPage.get(page) ?? []), entry])
     }
-    let isChanged = false
-    for (const [page, entries] of added) {
-      const oldest = entries.reduce((least, { ts }) => (ts < least ? ts : least), entries[0].ts)
-      const known = new Set(page.entries.filter(({ ts }) => ts >= oldest).map(identity))
-      const news = entries.filter((entry) => !known.has(identity(entry)))
-      if (!news.length) continue
-      isChanged = true
-      page.entries = [...news, ...page.entries].sort((a, b) => (a.ts < b.ts ? 1 : a.ts > b.ts ? -1 : 0))
-      if (page === this.pages[0]) page.newer = after(page.entries[0].ts)
+    let changed = false
+    for (const [page, entries] of byPage) {
+      const oldest = entries.reduce((min, { ts }) => (ts < min ? ts : min), entries[0].ts)
+      const existing = new Set(page.entries.filter(({ ts }) => ts >= oldest).map(dedupKey))
+      const fresh = entries.filter((entry) => !existing.has(dedupKey(entry)))
+      if (!fresh.length) continue
+      changed = true
+      page.entries = [...fresh, ...page.entries].sort((a, b) => (a.ts < b.ts ? 1 : a.ts > b.ts ? -1 : 0))
+      if (page === this.pages[0]) page.newerCursor = cursorAfter(page.entries[0].ts)
     }
-    this.pages = this.pages.flatMap(divided)
-    return isChanged
+    this.pages = this.pages.flatMap(splitPage)
+    return changed
   }
 
-  /** Drops the oldest pages if there are too many lines. */
-  private letGoOfOldest(): Partial<FeedState> {
-    let isCut = false
-    while (count(this.pages) - this.pages.at(-1)!.entries.length > KEPT_MAX - PAGE) {
+  /** Evicts the oldest pages while the window is over its size limit. */
+  private evictOldest(): Partial<FeedState> {
+    let evicted = false
+    while (countEntries(this.pages) - this.pages.at(-1)!.entries.length > MAX_ENTRIES - PAGE_SIZE) {
       this.pages.pop()
-      isCut = true
+      evicted = true
     }
-    return isCut ? { hasOldest: false } : {}
+    return evicted ? { hasOldest: false } : {}
   }
 
-  /** Follows where a socket cannot: it asks again for the last seconds, as lines come late. */
+  /** Fallback for the WebSocket tail. Each poll covers the last 4 seconds to include late entries. */
   private async poll() {
     try {
       const end = now()
-      this.arrived.push(
-        ...(await lines(
-          { query: this.query, start: end - 4n * SECOND, end, limit: ANSWER_MAX, direction: 'backward' },
+      this.pending.push(
+        ...(await queryLogs(
+          { query: this.query, start: end - 4n * SECOND, end, limit: POLL_LIMIT, direction: 'backward' },
           this.abort.signal,
         )),
       )
-      this.showArrived()
+      this.flushPending()
     } catch (error) {
       if (!isAbort(error)) this.fail(error)
     }
   }
 
-  /** Returns the lines behind a cursor, or from the end of the range. The cursor at the other end is empty if there is nothing. */
-  private async fetch(direction: 'forward' | 'backward', cursor: string, limit = PAGE): Promise<Page> {
+  /**
+   * Fetches the page after `cursor`, or the first page if `cursor` is empty. The page's cursor in `direction` is
+   * empty if there are no more entries.
+   */
+  private async fetchPage(direction: 'forward' | 'backward', cursor: string, limit = PAGE_SIZE): Promise<Page> {
     const end = this.live ? now() + SECOND : this.span.end
     const { start } = this.span
-    const answer = await entries({ query: this.query, start, end, limit, direction, cursor }, this.abort.signal)
-    const found = answer.entries
-    if (direction === 'forward') return { entries: found.reverse(), newer: answer.next, older: cursor }
+    const response = await fetchEntries(
+      { query: this.query, start, end, limit, direction, cursor },
+      this.abort.signal,
+    )
+    const { entries } = response
+    if (direction === 'forward')
+      return { entries: entries.reverse(), newerCursor: response.next, olderCursor: cursor }
     return {
-      entries: found,
-      newer: cursor || (found.length ? after(found[0].ts) : String(start)),
-      older: answer.next,
+      entries,
+      newerCursor: cursor || (entries.length ? cursorAfter(entries[0].ts) : String(start)),
+      olderCursor: response.next,
     }
   }
 
-  /** Shows the lines of all pages. */
-  private show(change: Partial<FeedState>) {
-    this.set({ ...change, entries: this.pages.flatMap((page) => page.entries) })
+  /** Applies `change` and publishes the entries of all pages. */
+  private publish(change: Partial<FeedState>) {
+    this.update({ ...change, entries: this.pages.flatMap((page) => page.entries) })
   }
 
-  private set(change: Partial<FeedState>) {
+  private update(change: Partial<FeedState>) {
     if (!this.abort.signal.aborted) this.state.value = { ...this.state.value, ...change }
   }
 
   private fail(error: unknown) {
     if (isAbort(error)) return
-    this.set({ loading: '', error: error instanceof Error ? error.message : String(error) })
+    this.update({ loading: '', error: error instanceof Error ? error.message : String(error) })
   }
 }

@@ -1,104 +1,118 @@
-/** The fields beside the lines, with their values and shares. A click filters. */
+/** Sidebar that lists labels and fields with their most frequent values. Clicking a value adds a filter. */
 
 import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { Icon } from './icons'
-import { filterBy, selectorOf } from './logql'
-import { columns, query, runs, show, toggleColumn, view } from './state'
-import { SECOND, resolve } from './time'
-import { grouped } from './histogram'
+import { extractSelector, filterBy } from './logql'
+import { columns, navigate, query, refreshCount, toggleColumn, view } from './state'
+import { SECOND, resolveRange } from './time'
+import { formatCount } from './histogram'
 
-interface Known {
+interface FieldInfo {
   name: string
   cardinality: number
   isLabel: boolean
   parser?: string
 }
 
-/** More are found by typing a part of their name. */
-const SHOWN_MAX = 60
-const VALUES = 10
-const OPENED = ['app', 'service_name', 'job', 'namespace', 'container']
+/** Maximum number of fields listed per section. Users find the rest by searching. */
+const MAX_FIELDS = 60
+const MAX_VALUES = 10
+/** Listed first, in this order. The first one with more than one value starts expanded. */
+const PREFERRED_LABELS = ['app', 'service_name', 'job', 'namespace', 'container']
 
-/** The share of the stored lines that must have a column for a field that is marked as quick. */
-const QUICK_SHARE = 0.5
-const QUICK = 'Quick: Skald keeps this field beside the lines, so it need not read them to filter or count by it'
+/** Fraction of the stored entries that a field column must cover for the field to be marked. */
+const MIN_COLUMN_COVERAGE = 0.5
+const FIELD_COLUMN_TOOLTIP = 'Field column: queries can filter and group by this field without reading log lines'
 
-/** The fields that the last search found, for completion. */
-export let knownFields: string[] = []
+/** Fields detected for the latest query, used for autocompletion. */
+export let detectedFieldNames: string[] = []
 
 export function Fields() {
-  const found = useSignal<Known[] | undefined>(undefined)
-  const columnShares = useSignal<Record<string, number>>({})
-  const part = useSignal('')
+  const allFields = useSignal<FieldInfo[] | undefined>(undefined)
+  const columnCoverage = useSignal<Record<string, number>>({})
+  const nameFilter = useSignal('')
   const text = query.value
   const range = view.value.range
 
   useEffect(() => {
     const abort = new AbortController()
-    const { start, end } = resolve(range)
-    const labels = api.labels(selectorOf(text), start, end, abort.signal)
-    const fields = api.fields(text, start, end, abort.signal).catch((error) => {
+    const { start, end } = resolveRange(range)
+    const labels = api.detectedLabels(extractSelector(text), start, end, abort.signal)
+    const fields = api.detectedFields(text, start, end, abort.signal).catch((error) => {
       if (api.isAbort(error)) throw error
       return []
     })
     Promise.all([labels, fields])
       .then(([labels, fields]) => {
-        const known = labels.map(({ label, cardinality }): Known => ({ name: label, cardinality, isLabel: true }))
-        known.sort((a, b) => rank(a.name) - rank(b.name) || (a.name < b.name ? -1 : 1))
-        const names = new Set(known.map(({ name }) => name))
+        const merged = labels.map(({ label, cardinality }): FieldInfo => ({
+          name: label,
+          cardinality,
+          isLabel: true,
+        }))
+        merged.sort((a, b) => rank(a.name) - rank(b.name) || (a.name < b.name ? -1 : 1))
+        const names = new Set(merged.map(({ name }) => name))
         for (const { label, cardinality, parsers } of fields) {
-          // What the line calls its level is there already, in one spelling.
+          // Skip `level`: `detected_level` has the same information in normalized form.
           if (!names.has(label) && label !== 'level')
-            known.push({ name: label, cardinality, isLabel: false, parser: parsers?.[0] })
+            merged.push({ name: label, cardinality, isLabel: false, parser: parsers?.[0] })
         }
-        found.value = known
-        knownFields = known.filter((field) => !field.isLabel).map((field) => field.name)
+        allFields.value = merged
+        detectedFieldNames = merged.filter((field) => !field.isLabel).map((field) => field.name)
       })
       .catch((error) => {
-        if (!api.isAbort(error)) found.value ??= []
+        if (!api.isAbort(error)) allFields.value ??= []
       })
     api
-      .fieldColumns(selectorOf(text), start, end, abort.signal)
-      .then((shares) => (columnShares.value = shares))
+      .fieldColumns(extractSelector(text), start, end, abort.signal)
+      .then((coverage) => (columnCoverage.value = coverage))
       .catch((error) => {
-        if (!api.isAbort(error)) columnShares.value = {}
+        if (!api.isAbort(error)) columnCoverage.value = {}
       })
     return () => abort.abort()
-  }, [text, range.from, range.to, runs.value])
+  }, [text, range.from, range.to, refreshCount.value])
 
-  /** Beside a label of the same name, a field has a suffix. */
-  const isQuick = ({ name, parser }: Known) =>
-    !!parser && (columnShares.value[name.replace(/(_extracted)+$/, '')] ?? 0) >= QUICK_SHARE
-  const matching = (found.value ?? []).filter(({ name }) => name.toLowerCase().includes(part.value.toLowerCase()))
-  const first = OPENED.find((name) => matching.some((field) => field.name === name && field.cardinality > 1))
+  /** A field whose name collides with a label has an `_extracted` suffix, but its column does not. */
+  const hasFieldColumn = ({ name, parser }: FieldInfo) =>
+    !!parser && (columnCoverage.value[name.replace(/(_extracted)+$/, '')] ?? 0) >= MIN_COLUMN_COVERAGE
+  const matching = (allFields.value ?? []).filter(({ name }) =>
+    name.toLowerCase().includes(nameFilter.value.toLowerCase()),
+  )
+  const expandedName = PREFERRED_LABELS.find((name) =>
+    matching.some((field) => field.name === name && field.cardinality > 1),
+  )
   const groups = [
     ['Labels', matching.filter((f) => f.isLabel)],
-    ['In the lines', matching.filter((f) => !f.isLabel)],
+    ['Detected fields', matching.filter((f) => !f.isLabel)],
   ] as const
   return (
     <aside class="fields" aria-label="Fields">
-      {(found.value?.length ?? 0) > 12 && (
+      {(allFields.value?.length ?? 0) > 12 && (
         <input
           type="search"
           placeholder="Find a field"
           aria-label="Find a field"
-          value={part.value}
-          onInput={(event) => (part.value = event.currentTarget.value)}
+          value={nameFilter.value}
+          onInput={(event) => (nameFilter.value = event.currentTarget.value)}
         />
       )}
-      {!found.value && <p class="quiet">Loading…</p>}
+      {!allFields.value && <p class="muted">Loading…</p>}
       {groups.map(
         ([title, fields]) =>
           fields.length > 0 && (
             <section key={title}>
               <h2>{title}</h2>
-              {fields.slice(0, SHOWN_MAX).map((field) => (
-                <FieldItem key={field.name} field={field} isFirst={field.name === first} isQuick={isQuick(field)} />
+              {fields.slice(0, MAX_FIELDS).map((field) => (
+                <FieldItem
+                  key={field.name}
+                  field={field}
+                  initiallyOpen={field.name === expandedName}
+                  hasFieldColumn={hasFieldColumn(field)}
+                />
               ))}
-              {fields.length > SHOWN_MAX && (
-                <p class="quiet">{grouped(fields.length - SHOWN_MAX)} more: type a part of the name</p>
+              {fields.length > MAX_FIELDS && (
+                <p class="muted">{formatCount(fields.length - MAX_FIELDS)} more. Search by name to find them.</p>
               )}
             </section>
           ),
@@ -107,12 +121,20 @@ export function Fields() {
   )
 }
 
-const rank = (name: string) => OPENED.indexOf(name) + 1 || 99
+const rank = (name: string) => PREFERRED_LABELS.indexOf(name) + 1 || 99
 
-function FieldItem({ field, isFirst, isQuick }: { field: Known; isFirst: boolean; isQuick: boolean }) {
+function FieldItem({
+  field,
+  initiallyOpen,
+  hasFieldColumn,
+}: {
+  field: FieldInfo
+  initiallyOpen: boolean
+  hasFieldColumn: boolean
+}) {
   const { name, cardinality, isLabel, parser } = field
   const by = parser ? `${name}.${parser}` : name
-  const isOpen = useSignal(isFirst)
+  const isOpen = useSignal(initiallyOpen)
   const values = useSignal<[string, number][] | undefined>(undefined)
   const error = useSignal('')
   const text = query.value
@@ -121,23 +143,23 @@ function FieldItem({ field, isFirst, isQuick }: { field: Known; isFirst: boolean
   useEffect(() => {
     if (!isOpen.value) return
     const abort = new AbortController()
-    const { start, end } = resolve(range)
+    const { start, end } = resolveRange(range)
     const seconds = Math.max(1, Number((end - start) / SECOND))
-    const parsing = parser && !text.includes(`| ${parser}`) ? ` | ${parser}` : ''
-    const counting = `topk(${VALUES}, sum by (${name}) (count_over_time(${text}${parsing} | drop __error__, __error_details__ [${seconds}s])))`
+    const parserStage = parser && !text.includes(`| ${parser}`) ? ` | ${parser}` : ''
+    const countQuery = `topk(${MAX_VALUES}, sum by (${name}) (count_over_time(${text}${parserStage} | drop __error__, __error_details__ [${seconds}s])))`
     api
-      .values(counting, end, abort.signal)
-      .then((found) => {
-        values.value = found.flatMap(([labels, count]) =>
+      .queryInstant(countQuery, end, abort.signal)
+      .then((samples) => {
+        values.value = samples.flatMap(([labels, count]) =>
           labels[name] ? [[labels[name], count] as [string, number]] : [],
         )
         error.value = ''
       })
-      .catch((reason) => {
-        if (!api.isAbort(reason)) error.value = reason.message
+      .catch((cause) => {
+        if (!api.isAbort(cause)) error.value = cause.message
       })
     return () => abort.abort()
-  }, [isOpen.value, text, range.from, range.to, runs.value])
+  }, [isOpen.value, text, range.from, range.to, refreshCount.value])
 
   const isGrouping = view.value.by === by
   const isColumn = columns.value.includes(name)
@@ -147,23 +169,23 @@ function FieldItem({ field, isFirst, isQuick }: { field: Known; isFirst: boolean
       <div class="name">
         <button aria-expanded={isOpen.value} onClick={() => (isOpen.value = !isOpen.value)}>
           <Icon name={isOpen.value ? 'down' : 'right'} />
-          <span title={isQuick ? QUICK : undefined}>
+          <span title={hasFieldColumn ? FIELD_COLUMN_TOOLTIP : undefined}>
             {name}
-            {isQuick && <Icon name="quick" />}
+            {hasFieldColumn && <Icon name="bolt" />}
           </span>
-          <small>{cardinality > 1 || !isOpen.value ? grouped(cardinality) : ''}</small>
+          <small>{cardinality > 1 || !isOpen.value ? formatCount(cardinality) : ''}</small>
         </button>
-        <span class={`over${isGrouping || isColumn ? ' on' : ''}`}>
+        <span class={`overlay${isGrouping || isColumn ? ' active' : ''}`}>
           <button
-            class={`tool${isGrouping ? ' on' : ''}`}
-            title="Divide the bars by it"
-            aria-label={`Divide the bars by ${name}`}
-            onClick={() => show({ by: isGrouping ? '' : by, at: view.value.at })}
+            class={`tool${isGrouping ? ' active' : ''}`}
+            title="Group the histogram by this field"
+            aria-label={`Group the histogram by ${name}`}
+            onClick={() => navigate({ by: isGrouping ? '' : by, at: view.value.at })}
           >
             <Icon name="bars" />
           </button>
           <button
-            class={`tool${isColumn ? ' on' : ''}`}
+            class={`tool${isColumn ? ' active' : ''}`}
             title="Show as a column"
             aria-label={`Show ${name} as a column`}
             onClick={() => toggleColumn(name)}
@@ -178,27 +200,27 @@ function FieldItem({ field, isFirst, isQuick }: { field: Known; isFirst: boolean
             <li key={value}>
               <button
                 class="value"
-                title={`Only ${name} = ${value}`}
-                onClick={() => show({ query: filterBy(text, { name, value, isLabel, parser }) })}
+                title={`Filter by ${name} = ${value}`}
+                onClick={() => navigate({ query: filterBy(text, { name, value, isLabel, parser }) })}
               >
-                <span class="share" style={{ width: `${(count / total) * 100}%` }} />
-                <span class="what">{value}</span>
-                <small>{grouped(count)}</small>
+                <span class="value-bar" style={{ width: `${(count / total) * 100}%` }} />
+                <span class="value-text">{value}</span>
+                <small>{formatCount(count)}</small>
               </button>
               <button
-                class="over tool"
-                title={`Without ${name} = ${value}`}
-                aria-label={`Without ${value}`}
-                onClick={() => show({ query: filterBy(text, { name, value, isLabel, parser, without: true }) })}
+                class="overlay tool"
+                title={`Exclude ${name} = ${value}`}
+                aria-label={`Exclude ${value}`}
+                onClick={() => navigate({ query: filterBy(text, { name, value, isLabel, parser, exclude: true }) })}
               >
-                <Icon name="without" />
+                <Icon name="exclude" />
               </button>
             </li>
           ))}
           {error.value ? (
-            <li class="quiet">{error.value}</li>
+            <li class="muted">{error.value}</li>
           ) : !values.value ? (
-            <li class="quiet">Counting…</li>
+            <li class="muted">Counting…</li>
           ) : null}
         </ul>
       )}

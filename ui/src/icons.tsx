@@ -1,3 +1,5 @@
+/** Inline SVG icons on a 16 × 16 grid. */
+
 const PATHS = {
   search: 'M7 12A5 5 0 1 0 7 2a5 5 0 0 0 0 10Zm3.6-1.4L14 14',
   clock: 'M8 14A6 6 0 1 0 8 2a6 6 0 0 0 0 12ZM8 4.8V8l2.2 1.6',
@@ -5,11 +7,11 @@ const PATHS = {
   right: 'm6 4 4 4-4 4',
   calendar: 'M3 4h10v9.5H3zM3 7h10M5.5 2.3V5M10.5 2.3V5',
   close: 'm4 4 8 8M12 4l-8 8',
-  only: 'M8 3v10M3 8h10',
-  without: 'M3 8h10',
+  include: 'M8 3v10M3 8h10',
+  exclude: 'M3 8h10',
   copy: 'M6 5.5h7v8H6zM10 5.5v-3H3v8h3',
   link: 'M6.6 9.4 9.4 6.6M7.5 4.7l1.2-1.2a2.7 2.7 0 0 1 3.8 3.8l-1.2 1.2M8.5 11.3l-1.2 1.2a2.7 2.7 0 0 1-3.8-3.8l1.2-1.2',
-  around: 'M3 3h10M3 13h10M3 8h10M8 3',
+  context: 'M3 3h10M3 13h10M3 8h10M8 3',
   bars: 'M3.5 13V8M8 13V3M12.5 13V6',
   column: 'M3 3h10v10H3zM8 3v10',
   download: 'M8 2.5v7.5M4.8 7 8 10.2 11.2 7M3 13.2h10',
@@ -17,8 +19,8 @@ const PATHS = {
   pause: 'M5.5 3.5v9M10.5 3.5v9',
   play: 'M5 3.2v9.6L12.6 8z',
   moon: 'M13 9.3A5.5 5.5 0 0 1 6.7 3a5.5 5.5 0 1 0 6.3 6.3Z',
-  thread: 'M4 3v4a2 2 0 0 0 2 2h4a2 2 0 0 1 2 2v2M4 3l-1.5 1.5M4 3l1.5 1.5',
-  quick: 'M9 2 4 9h4l-1 5 5-7H8z',
+  correlate: 'M4 3v4a2 2 0 0 0 2 2h4a2 2 0 0 1 2 2v2M4 3l-1.5 1.5M4 3l1.5 1.5',
+  bolt: 'M9 2 4 9h4l-1 5 5-7H8z',
   more: 'M3.5 8h.01M8 8h.01M12.5 8h.01',
 } as const
 

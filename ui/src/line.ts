@@ -1,39 +1,49 @@
-/** Makes lines readable: what is said comes first, then names and values. */
+/** Parses JSON and logfmt lines into a message and key-value pairs for display. */
 
 import type { Entry, Labels } from './api'
-import { type Level, levelOf } from './logql'
+import { type Level, parseLevel } from './logql'
 
-export interface Reading {
-  /** The text for people; empty if the line has only names and values. */
+export interface ParsedLine {
+  /** The human-readable message. Empty if the line has only key-value pairs. */
   message: string
-  /** The other names and values, in the order of the line. */
+  /** The remaining pairs, in their original order. */
   pairs: [string, string][]
-  /** The parser of LogQL that finds the pairs. */
+  /** The LogQL parser that extracts `pairs`. */
   parser?: 'json' | 'logfmt'
 }
 
-const MESSAGES = ['message', 'msg', 'event', 'log', 'text', 'body', 'error', 'err']
-/** What the row shows already. */
-const SHOWN = new Set(['level', 'lvl', 'severity', 'time', 'ts', 'timestamp', '@timestamp', 'levelname', 'asctime'])
+const MESSAGE_KEYS = ['message', 'msg', 'event', 'log', 'text', 'body', 'error', 'err']
+/** Keys that a row omits because it already shows the level and timestamp. */
+const REDUNDANT_KEYS = new Set([
+  'level',
+  'lvl',
+  'severity',
+  'time',
+  'ts',
+  'timestamp',
+  '@timestamp',
+  'levelname',
+  'asctime',
+])
 
-/** Names nested values as the parser of LogQL does. */
+/** Flattens nested objects, joining keys with `_` like the LogQL `json` parser. */
 function flatten(value: object, prefix: string, out: [string, string][]) {
-  for (const [key, inner] of Object.entries(value)) {
+  for (const [key, child] of Object.entries(value)) {
     const name = prefix + key.replace(/\W/g, '_')
-    if (inner !== null && typeof inner === 'object' && !Array.isArray(inner)) flatten(inner, `${name}_`, out)
-    else out.push([name, typeof inner === 'string' ? inner : JSON.stringify(inner)])
+    if (child !== null && typeof child === 'object' && !Array.isArray(child)) flatten(child, `${name}_`, out)
+    else out.push([name, typeof child === 'string' ? child : JSON.stringify(child)])
   }
 }
 
-const LOGFMT = /([\w.\-/@]+)=("(?:[^"\\]|\\.)*"|[^\s"]*)(?:\s+|$)/y
+const LOGFMT_PAIR = /([\w.\-/@]+)=("(?:[^"\\]|\\.)*"|[^\s"]*)(?:\s+|$)/y
 
-function logfmt(line: string): [string, string][] | undefined {
+function parseLogfmt(line: string): [string, string][] | undefined {
   const pairs: [string, string][] = []
-  LOGFMT.lastIndex = 0
-  while (LOGFMT.lastIndex < line.length) {
-    const found = LOGFMT.exec(line)
-    if (!found) return undefined
-    let value = found[2]
+  LOGFMT_PAIR.lastIndex = 0
+  while (LOGFMT_PAIR.lastIndex < line.length) {
+    const match = LOGFMT_PAIR.exec(line)
+    if (!match) return undefined
+    let value = match[2]
     if (value.startsWith('"')) {
       try {
         value = JSON.parse(value)
@@ -41,23 +51,23 @@ function logfmt(line: string): [string, string][] | undefined {
         value = value.slice(1, -1)
       }
     }
-    pairs.push([found[1].replace(/\W/g, '_'), value])
-    if (LOGFMT.lastIndex === 0) break
+    pairs.push([match[1].replace(/\W/g, '_'), value])
+    if (LOGFMT_PAIR.lastIndex === 0) break
   }
   return pairs.length > 1 ? pairs : undefined
 }
 
-const readings = new WeakMap<Entry, Reading>()
+const cache = new WeakMap<Entry, ParsedLine>()
 
-export function read(entry: Entry): Reading {
-  let reading = readings.get(entry)
-  if (!reading) readings.set(entry, (reading = readText(entry.line)))
-  return reading
+export function parseEntry(entry: Entry): ParsedLine {
+  let parsed = cache.get(entry)
+  if (!parsed) cache.set(entry, (parsed = parseLine(entry.line)))
+  return parsed
 }
 
-export function readText(line: string): Reading {
+export function parseLine(line: string): ParsedLine {
   let pairs: [string, string][] | undefined
-  let parser: Reading['parser']
+  let parser: ParsedLine['parser']
   if (line.startsWith('{') && line.length < 100_000) {
     try {
       pairs = []
@@ -67,27 +77,30 @@ export function readText(line: string): Reading {
       pairs = undefined
     }
   } else if (/^[\w.\-/@]+=/.test(line) && line.length < 20_000) {
-    pairs = logfmt(line)
+    pairs = parseLogfmt(line)
     parser = pairs && 'logfmt'
   }
   if (!pairs) return { message: line.trimEnd(), pairs: [] }
-  const said = MESSAGES.find((name) => pairs.some(([key, value]) => key === name && value !== ''))
-  const message = pairs.find(([key]) => key === said)?.[1] ?? ''
-  return { message, pairs: pairs.filter(([key]) => key !== said), parser }
+  const messageKey = MESSAGE_KEYS.find((name) => pairs.some(([key, value]) => key === name && value !== ''))
+  const message = pairs.find(([key]) => key === messageKey)?.[1] ?? ''
+  return { message, pairs: pairs.filter(([key]) => key !== messageKey), parser }
 }
 
-/** Returns the pairs that stand behind the message in a row. */
-export const shownPairs = ({ pairs }: Reading) => pairs.filter(([name]) => !SHOWN.has(name.toLowerCase()))
+/** Returns the pairs that a row displays after the message. */
+export const visiblePairs = ({ pairs }: ParsedLine) =>
+  pairs.filter(([name]) => !REDUNDANT_KEYS.has(name.toLowerCase()))
 
-export const level = ({ stream, fields }: Entry): Level =>
-  levelOf(fields.detected_level ?? stream.detected_level ?? stream.level ?? fields.level)
+export const entryLevel = ({ stream, fields }: Entry): Level =>
+  parseLevel(fields.detected_level ?? stream.detected_level ?? stream.level ?? fields.level)
 
-/** Returns a field of an entry, wherever it stands. */
-export function field(entry: Entry, name: string): string {
-  return entry.stream[name] ?? entry.fields[name] ?? read(entry).pairs.find(([key]) => key === name)?.[1] ?? ''
+/** Looks up `name` in the entry's labels, then its fields, then its parsed line. Returns '' if it is missing. */
+export function fieldValue(entry: Entry, name: string): string {
+  return (
+    entry.stream[name] ?? entry.fields[name] ?? parseEntry(entry).pairs.find(([key]) => key === name)?.[1] ?? ''
+  )
 }
 
-const SOURCES = [
+const SOURCE_LABELS = [
   'app',
   'service_name',
   'service',
@@ -100,37 +113,40 @@ const SOURCES = [
   'filename',
 ]
 
-/** Returns the label that tells these entries apart best, to name their source. */
+/** Picks the label for the source column: the first candidate with several values, else the first one present. */
 export function sourceLabel(entries: Entry[]): string {
-  let first = ''
-  for (const name of SOURCES) {
+  let fallback = ''
+  for (const name of SOURCE_LABELS) {
     const values = new Set<string>()
     for (const { stream } of entries) {
       if (stream[name]) values.add(stream[name])
       if (values.size > 1) return name
     }
-    if (values.size && !first) first = name
+    if (values.size && !fallback) fallback = name
   }
-  return first || 'service_name'
+  return fallback || 'service_name'
 }
 
-/** Names that tie together lines of different services, such as the id of a trace or of a run. */
-const THREADS = /^(trace_?id|traceid|request_?id|correlation_?id|run_?id|experiment_?id|job_?id|session_?id)$/i
+/** Matches keys that correlate lines across services, such as trace IDs and run IDs. */
+const CORRELATION_KEY =
+  /^(trace_?id|traceid|request_?id|correlation_?id|run_?id|experiment_?id|job_?id|session_?id)$/i
 
-export interface Thread {
+export interface CorrelationId {
   name: string
   value: string
   parser?: string
 }
 
-export function threads(entry: Entry): Thread[] {
-  const { pairs, parser } = read(entry)
-  const of = (all: Labels) => Object.entries(all).map(([name, value]) => ({ name, value }))
-  const found: Thread[] = [
-    ...of(entry.fields),
-    ...of(entry.stream),
+export function correlationIds(entry: Entry): CorrelationId[] {
+  const { pairs, parser } = parseEntry(entry)
+  const toIds = (labels: Labels) => Object.entries(labels).map(([name, value]) => ({ name, value }))
+  const candidates: CorrelationId[] = [
+    ...toIds(entry.fields),
+    ...toIds(entry.stream),
     ...pairs.map(([name, value]) => ({ name, value, parser })),
   ]
-  const known = new Set<string>()
-  return found.filter(({ name, value }) => THREADS.test(name) && value && !known.has(value) && known.add(value))
+  const seen = new Set<string>()
+  return candidates.filter(
+    ({ name, value }) => CORRELATION_KEY.test(name) && value && !seen.has(value) && seen.add(value),
+  )
 }

@@ -1,16 +1,16 @@
-/** Reads and changes queries, so that clicks and text are two ways to say the same. */
+/** Parses and edits LogQL queries. Every filter control works by rewriting the query text. */
 
 import { parser } from '@grafana/lezer-logql'
 import { signal } from '@preact/signals'
 
-/** Matches every stream: each gets a service name when it is pushed, unless the configuration turns that off. */
-export const everything = signal('{service_name=~".+"}')
+/** Selects all streams. Each stream gets a `service_name` label on ingestion, unless that is disabled. */
+export const matchAllSelector = signal('{service_name=~".+"}')
 
 export const LEVELS = ['critical', 'error', 'warn', 'info', 'debug', 'trace', 'unknown'] as const
 export type Level = (typeof LEVELS)[number]
 
-/** Returns the level that a word stands for. */
-export function levelOf(text: string | undefined): Level {
+/** Normalizes a level name such as `ERR` or `fatal`. */
+export function parseLevel(text: string | undefined): Level {
   const word = (text ?? '').toLowerCase()
   if (/^(crit|fatal|emerg|panic|alert)/.test(word)) return 'critical'
   if (word.startsWith('err')) return 'error'
@@ -20,22 +20,22 @@ export function levelOf(text: string | undefined): Level {
   return word.startsWith('trace') ? 'trace' : 'unknown'
 }
 
-const LEVEL_WORDS: Partial<Record<Level, string[]>> = { critical: ['critical', 'fatal'] }
+const LEVEL_ALIASES: Partial<Record<Level, string[]>> = { critical: ['critical', 'fatal'] }
 
-/** A part of a query that can be taken out. */
+/** A matcher or pipeline stage that can be removed from a query. */
 export interface Filter {
   kind: 'label' | 'text' | 'field' | 'stage'
   text: string
-  /** What it says, for people who do not know LogQL. */
-  words: string
+  /** Plain-English prefix of `value`, such as "app is". Empty for complex filters. */
+  description: string
   value: string
   from: number
   to: number
 }
 
-export interface Parsed {
+export interface ParsedQuery {
   isMetric: boolean
-  /** The selector, and where the pipeline behind it ends. */
+  /** Offsets of the stream selector. `end` is the offset at which its pipeline ends. */
   selector: { from: number; to: number }
   end: number
   filters: Filter[]
@@ -52,27 +52,28 @@ function unquote(text: string): string {
   }
 }
 
-const COMPARISONS: Record<string, string> = {
+const LINE_FILTER_NAMES: Record<string, string> = {
   '|=': 'contains',
-  '!=': 'without',
+  '!=': 'does not contain',
   '|~': 'matches',
   '!~': 'does not match',
-  '|>': 'like',
-  '!>': 'not like',
+  '|>': 'matches pattern',
+  '!>': 'does not match pattern',
 }
-const OPERATORS: Record<string, string> = { '=': 'is', '!=': 'is not', '=~': 'is one of', '!~': 'is none of' }
+const MATCHER_NAMES: Record<string, string> = { '=': 'is', '!=': 'is not', '=~': 'is one of', '!~': 'is none of' }
 
-/** Says in words what a filter does, where that is simple. */
-function inWords(text: string): { words: string; value: string } {
+/** Describes a simple filter in plain English. Other filters are returned verbatim in `value`. */
+function describeFilter(text: string): { description: string; value: string } {
   const line = text.match(/^(\|=|!=|\|~|!~|\|>|!>)\s*(["`][^"`]*["`])$/)
-  if (line) return { words: COMPARISONS[line[1]], value: unquote(line[2]) }
+  if (line) return { description: LINE_FILTER_NAMES[line[1]], value: unquote(line[2]) }
   const field = text.match(/^(\w+)\s*(=~|!~|!=|=)\s*("[^"]*")$/)
-  if (field) return { words: `${field[1]} ${OPERATORS[field[2]]}`, value: unquote(field[3]).replace(/\|/g, ', ') }
-  return { words: '', value: text }
+  if (field)
+    return { description: `${field[1]} ${MATCHER_NAMES[field[2]]}`, value: unquote(field[3]).replace(/\|/g, ', ') }
+  return { description: '', value: text }
 }
 
-export function parse(query: string): Parsed {
-  const parsed: Parsed = { isMetric: false, selector: { from: 0, to: 0 }, end: query.length, filters: [] }
+export function parseQuery(query: string): ParsedQuery {
+  const parsed: ParsedQuery = { isMetric: false, selector: { from: 0, to: 0 }, end: query.length, filters: [] }
   let inSelector = false
   parser.parse(query).iterate({
     enter(node) {
@@ -83,18 +84,18 @@ export function parse(query: string): Parsed {
         parsed.selector = { from, to }
         inSelector = true
       } else if (name === 'Matcher' && inSelector) {
-        if (text !== everything.value.slice(1, -1))
-          parsed.filters.push({ kind: 'label', text, ...inWords(text), from, to })
+        if (text !== matchAllSelector.value.slice(1, -1))
+          parsed.filters.push({ kind: 'label', text, ...describeFilter(text), from, to })
       } else if (name === 'LineFilter') {
-        parsed.filters.push({ kind: 'text', text, ...inWords(text), from, to })
+        parsed.filters.push({ kind: 'text', text, ...describeFilter(text), from, to })
         return false
       } else if (name === 'PipelineStage' && text.startsWith('|') && !/^\|[=~>]/.test(text)) {
         const isFilter = node.node.getChild('LabelFilter') !== null
-        const rest = text.replace(/^\|\s*/, '')
+        const stage = text.replace(/^\|\s*/, '')
         parsed.filters.push({
           kind: isFilter ? 'field' : 'stage',
-          text: rest,
-          ...(isFilter ? inWords(rest) : { words: 'read as', value: rest }),
+          text: stage,
+          ...(isFilter ? describeFilter(stage) : { description: 'stage', value: stage }),
           from,
           to,
         })
@@ -109,30 +110,31 @@ export function parse(query: string): Parsed {
   return parsed
 }
 
-/** Returns the query that somebody means who typed words, or the text itself if it is LogQL. */
-export function meant(typed: string): string {
-  const text = typed.trim()
-  if (!text) return everything.value
+/** Converts a plain-text search to LogQL. Input that is already LogQL is only trimmed. */
+export function toLogQL(input: string): string {
+  const text = input.trim()
+  if (!text) return matchAllSelector.value
   if (/^[{(]/.test(text) || /^[a-z_]+\s*((by|without)\s*\([^)]*\)\s*)?\(/.test(text)) return text
-  // Capitals and digits are meant as they are, as in names and ids, which the index finds. Other words match in any case.
-  const isExact = /[A-Z0-9]/.test(text)
+  // Smart case: uppercase letters or digits suggest a name or ID, and an exact match can use the index. Other
+  // searches are case-insensitive.
+  const isCaseSensitive = /[A-Z0-9]/.test(text)
   const escaped = text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')
-  return `${everything.value} ${isExact ? `|= ${quote(text)}` : `|~ ${quote(`(?i)${escaped}`)}`}`
+  return `${matchAllSelector.value} ${isCaseSensitive ? `|= ${quote(text)}` : `|~ ${quote(`(?i)${escaped}`)}`}`
 }
 
 function withMatchers(query: string, matchers: string[]): string {
-  const { selector } = parse(query)
-  const text = matchers.length ? `{${matchers.join(', ')}}` : everything.value
+  const { selector } = parseQuery(query)
+  const text = matchers.length ? `{${matchers.join(', ')}}` : matchAllSelector.value
   return query.slice(0, selector.from) + text + query.slice(selector.to)
 }
 
-const matchersOf = (query: string) => parse(query).filters.filter((filter) => filter.kind === 'label')
+const labelMatchers = (query: string) => parseQuery(query).filters.filter((filter) => filter.kind === 'label')
 
-export function remove(query: string, filter: Filter): string {
+export function removeFilter(query: string, filter: Filter): string {
   if (filter.kind === 'label') {
     return withMatchers(
       query,
-      matchersOf(query)
+      labelMatchers(query)
         .filter((m) => m.from !== filter.from)
         .map((m) => m.text),
     )
@@ -140,63 +142,63 @@ export function remove(query: string, filter: Filter): string {
   return `${query.slice(0, filter.from).trimEnd()} ${query.slice(filter.to).trimStart()}`.trim()
 }
 
-function append(query: string, stage: string): string {
-  const { end } = parse(query)
+function appendStage(query: string, stage: string): string {
+  const { end } = parseQuery(query)
   return `${query.slice(0, end).trimEnd()} ${stage} ${query.slice(end)}`.trim()
 }
 
 export interface Condition {
   name: string
   value: string
-  /** Leaves entries with the value out, instead of all others. */
-  without?: boolean
-  /** True for labels of streams; others are filtered in the pipeline. */
+  /** Excludes entries with this value instead of selecting them. */
+  exclude?: boolean
+  /** True for a stream label, which goes in the selector. Other conditions go in the pipeline. */
   isLabel: boolean
-  /** The parser that finds the field, if it is not structured metadata. */
+  /** The parser that extracts the field. Unset for structured metadata. */
   parser?: string
 }
 
-/** Adds a condition. One on the same name that says the contrary is replaced. */
-export function filterBy(query: string, { name, value, without, isLabel, parser }: Condition): string {
-  const condition = `${name}${without ? '!=' : '='}${quote(value)}`
-  const isSame = (text: string) => new RegExp(`^${name}\\s*(=|=~|!=|!~)\\s*["\`]`).test(text)
+/** Adds a condition to the query, replacing a conflicting condition on the same name. */
+export function filterBy(query: string, { name, value, exclude, isLabel, parser }: Condition): string {
+  const condition = `${name}${exclude ? '!=' : '='}${quote(value)}`
+  const hasSameName = (text: string) => new RegExp(`^${name}\\s*(=|=~|!=|!~)\\s*["\`]`).test(text)
   if (isLabel) {
-    const others = matchersOf(query).filter((m) => !isSame(m.text) || (without && m.text.includes('!=')))
+    const others = labelMatchers(query).filter((m) => !hasSameName(m.text) || (exclude && m.text.includes('!=')))
     return withMatchers(query, [...new Set([...others.map((m) => m.text), condition])])
   }
-  const old = parse(query).filters.find(
-    (f) => f.kind === 'field' && isSame(f.text) && !(without && f.text.includes('!=')),
+  const existing = parseQuery(query).filters.find(
+    (f) => f.kind === 'field' && hasSameName(f.text) && !(exclude && f.text.includes('!=')),
   )
-  const rest = old ? remove(query, old) : query
-  const hasParser = !parser || parse(rest).filters.some((f) => f.kind === 'stage' && f.text.startsWith(parser))
-  return append(rest, `${hasParser ? '' : `| ${parser} `}| ${condition}`)
+  const rest = existing ? removeFilter(query, existing) : query
+  const hasParser = !parser || parseQuery(rest).filters.some((f) => f.kind === 'stage' && f.text.startsWith(parser))
+  return appendStage(rest, `${hasParser ? '' : `| ${parser} `}| ${condition}`)
 }
 
-/** Shows one level, or all of them if only this one was shown. */
+/** Filters by `level`, or removes the filter if the query already has it. */
 export function toggleLevel(query: string, level: Level): string {
-  const old = parse(query).filters.find((f) => f.kind === 'field' && f.text.startsWith('detected_level'))
-  const words = LEVEL_WORDS[level] ?? [level]
+  const existing = parseQuery(query).filters.find((f) => f.kind === 'field' && f.text.startsWith('detected_level'))
+  const aliases = LEVEL_ALIASES[level] ?? [level]
   const condition =
-    words.length > 1 ? `detected_level=~${quote(words.join('|'))}` : `detected_level=${quote(level)}`
-  const rest = old ? remove(query, old) : query
-  return old?.text === condition ? rest : append(rest, `| ${condition}`)
+    aliases.length > 1 ? `detected_level=~${quote(aliases.join('|'))}` : `detected_level=${quote(level)}`
+  const rest = existing ? removeFilter(query, existing) : query
+  return existing?.text === condition ? rest : appendStage(rest, `| ${condition}`)
 }
 
-export function addPattern(query: string, pattern: string, without: boolean): string {
-  const { selector } = parse(query)
-  const stage = `${without ? '!>' : '|>'} ${quote(pattern)}`
+export function addPattern(query: string, pattern: string, exclude: boolean): string {
+  const { selector } = parseQuery(query)
+  const stage = `${exclude ? '!>' : '|>'} ${quote(pattern)}`
   return `${query.slice(0, selector.to)} ${stage}${query.slice(selector.to)}`
 }
 
-/** Returns the texts that the query looks for, to mark them in lines. */
-export function needles(query: string): RegExp | undefined {
-  if (query === everything.value) return undefined
-  const parts = parse(query).filters.flatMap((filter) => {
-    const found = filter.kind === 'text' && filter.text.match(/^\|([=~])\s*(["`][\s\S]*["`])$/)
-    if (!found) return []
-    const text = unquote(found[2])
+/** Returns a regular expression that matches the query's search terms, for highlighting. */
+export function highlightPattern(query: string): RegExp | undefined {
+  if (query === matchAllSelector.value) return undefined
+  const parts = parseQuery(query).filters.flatMap((filter) => {
+    const match = filter.kind === 'text' && filter.text.match(/^\|([=~])\s*(["`][\s\S]*["`])$/)
+    if (!match) return []
+    const text = unquote(match[2])
     if (!text) return []
-    return [found[1] === '=' ? text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&') : text.replace(/^\(\?i\)/, '')]
+    return [match[1] === '=' ? text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&') : text.replace(/^\(\?i\)/, '')]
   })
   if (!parts.length) return undefined
   try {
@@ -206,15 +208,15 @@ export function needles(query: string): RegExp | undefined {
   }
 }
 
-/** Returns the query of the lines that a metric query counts. */
-export const linesOf = (query: string) => query.match(/\{[^}]*\}[^[]*/)?.[0].trim() ?? ''
+/** Returns the log query inside a metric query. */
+export const extractLogQuery = (query: string) => query.match(/\{[^}]*\}[^[]*/)?.[0].trim() ?? ''
 
-export const selectorOf = (query: string) => {
-  const { selector } = parse(query)
-  return query.slice(selector.from, selector.to) || everything.value
+export const extractSelector = (query: string) => {
+  const { selector } = parseQuery(query)
+  return query.slice(selector.from, selector.to) || matchAllSelector.value
 }
 
-/** Returns the selector of one stream. */
+/** Builds a selector from a stream's labels. */
 export const streamSelector = (labels: Record<string, string>) =>
   `{${Object.entries(labels)
     .map(([name, value]) => `${name}=${quote(value)}`)

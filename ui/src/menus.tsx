@@ -1,31 +1,31 @@
-/** What opens from the bar: the range of time, how lines are shown, downloads, and help. */
+/** Menus and dialogs: time picker, view options, sharing and export, help, and the tenant form. */
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef } from 'preact/hooks'
 import { tenant } from './api'
 import { FORMATS, type Format, download } from './download'
-import { grouped } from './histogram'
+import { formatCount } from './histogram'
 import { Icon, type IconName } from './icons'
 import {
-  address,
   columns,
-  copy,
+  copyToClipboard,
   following,
+  navigate,
   oldestFirst,
   query,
   raw,
   relative,
-  show,
-  tell,
+  showToast,
   theme,
   utc,
   view,
+  viewToUrl,
   wrap,
 } from './state'
-import { QUICK_RANGES, editable, parseEditable, rangeName, resolve } from './time'
+import { PRESET_RANGES, formatRange, formatTimeInput, parseTimeInput, resolveRange } from './time'
 
-/** A button that opens a panel below it. Escape and clicks elsewhere close it. */
+/** A dropdown menu. Escape or a click outside closes it. */
 function Menu(props: {
   icon: IconName
   label: string
@@ -34,27 +34,27 @@ function Menu(props: {
   children: (close: () => void) => ComponentChildren
 }) {
   const isOpen = useSignal(false)
-  const box = useRef<HTMLDivElement>(null)
+  const root = useRef<HTMLDivElement>(null)
   const close = () => {
     isOpen.value = false
-    box.current?.querySelector('button')?.focus()
+    root.current?.querySelector('button')?.focus()
   }
   useEffect(() => {
     if (!isOpen.value) return
-    box.current?.querySelector<HTMLElement>('.panel button, .panel input')?.focus({ preventScroll: true })
-    const onDown = (event: Event) => !event.composedPath().includes(box.current!) && (isOpen.value = false)
-    const onKey = (event: KeyboardEvent) => event.key === 'Escape' && close()
-    addEventListener('pointerdown', onDown)
-    addEventListener('keydown', onKey)
+    root.current?.querySelector<HTMLElement>('.panel button, .panel input')?.focus({ preventScroll: true })
+    const onPointerDown = (event: Event) => !event.composedPath().includes(root.current!) && (isOpen.value = false)
+    const onKeyDown = (event: KeyboardEvent) => event.key === 'Escape' && close()
+    addEventListener('pointerdown', onPointerDown)
+    addEventListener('keydown', onKeyDown)
     return () => {
-      removeEventListener('pointerdown', onDown)
-      removeEventListener('keydown', onKey)
+      removeEventListener('pointerdown', onPointerDown)
+      removeEventListener('keydown', onKeyDown)
     }
   }, [isOpen.value])
   return (
-    <div class={`menu ${props.side ?? ''}`} ref={box}>
+    <div class={`menu ${props.side ?? ''}`} ref={root}>
       <button
-        class="opener"
+        class="menu-button"
         title={props.title}
         aria-label={`${props.title}: ${props.label}`}
         aria-haspopup="dialog"
@@ -77,71 +77,71 @@ function Menu(props: {
 export function TimeMenu() {
   const { range } = view.value
   return (
-    <Menu icon="clock" label={rangeName(range, utc.value)} title="Time">
-      {(close) => <Times close={close} />}
+    <Menu icon="clock" label={formatRange(range, utc.value)} title="Time range">
+      {(close) => <TimePicker close={close} />}
     </Menu>
   )
 }
 
-function Times({ close }: { close: () => void }) {
-  const span = resolve(view.value.range)
-  const from = useSignal(editable(span.start, utc.value))
-  const to = useSignal(view.value.range.to === 'now' ? 'now' : editable(span.end, utc.value))
-  const wrong = useSignal('')
-  const choose = (range: { from: string; to: string }) => {
+function TimePicker({ close }: { close: () => void }) {
+  const span = resolveRange(view.value.range)
+  const from = useSignal(formatTimeInput(span.start, utc.value))
+  const to = useSignal(view.value.range.to === 'now' ? 'now' : formatTimeInput(span.end, utc.value))
+  const error = useSignal('')
+  const applyRange = (range: { from: string; to: string }) => {
     following.value = range.to === 'now'
-    show({ range })
+    navigate({ range })
     close()
   }
   const submit = (event: Event) => {
     event.preventDefault()
-    const [start, end] = [from.value, to.value].map((text) => parseEditable(text, utc.value))
-    if (!start || !end) wrong.value = 'Write a time as 14:30, yesterday 9:00, 2 hours ago, or 2026-01-31 03:15'
-    else if (start >= end) wrong.value = 'The end is before the beginning'
+    const [start, end] = [from.value, to.value].map((text) => parseTimeInput(text, utc.value))
+    if (!start || !end) error.value = 'Enter a time such as 14:30, yesterday 9:00, 2 hours ago, or 2026-01-31 03:15'
+    else if (start >= end) error.value = 'The end must be after the start'
     else
-      choose({
+      applyRange({
         from: /^now/.test(from.value) ? from.value : String(start),
         to: /^now/.test(to.value) ? to.value : String(end),
       })
   }
   return (
-    <div class="times">
-      <div class="quick">
-        {QUICK_RANGES.map(([text, name]) => (
+    <div class="time-picker">
+      <div class="presets">
+        {PRESET_RANGES.map(([text, name]) => (
           <button
             key={text}
             aria-pressed={view.value.range.from === `now-${text}` && view.value.range.to === 'now'}
-            onClick={() => choose({ from: `now-${text}`, to: 'now' })}
+            onClick={() => applyRange({ from: `now-${text}`, to: 'now' })}
           >
             {name}
           </button>
         ))}
       </div>
       <form onSubmit={submit}>
-        <Moment label="From" of={from} />
-        <Moment label="To" of={to} />
-        {wrong.value && <p role="alert">{wrong.value}</p>}
-        <button class="main">Show</button>
-        <Choice label="Times in UTC" of={utc} />
+        <TimeInput label="From" state={from} />
+        <TimeInput label="To" state={to} />
+        {error.value && <p role="alert">{error.value}</p>}
+        <button class="primary">Apply</button>
+        <Checkbox label="Use UTC" state={utc} />
       </form>
     </div>
   )
 }
 
-/** A time to write or to pick. */
-function Moment({ label, of }: { label: string; of: { value: string } }) {
+/** A text input for a timestamp, with a button that opens the native date picker. */
+function TimeInput({ label, state }: { label: string; state: { value: string } }) {
   const picker = useRef<HTMLInputElement>(null)
-  const pick = () => {
-    const at = parseEditable(of.value, utc.value)
-    if (at) picker.current!.value = editable(at, utc.value).replace(' ', 'T')
+  const openPicker = () => {
+    const at = parseTimeInput(state.value, utc.value)
+    if (at) picker.current!.value = formatTimeInput(at, utc.value).replace(' ', 'T')
     picker.current!.showPicker()
   }
   return (
     <label>
       {label}
-      <span class="moment">
-        <input value={of.value} onInput={(event) => (of.value = event.currentTarget.value)} />
-        <button type="button" title="Pick a time" aria-label={`Pick a time: ${label}`} onClick={pick}>
+      <span class="time-input">
+        <input value={state.value} onInput={(event) => (state.value = event.currentTarget.value)} />
+        <button type="button" title="Pick a time" aria-label={`Pick a time: ${label}`} onClick={openPicker}>
           <Icon name="calendar" />
         </button>
         <input
@@ -150,17 +150,17 @@ function Moment({ label, of }: { label: string; of: { value: string } }) {
           step="1"
           tabIndex={-1}
           aria-hidden="true"
-          onInput={(event) => (of.value = event.currentTarget.value.replace('T', ' '))}
+          onInput={(event) => (state.value = event.currentTarget.value.replace('T', ' '))}
         />
       </span>
     </label>
   )
 }
 
-function Choice({ label, of }: { label: string; of: { value: boolean } }) {
+function Checkbox({ label, state }: { label: string; state: { value: boolean } }) {
   return (
-    <label class="choice">
-      <input type="checkbox" checked={of.value} onChange={() => (of.value = !of.value)} />
+    <label class="checkbox">
+      <input type="checkbox" checked={state.value} onChange={() => (state.value = !state.value)} />
       {label}
     </label>
   )
@@ -170,18 +170,18 @@ export function ViewMenu() {
   return (
     <Menu icon="more" label="View" title="View" side="left">
       {() => (
-        <div class="choices">
-          <Choice label="Wrap long lines" of={wrap} />
-          <Choice label="Oldest lines first" of={oldestFirst} />
-          <Choice label="Lines as they were sent" of={raw} />
-          <Choice label="Times in UTC" of={utc} />
-          <Choice label="How long ago instead of times" of={relative} />
+        <div class="options">
+          <Checkbox label="Wrap long lines" state={wrap} />
+          <Checkbox label="Oldest first" state={oldestFirst} />
+          <Checkbox label="Show raw lines" state={raw} />
+          <Checkbox label="Use UTC" state={utc} />
+          <Checkbox label="Relative timestamps" state={relative} />
           {columns.value.length > 0 && (
-            <button onClick={() => (columns.value = [])}>Remove the columns {columns.value.join(', ')}</button>
+            <button onClick={() => (columns.value = [])}>Remove columns: {columns.value.join(', ')}</button>
           )}
-          <div class="theme" role="radiogroup" aria-label="Colours">
+          <div class="theme" role="radiogroup" aria-label="Theme">
             {[
-              ['auto', 'As the system'],
+              ['auto', 'System'],
               ['light', 'Light'],
               ['dark', 'Dark'],
             ].map(([name, label]) => (
@@ -202,48 +202,56 @@ export function ViewMenu() {
 }
 
 export function ShareMenu() {
-  /** Lines of a download so far. */
-  const saved = useSignal<number | undefined>(undefined)
-  const save = async (format: Format) => {
-    saved.value = 0
+  /** Progress of the current download, or `undefined` if there is none. */
+  const downloadedLines = useSignal<number | undefined>(undefined)
+  const startDownload = async (format: Format) => {
+    downloadedLines.value = 0
     try {
-      await download(query.value, resolve(view.value.range), format, (count) => (saved.value = count))
+      await download(
+        query.value,
+        resolveRange(view.value.range),
+        format,
+        (count) => (downloadedLines.value = count),
+      )
     } catch (error) {
-      tell(`Not saved: ${(error as Error).message}`)
+      showToast(`Download failed: ${(error as Error).message}`)
     }
-    saved.value = undefined
+    downloadedLines.value = undefined
   }
-  const link = () => {
-    const { start, end } = resolve(view.value.range)
-    void copy(location.origin + address({ ...view.value, range: { from: String(start), to: String(end) } }), 'Link')
+  const copyLink = () => {
+    const { start, end } = resolveRange(view.value.range)
+    void copyToClipboard(
+      location.origin + viewToUrl({ ...view.value, range: { from: String(start), to: String(end) } }),
+      'Link',
+    )
   }
-  if (saved.value !== undefined) {
+  if (downloadedLines.value !== undefined) {
     return (
-      <span class="saving" role="status">
+      <span class="download-progress" role="status">
         <Icon name="download" />
-        {saved.value ? `${grouped(saved.value)} lines` : 'Saving…'}
+        {downloadedLines.value ? `${formatCount(downloadedLines.value)} lines` : 'Downloading…'}
       </span>
     )
   }
   return (
     <Menu icon="download" label="Share" title="Share" side="left">
       {(close) => (
-        <div class="choices">
+        <div class="options">
           <button
             onClick={() => {
-              link()
+              copyLink()
               close()
             }}
           >
-            Copy a link to this view
+            Copy link to this view
           </button>
-          <h3>Save all lines of this search</h3>
+          <h3>Download all results</h3>
           {FORMATS.map(([format, , label]) => (
             <button
               key={format}
               onClick={() => {
                 close()
-                void save(format)
+                void startDownload(format)
               }}
             >
               {label}
@@ -255,22 +263,22 @@ export function ShareMenu() {
   )
 }
 
-const KEYS = [
-  ['/', 'Search'],
-  ['j  k', 'Next and previous line'],
-  ['Enter', 'Open the line'],
-  ['c', 'What came before and after it'],
-  ['g', 'To the newest lines'],
-  ['l', 'Follow or pause'],
-  ['f', 'Fields'],
-  ['?', 'This help'],
+const SHORTCUTS = [
+  ['/', 'Focus the search field'],
+  ['j  k', 'Next or previous line'],
+  ['Enter', 'Expand or collapse the line'],
+  ['c', 'Show context'],
+  ['g', 'Jump to the newest lines'],
+  ['l', 'Start or pause live tail'],
+  ['f', 'Toggle the fields sidebar'],
+  ['?', 'Show this help'],
 ]
 
 const EXAMPLES = [
-  ['timeout', 'lines with a word'],
-  ['{app="checkout"} |= "failed"', 'a word in the lines of one app'],
-  ['{app="checkout"} | json | status >= 500', 'a field of JSON lines'],
-  ['sum by (app) (rate({namespace="prod"}[1m]))', 'lines per second as a chart'],
+  ['timeout', 'search all logs for text'],
+  ['{app="checkout"} |= "failed"', 'search one app'],
+  ['{app="checkout"} | json | status >= 500', 'filter by a JSON field'],
+  ['sum by (app) (rate({namespace="prod"}[1m]))', 'chart lines per second'],
 ]
 
 export function Help({ close }: { close: () => void }) {
@@ -283,50 +291,50 @@ export function Help({ close }: { close: () => void }) {
       onClick={(event) => event.target === event.currentTarget && event.currentTarget.close()}
       aria-label="Help"
     >
-      <h2>Search</h2>
+      <h2>Example queries</h2>
       <dl>
-        {EXAMPLES.map(([text, what]) => (
+        {EXAMPLES.map(([text, description]) => (
           <div key={text}>
             <dt>
               <code>{text}</code>
             </dt>
-            <dd>{what}</dd>
+            <dd>{description}</dd>
           </div>
         ))}
       </dl>
-      <h2>Keys</h2>
+      <h2>Keyboard shortcuts</h2>
       <dl>
-        {KEYS.map(([key, what]) => (
+        {SHORTCUTS.map(([key, description]) => (
           <div key={key}>
             <dt>
-              {key.split('  ').map((one) => (
-                <kbd key={one}>{one}</kbd>
+              {key.split('  ').map((name) => (
+                <kbd key={name}>{name}</kbd>
               ))}
             </dt>
-            <dd>{what}</dd>
+            <dd>{description}</dd>
           </div>
         ))}
       </dl>
-      <button class="main" onClick={() => dialog.current?.close()}>
+      <button class="primary" onClick={() => dialog.current?.close()}>
         Close
       </button>
     </dialog>
   )
 }
 
-/** Asks for the tenant where the server does not know it. */
-export function TenantForm({ done }: { done: () => void }) {
+/** Prompts for a tenant ID when the server requires one. */
+export function TenantForm({ onDone }: { onDone: () => void }) {
   const name = useSignal(tenant.value)
   const submit = (event: Event) => {
     event.preventDefault()
     tenant.value = name.value.trim()
     localStorage.setItem('tenant', tenant.value)
-    done()
+    onDone()
   }
   return (
     <form class="empty tenant" onSubmit={submit}>
-      <h2>Whose logs?</h2>
-      <p>This server keeps the logs of several tenants.</p>
+      <h2>Select a tenant</h2>
+      <p>This server is multi-tenant. Enter a tenant ID to continue.</p>
       <label>
         Tenant
         <input
@@ -336,7 +344,7 @@ export function TenantForm({ done }: { done: () => void }) {
           onInput={(event) => (name.value = event.currentTarget.value)}
         />
       </label>
-      <button class="main">Show the logs</button>
+      <button class="primary">Show logs</button>
     </form>
   )
 }

@@ -1,15 +1,15 @@
-/** What lines have in common, with counts, and what is new since the day before. */
+/** Patterns tab: log patterns with their counts. Patterns absent from the previous day are marked as new. */
 
 import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
-import { grouped } from './histogram'
+import { formatCount } from './histogram'
 import { Icon } from './icons'
-import { addPattern, levelOf, quote, selectorOf } from './logql'
-import { query, runs, show, view } from './state'
-import { SECOND, type Span, resolve } from './time'
+import { addPattern, extractSelector, parseLevel, quote } from './logql'
+import { navigate, query, refreshCount, view } from './state'
+import { SECOND, type TimeSpan, resolveRange } from './time'
 
-interface Found {
+interface PatternRow {
   pattern: string
   level: string
   count: number
@@ -17,42 +17,42 @@ interface Found {
   isNew: boolean
 }
 
-const SHOWN_MAX = 200
-/** So many patterns are looked for in the day before, some at a time. */
-const CHECKED_MAX = 60
-const AT_A_TIME = 4
+const MAX_PATTERNS = 200
+/** Only this many patterns are checked against the previous day. */
+const MAX_CHECKED_PATTERNS = 60
+const CHECK_CONCURRENCY = 4
 const DAY = 86400n * SECOND
 
-/** Errors stand first, however few they are. */
-const isBad = (level: string) => ['error', 'critical'].includes(levelOf(level))
+/** Error patterns sort first, regardless of their count. */
+const isErrorLevel = (level: string) => ['error', 'critical'].includes(parseLevel(level))
 
 /**
- * Hands each pattern to `found` that no line of the day before the range has. Patterns are kept for some hours only, so the stored
- * lines are asked.
+ * Calls `onNew` for each pattern that matches no line in the 24 hours before the range. This queries stored lines,
+ * because the server retains patterns for only a few hours.
  */
-async function findNew(
+async function findNewPatterns(
   selector: string,
-  { start }: Span,
+  { start }: TimeSpan,
   patterns: string[],
-  found: (pattern: string) => void,
+  onNew: (pattern: string) => void,
   abort: AbortSignal,
 ) {
-  const before = { start: start - DAY, end: start, limit: 1, direction: 'backward' as const, cursor: '' }
-  const isThere = async (stage: string) =>
-    (await api.entries({ ...before, query: `${selector} ${stage}` }, abort)).entries.length > 0
-  // Where nothing is known of the day before, everything would be new.
-  if (!(await isThere(''))) return
-  const waiting = patterns.slice(0, CHECKED_MAX)
-  const check = async () => {
-    for (let next = waiting.shift(); next !== undefined; next = waiting.shift()) {
-      if (!(await isThere(`|> ${quote(next)}`))) found(next)
+  const previousDay = { start: start - DAY, end: start, limit: 1, direction: 'backward' as const, cursor: '' }
+  const hasMatch = async (stage: string) =>
+    (await api.fetchEntries({ ...previousDay, query: `${selector} ${stage}` }, abort)).entries.length > 0
+  // Without any logs from the previous day, every pattern would count as new.
+  if (!(await hasMatch(''))) return
+  const queue = patterns.slice(0, MAX_CHECKED_PATTERNS)
+  const worker = async () => {
+    for (let next = queue.shift(); next !== undefined; next = queue.shift()) {
+      if (!(await hasMatch(`|> ${quote(next)}`))) onNew(next)
     }
   }
-  await Promise.all(Array.from({ length: AT_A_TIME }, check))
+  await Promise.all(Array.from({ length: CHECK_CONCURRENCY }, worker))
 }
 
 export function Patterns() {
-  const found = useSignal<Found[] | undefined>(undefined)
+  const rows = useSignal<PatternRow[] | undefined>(undefined)
   const error = useSignal('')
   const onlyNew = useSignal(false)
   const text = query.value
@@ -60,72 +60,74 @@ export function Patterns() {
 
   useEffect(() => {
     const abort = new AbortController()
-    const { start, end } = resolve(range)
-    const selector = selectorOf(text)
-    found.value = undefined
+    const { start, end } = resolveRange(range)
+    const selector = extractSelector(text)
+    rows.value = undefined
     error.value = ''
     const load = async () => {
-      const now = await api.patterns(selector, start, end, abort.signal)
-      const shown = now
-        .map(({ pattern, level, samples }): Found => ({
+      const detected = await api.patterns(selector, start, end, abort.signal)
+      const visible = detected
+        .map(({ pattern, level, samples }): PatternRow => ({
           pattern,
           level: level ?? '',
           samples,
           count: samples.reduce((sum, [, count]) => sum + count, 0),
           isNew: false,
         }))
-        .sort((a, b) => Number(isBad(b.level)) - Number(isBad(a.level)) || b.count - a.count)
-      found.value = shown
-      const mark = (pattern: string) => {
-        found.value = found.value?.map((one) => (one.pattern === pattern ? { ...one, isNew: true } : one))
+        .sort((a, b) => Number(isErrorLevel(b.level)) - Number(isErrorLevel(a.level)) || b.count - a.count)
+      rows.value = visible
+      const markNew = (pattern: string) => {
+        rows.value = rows.value?.map((row) => (row.pattern === pattern ? { ...row, isNew: true } : row))
       }
-      const patterns = [...new Set(shown.map(({ pattern }) => pattern))]
-      await findNew(selector, { start, end }, patterns, mark, abort.signal)
+      const patterns = [...new Set(visible.map(({ pattern }) => pattern))]
+      await findNewPatterns(selector, { start, end }, patterns, markNew, abort.signal)
     }
-    load().catch((reason) => {
-      if (!api.isAbort(reason)) error.value = reason.message
+    load().catch((cause) => {
+      if (!api.isAbort(cause)) error.value = cause.message
     })
     return () => abort.abort()
-  }, [selectorOf(text), range.from, range.to, runs.value])
+  }, [extractSelector(text), range.from, range.to, refreshCount.value])
 
   if (error.value) return <p class="empty">{error.value}</p>
-  if (!found.value) return <p class="empty quiet">Loading…</p>
-  if (!found.value.length)
+  if (!rows.value) return <p class="empty muted">Loading…</p>
+  if (!rows.value.length)
     return (
-      <p class="empty">No patterns in this range. They are made of the lines that come in while the server runs.</p>
+      <p class="empty">
+        No patterns in this time range. Patterns cover only logs ingested since the server started.
+      </p>
     )
-  const news = found.value.filter(({ isNew }) => isNew).length
-  const shown = found.value.filter(({ isNew }) => isNew || !onlyNew.value)
+  const newCount = rows.value.filter(({ isNew }) => isNew).length
+  const visible = rows.value.filter(({ isNew }) => isNew || !onlyNew.value)
   return (
     <div class="patterns">
-      {news > 0 && (
+      {newCount > 0 && (
         <label class="only-new">
           <input type="checkbox" checked={onlyNew.value} onChange={() => (onlyNew.value = !onlyNew.value)} />
-          Only the {news} that the day before did not have
+          Show only patterns not seen in the previous 24 hours ({newCount})
         </label>
       )}
       <ul>
-        {shown.slice(0, SHOWN_MAX).map(({ pattern, level, count, samples, isNew }) => (
-          <li key={pattern + level} class={`is-${levelOf(level)}`}>
+        {visible.slice(0, MAX_PATTERNS).map(({ pattern, level, count, samples, isNew }) => (
+          <li key={pattern + level} class={`is-${parseLevel(level)}`}>
             <span class="count" title={`${count} lines`}>
-              {grouped(count)}
+              {formatCount(count)}
             </span>
-            <Trend samples={samples} range={resolve(range)} />
+            <Sparkline samples={samples} range={resolveRange(range)} />
             <button
               class="pattern"
-              title="Only these lines"
-              onClick={() => show({ query: addPattern(text, pattern, false), tab: 'lines' })}
+              title="Show matching lines"
+              onClick={() => navigate({ query: addPattern(text, pattern, false), tab: 'lines' })}
             >
               {isNew && <b class="new">new</b>}
               {pattern.split('<_>').flatMap((part, i) => (i ? [<i>…</i>, part] : [part]))}
             </button>
             <span class="tools">
               <button
-                title="All but these lines"
-                aria-label="All but these lines"
-                onClick={() => show({ query: addPattern(text, pattern, true), tab: 'lines' })}
+                title="Exclude matching lines"
+                aria-label="Exclude matching lines"
+                onClick={() => navigate({ query: addPattern(text, pattern, true), tab: 'lines' })}
               >
-                <Icon name="without" />
+                <Icon name="exclude" />
               </button>
             </span>
           </li>
@@ -135,21 +137,34 @@ export function Patterns() {
   )
 }
 
-const PARTS = 24
+const SPARKLINE_BUCKETS = 24
 
-/** A small curve of counts over the range. */
-export function Trend({ samples, range }: { samples: [number, number][]; range: { start: bigint; end: bigint } }) {
+/** A small bar chart of counts over the time range. */
+export function Sparkline({
+  samples,
+  range,
+}: {
+  samples: [number, number][]
+  range: { start: bigint; end: bigint }
+}) {
   const [start, end] = [Number(range.start / SECOND), Number(range.end / SECOND)]
-  const parts = new Array<number>(PARTS).fill(0)
-  for (const [at, count] of samples) {
-    parts[Math.max(0, Math.min(PARTS - 1, Math.floor(((at - start) / (end - start)) * PARTS)))] += count
+  const buckets = new Array<number>(SPARKLINE_BUCKETS).fill(0)
+  for (const [time, count] of samples) {
+    buckets[
+      Math.max(0, Math.min(SPARKLINE_BUCKETS - 1, Math.floor(((time - start) / (end - start)) * SPARKLINE_BUCKETS)))
+    ] += count
   }
-  const highest = Math.max(1, ...parts)
-  const bars = parts
-    .map((count, i) => (count ? `M${i * 4 + 1.5} 18v-${Math.max(1.5, (count / highest) * 16)}` : ''))
+  const maxCount = Math.max(1, ...buckets)
+  const bars = buckets
+    .map((count, i) => (count ? `M${i * 4 + 1.5} 18v-${Math.max(1.5, (count / maxCount) * 16)}` : ''))
     .join('')
   return (
-    <svg class="trend" viewBox={`0 0 ${PARTS * 4} 18`} preserveAspectRatio="none" aria-hidden="true">
+    <svg
+      class="sparkline"
+      viewBox={`0 0 ${SPARKLINE_BUCKETS * 4} 18`}
+      preserveAspectRatio="none"
+      aria-hidden="true"
+    >
       <path d={bars} stroke="currentColor" stroke-width="3" />
     </svg>
   )

@@ -1,194 +1,200 @@
-/** The lines: they scroll without end in both directions, and open to show their fields. */
+/** The log list: infinite scrolling in both directions, with rows that expand to show their fields. */
 
 import { useSignal } from '@preact/signals'
 import { Component, type ComponentChildren } from 'preact'
 import { useEffect, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import type { Entry } from './api'
-import { Details, showAround } from './details'
+import { Details, showContext } from './details'
 import type { Feed } from './feed'
-import { grouped } from './histogram'
-import { field, level, read, shownPairs, sourceLabel } from './line'
-import { needles } from './logql'
-import { columns, oldestFirst, painted, query, raw, relative, tell, utc, view, wrap } from './state'
-import { ago, clock } from './time'
+import { formatCount } from './histogram'
+import { entryLevel, fieldValue, parseEntry, sourceLabel, visiblePairs } from './line'
+import { highlightPattern } from './logql'
+import { columns, nextPaint, oldestFirst, query, raw, relative, showToast, utc, view, wrap } from './state'
+import { dateTimeParts, formatAgo } from './time'
 
-/** More lines are fetched when fewer pixels than these are left to scroll. */
-const AHEAD = 1200
-/** New lines do not move those below a pointer that moved so short a time ago, in milliseconds. */
-const HELD_FOR = 2500
+/** The next page is loaded when the remaining scroll distance falls below this. */
+const PREFETCH_DISTANCE_PX = 1200
+/** How long tailed entries are held back after the pointer moves, so that rows do not shift under it. */
+const POINTER_PAUSE_MS = 2500
 
-interface Look {
+interface RowOptions {
   source: string
   columns: string[]
-  marked?: RegExp
+  highlight?: RegExp
   utc: boolean
   raw: boolean
-  /** Set if rows say how long ago they were. It changes when they have to say something else. */
-  minute?: number
+  /** Set if timestamps are relative. Incremented periodically to re-render them. */
+  tick?: number
 }
 
 const keys = new WeakMap<Entry, number>()
 let lastKey = 0
-/** Returns a number that stays with an entry. */
-function keyOf(entry: Entry): number {
+/** Returns a stable render key for an entry. */
+function entryKey(entry: Entry): number {
   let key = keys.get(entry)
   if (!key) keys.set(entry, (key = ++lastKey))
   return key
 }
 
-export function Rows({ feed, newest }: { feed: Feed; newest: () => void }) {
-  const { entries, hasNewest, hasOldest, loading, waiting, dropped } = feed.state.value
+export function Rows({ feed, onJumpToNewest }: { feed: Feed; onJumpToNewest: () => void }) {
+  const { entries, hasNewest, hasOldest, loading, unseen, dropped } = feed.state.value
   const scroller = useRef<HTMLDivElement>(null)
-  const open = useSignal<ReadonlySet<number>>(new Set())
+  const expanded = useSignal<ReadonlySet<number>>(new Set())
   const current = useSignal(-1)
   const anchor = useRef<{ row: Element; top: number } | undefined>(undefined)
   const isReversed = oldestFirst.value
   const at = view.value.at
 
   const source = useMemo(() => sourceLabel(entries), [entries])
-  const marked = useMemo(() => needles(query.value), [query.value])
-  const minute = useSignal(0)
+  const highlight = useMemo(() => highlightPattern(query.value), [query.value])
+  const tick = useSignal(0)
   useEffect(() => {
-    const timer = setInterval(() => relative.value && minute.value++, 10_000)
+    const timer = setInterval(() => relative.value && tick.value++, 10_000)
     return () => clearInterval(timer)
   }, [])
-  const look = useMemo<Look>(
+  const options = useMemo<RowOptions>(
     () => ({
       source,
       columns: columns.value,
-      marked,
+      highlight,
       utc: utc.value,
       raw: raw.value,
-      minute: relative.value ? minute.value : undefined,
+      tick: relative.value ? tick.value : undefined,
     }),
-    [source, columns.value, marked, utc.value, raw.value, relative.value, minute.value],
+    [source, columns.value, highlight, utc.value, raw.value, relative.value, tick.value],
   )
-  const shown = isReversed ? [...entries].reverse() : entries
+  const ordered = isReversed ? [...entries].reverse() : entries
 
-  // What is on the screen stays where it is when lines come or go above it.
-  const box = scroller.current
-  if (box && (box.scrollTop > 4 || isReversed || open.value.size)) {
-    const top = box.getBoundingClientRect().top
-    const row = [...box.querySelectorAll('.row')].find((row) => row.getBoundingClientRect().bottom > top)
+  // Scroll anchoring: keep the visible rows in place when rows are added or evicted above them.
+  const container = scroller.current
+  if (container && (container.scrollTop > 4 || isReversed || expanded.value.size)) {
+    const top = container.getBoundingClientRect().top
+    const row = [...container.querySelectorAll('.row')].find((row) => row.getBoundingClientRect().bottom > top)
     anchor.current = row && { row, top: row.getBoundingClientRect().top }
   } else anchor.current = undefined
   useLayoutEffect(() => {
-    const kept = anchor.current
+    const saved = anchor.current
     if (isReversed && feed.atNewest) scroller.current!.scrollTop = scroller.current!.scrollHeight
-    else if (kept?.row.isConnected) scroller.current!.scrollTop += kept.row.getBoundingClientRect().top - kept.top
-  }, [entries, look])
+    else if (saved?.row.isConnected)
+      scroller.current!.scrollTop += saved.row.getBoundingClientRect().top - saved.top
+  }, [entries, options])
 
-  const lookAhead = () => {
-    const box = scroller.current
-    if (!box) return
-    const above = box.scrollTop
-    const below = box.scrollHeight - box.clientHeight - box.scrollTop
+  const prefetch = () => {
+    const container = scroller.current
+    if (!container) return
+    const above = container.scrollTop
+    const below = container.scrollHeight - container.clientHeight - container.scrollTop
     feed.atNewest = (isReversed ? below : above) < 40
-    if (above < AHEAD) void (isReversed ? feed.older() : feed.newer())
-    if (below < AHEAD) void (isReversed ? feed.newer() : feed.older())
+    if (above < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadOlder() : feed.loadNewer())
+    if (below < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadNewer() : feed.loadOlder())
   }
-  useEffect(() => void painted().then(lookAhead), [entries.length, loading])
+  useEffect(() => void nextPaint().then(prefetch), [entries.length, loading])
 
-  // A link to a line leads to it, and the newest line is where reading begins.
+  // Scroll to the linked entry if there is one, and otherwise to the newest entry.
   useLayoutEffect(() => {
-    const box = scroller.current
-    if (!box) return
-    const index = at ? shown.findIndex((entry) => entry.ts === at) : -1
-    const row = box.querySelectorAll('.row')[index]
+    const container = scroller.current
+    if (!container) return
+    const index = at ? ordered.findIndex((entry) => entry.ts === at) : -1
+    const row = container.querySelectorAll('.row')[index]
     if (row) {
       current.value = index
-      box.scrollTop += row.getBoundingClientRect().top - box.getBoundingClientRect().top - box.clientHeight / 3
-    } else box.scrollTop = isReversed ? box.scrollHeight : 0
+      container.scrollTop +=
+        row.getBoundingClientRect().top - container.getBoundingClientRect().top - container.clientHeight / 3
+    } else container.scrollTop = isReversed ? container.scrollHeight : 0
   }, [feed, isReversed, wrap.value, loading === 'first'])
 
   const toggle = (entry: Entry) => {
-    const next = new Set(open.value)
-    if (!next.delete(keyOf(entry))) next.add(keyOf(entry))
-    open.value = next
+    const next = new Set(expanded.value)
+    if (!next.delete(entryKey(entry))) next.add(entryKey(entry))
+    expanded.value = next
   }
 
   useEffect(() => {
-    const onKey = (event: KeyboardEvent) => {
+    const onKeyDown = (event: KeyboardEvent) => {
       if (isTyping(event) || event.metaKey || event.ctrlKey || event.altKey) return
-      const move = { j: 1, k: -1 }[event.key]
-      const entry = shown[current.value]
-      if (move) {
-        const next = Math.max(0, Math.min(shown.length - 1, current.value + move))
+      const delta = { j: 1, k: -1 }[event.key]
+      const entry = ordered[current.value]
+      if (delta) {
+        const next = Math.max(0, Math.min(ordered.length - 1, current.value + delta))
         current.value = next
         scroller.current?.querySelectorAll('.row')[next]?.scrollIntoView({ block: 'nearest' })
       } else if (event.key === 'Enter' && entry && !(event.target as Element).closest('button')) toggle(entry)
-      else if (event.key === 'c' && entry) showAround(entry)
-      else if (event.key === 'g') newest()
+      else if (event.key === 'c' && entry) showContext(entry)
+      else if (event.key === 'g') onJumpToNewest()
       else return
       event.preventDefault()
     }
-    addEventListener('keydown', onKey)
-    return () => removeEventListener('keydown', onKey)
+    addEventListener('keydown', onKeyDown)
+    return () => removeEventListener('keydown', onKeyDown)
   })
 
   return (
     <div class="lines">
-      {(waiting > 0 || (!hasNewest && !at && entries.length > 0)) && (
-        <button class={`newest${isReversed ? ' below' : ''}`} onClick={newest}>
-          {waiting ? `${grouped(waiting)} new lines` : 'To the newest lines'}
+      {(unseen > 0 || (!hasNewest && !at && entries.length > 0)) && (
+        <button class={`newest${isReversed ? ' below' : ''}`} onClick={onJumpToNewest}>
+          {unseen ? `${formatCount(unseen)} new lines` : 'Jump to newest'}
         </button>
       )}
       {dropped > 0 && (
         <p class="note">
-          {grouped(dropped)} lines came in too fast to be shown here. They are stored; run the search again to see
+          {formatCount(dropped)} lines arrived too fast for live tail. They are stored; run the query again to see
           them.
         </p>
       )}
       <div
         class={`scroller${wrap.value ? ' wrap' : ''}`}
         ref={scroller}
-        onScroll={lookAhead}
-        onCopy={(event) => copyRows(event, shown)}
-        onPointerMove={() => (feed.heldUntil = Date.now() + HELD_FOR)}
-        onPointerLeave={() => (feed.heldUntil = 0)}
+        onScroll={prefetch}
+        onCopy={(event) => copyRows(event, ordered)}
+        onPointerMove={() => (feed.pausedUntil = Date.now() + POINTER_PAUSE_MS)}
+        onPointerLeave={() => (feed.pausedUntil = 0)}
         tabIndex={0}
         role="list"
-        aria-label="Lines"
-        style={{ '--columns': `var(--time) ${'minmax(70px, 130px) '.repeat(look.columns.length + 1)}` }}
+        aria-label="Log lines"
+        style={{ '--columns': `var(--time-width) ${'minmax(70px, 130px) '.repeat(options.columns.length + 1)}` }}
       >
-        {isReversed && <End done={hasOldest} loading={loading === 'older'} text="Nothing older in this range" />}
-        {shown.map((entry, i) => {
-          const key = keyOf(entry)
+        {isReversed && (
+          <EndMarker done={hasOldest} loading={loading === 'older'} text="No older logs in this time range" />
+        )}
+        {ordered.map((entry, i) => {
+          const key = entryKey(entry)
           return (
             <Row
               key={key}
               entry={entry}
-              look={look}
-              isOpen={open.value.has(key)}
+              options={options}
+              isOpen={expanded.value.has(key)}
               isCurrent={current.value === i}
-              isMeant={at === entry.ts}
+              isTarget={at === entry.ts}
               toggle={toggle}
             />
           )
         })}
-        {!isReversed && <End done={hasOldest} loading={loading === 'older'} text="Nothing older in this range" />}
+        {!isReversed && (
+          <EndMarker done={hasOldest} loading={loading === 'older'} text="No older logs in this time range" />
+        )}
       </div>
     </div>
   )
 }
 
-/** Copies whole lines, as they were sent, if more than one is selected. */
-function copyRows(event: ClipboardEvent, shown: Entry[]) {
+/** If the selection spans several rows, copies their raw lines with timestamps instead of the rendered text. */
+function copyRows(event: ClipboardEvent, ordered: Entry[]) {
   const range = getSelection()?.rangeCount ? getSelection()!.getRangeAt(0) : undefined
   const rows = [...(event.currentTarget as Element).querySelectorAll('.row')]
-  const selected = shown.filter((_, i) => rows[i] && range?.intersectsNode(rows[i]))
+  const selected = ordered.filter((_, i) => rows[i] && range?.intersectsNode(rows[i]))
   if (selected.length < 2) return
   event.preventDefault()
   event.clipboardData?.setData(
     'text/plain',
     selected
       .map(({ ts, line }) => {
-        const { date, time } = clock(BigInt(ts), utc.value)
+        const { date, time } = dateTimeParts(BigInt(ts), utc.value)
         return `${date} ${time} ${line.trimEnd()}`
       })
       .join('\n'),
   )
-  tell(`${selected.length} lines copied`)
+  showToast(`${selected.length} lines copied`)
 }
 
 export const isTyping = (event: Event) =>
@@ -199,65 +205,67 @@ export const isTyping = (event: Event) =>
         node instanceof HTMLElement && (node.isContentEditable || /^(INPUT|TEXTAREA|SELECT)$/.test(node.tagName)),
     )
 
-function End({ done, loading, text }: { done: boolean; loading: boolean; text: string }) {
-  return <p class="end quiet">{done ? text : loading ? 'Loading…' : ' '}</p>
+function EndMarker({ done, loading, text }: { done: boolean; loading: boolean; text: string }) {
+  return <p class="end muted">{done ? text : loading ? 'Loading…' : ' '}</p>
 }
 
 interface RowProps {
   entry: Entry
-  look: Look
+  options: RowOptions
   isOpen: boolean
   isCurrent: boolean
-  isMeant: boolean
+  isTarget: boolean
   toggle: (entry: Entry) => void
 }
 
 class Row extends Component<RowProps> {
   override shouldComponentUpdate(next: RowProps) {
-    const { entry, look, isOpen, isCurrent, isMeant } = this.props
+    const { entry, options, isOpen, isCurrent, isTarget } = this.props
     return (
       next.entry !== entry ||
-      next.look !== look ||
+      next.options !== options ||
       next.isOpen !== isOpen ||
       next.isCurrent !== isCurrent ||
-      next.isMeant !== isMeant
+      next.isTarget !== isTarget
     )
   }
 
-  render({ entry, look, isOpen, isCurrent, isMeant, toggle }: RowProps) {
-    const reading = read(entry)
-    const { date, time } = clock(BigInt(entry.ts), look.utc)
-    const severity = level(entry)
-    const pairs = look.raw ? [] : shownPairs(reading)
+  render({ entry, options, isOpen, isCurrent, isTarget, toggle }: RowProps) {
+    const parsed = parseEntry(entry)
+    const { date, time } = dateTimeParts(BigInt(entry.ts), options.utc)
+    const severity = entryLevel(entry)
+    const pairs = options.raw ? [] : visiblePairs(parsed)
     return (
       <div
-        class={`row is-${severity}${isOpen ? ' open' : ''}${isCurrent ? ' current' : ''}${isMeant ? ' meant' : ''}`}
+        class={`row is-${severity}${isOpen ? ' open' : ''}${isCurrent ? ' current' : ''}${isTarget ? ' target' : ''}`}
         role="listitem"
       >
-        <div class="head" onClick={() => getSelection()?.isCollapsed !== false && toggle(entry)}>
+        <div class="row-summary" onClick={() => getSelection()?.isCollapsed !== false && toggle(entry)}>
           <button
             class="time"
             aria-expanded={isOpen}
             aria-label={`${severity}, ${date} ${time}`}
             title={`${date} ${time}, ${severity}`}
           >
-            {look.minute === undefined ? time : ago(BigInt(entry.ts))}
+            {options.tick === undefined ? time : formatAgo(BigInt(entry.ts))}
           </button>
-          <span class="cell source" title={entry.stream[look.source]}>
-            {entry.stream[look.source] ?? ''}
+          <span class="cell source" title={entry.stream[options.source]}>
+            {entry.stream[options.source] ?? ''}
           </span>
-          {look.columns.map((name) => (
+          {options.columns.map((name) => (
             <span key={name} class="cell" title={name}>
-              {field(entry, name)}
+              {fieldValue(entry, name)}
             </span>
           ))}
           <span class="text">
-            {look.raw ? mark(entry.line, look.marked) : reading.message && mark(reading.message, look.marked)}
+            {options.raw
+              ? highlightMatches(entry.line, options.highlight)
+              : parsed.message && highlightMatches(parsed.message, options.highlight)}
             {pairs.map(([name, value], i) => (
               <span key={name} class="pair">
-                {(i > 0 || reading.message) && ' '}
+                {(i > 0 || parsed.message) && ' '}
                 <i>{name}=</i>
-                {mark(value, look.marked)}
+                {highlightMatches(value, options.highlight)}
               </span>
             ))}
           </span>
@@ -268,15 +276,15 @@ class Row extends Component<RowProps> {
   }
 }
 
-/** Marks what was searched. */
-function mark(text: string, marked: RegExp | undefined): ComponentChildren {
-  if (!marked) return text
+/** Wraps each match of `pattern` in a `<mark>`. */
+function highlightMatches(text: string, pattern: RegExp | undefined): ComponentChildren {
+  if (!pattern) return text
   const parts: ComponentChildren[] = []
   let end = 0
-  for (const found of text.matchAll(marked)) {
-    if (!found[0]) break
-    parts.push(text.slice(end, found.index), <mark>{found[0]}</mark>)
-    end = found.index + found[0].length
+  for (const match of text.matchAll(pattern)) {
+    if (!match[0]) break
+    parts.push(text.slice(end, match.index), <mark>{match[0]}</mark>)
+    end = match.index + match[0].length
   }
   return parts.length ? [...parts, text.slice(end)] : text
 }

@@ -1,23 +1,23 @@
-/** Runs of jobs side by side, also of those whose pods are gone: when they were there, and what went wrong. */
+/** Runs tab: activity, errors and restarts per job run, derived from logs so that deleted pods are included. */
 
 import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
-import { grouped } from './histogram'
+import { formatCount } from './histogram'
 import { Icon } from './icons'
-import { filterBy, levelOf, selectorOf } from './logql'
-import { Trend } from './patterns'
-import { query, runs, show, utc, view } from './state'
-import { SECOND, type Span, clock, lengthName, niceStep, resolve, short } from './time'
+import { extractSelector, filterBy, parseLevel } from './logql'
+import { Sparkline } from './patterns'
+import { navigate, query, refreshCount, utc, view } from './state'
+import { SECOND, type TimeSpan, dateTimeParts, formatDuration, formatShort, niceStep, resolveRange } from './time'
 
-const KEYS = ['run_id', 'experiment_id', 'job', 'pod']
-const PARTS = ['rank', 'pod']
-/** What a container gets anew when it starts again, as collectors name it. */
-const INCARNATION = ['pod', 'container', 'filename', 'container_id', 'k8s_container_restart_count']
+const RUN_KEYS = ['run_id', 'experiment_id', 'job', 'pod']
+const WORKER_KEYS = ['rank', 'pod']
+/** Labels and metadata, as collectors name them, that identify a container instance. A restart changes them. */
+const INSTANCE_KEYS = ['pod', 'container', 'filename', 'container_id', 'k8s_container_restart_count']
 
 interface Run {
   id: string
-  /** The service that writes most of its lines. */
+  /** The service of the container instance that logged the most lines. */
   service: string
   first: number
   last: number
@@ -27,49 +27,59 @@ interface Run {
   samples: [number, number][]
 }
 
-/** Where the names of runs and ranks stand: each with its parser, or with an empty text if it needs none. */
-type Places = Map<string, string>
+/** Maps each detected label and field to the parser that extracts it, or to '' if it needs none. */
+type FieldParsers = Map<string, string>
 
-async function find(text: string, range: Span, abort: AbortSignal): Promise<Places> {
+async function detectFields(text: string, range: TimeSpan, abort: AbortSignal): Promise<FieldParsers> {
   const [labels, fields] = await Promise.all([
-    api.labels(selectorOf(text), range.start, range.end, abort),
-    api.fields(text, range.start, range.end, abort),
+    api.detectedLabels(extractSelector(text), range.start, range.end, abort),
+    api.detectedFields(text, range.start, range.end, abort),
   ])
-  const places: Places = new Map(fields.map(({ label, parsers }) => [label, parsers?.[0] ?? '']))
-  for (const { label } of labels) places.set(label, '')
-  return places
+  const fieldParsers: FieldParsers = new Map(fields.map(({ label, parsers }) => [label, parsers?.[0] ?? '']))
+  for (const { label } of labels) fieldParsers.set(label, '')
+  return fieldParsers
 }
 
-/** Returns the lines that have a field, with the stages that this needs. */
-function having(text: string, name: string, places: Places): string {
+/** Restricts a query to lines that have the field `name`, adding any parsers needed for it and for `rank`. */
+function requireField(text: string, name: string, fieldParsers: FieldParsers): string {
   const parsers = new Set(
-    [name, 'rank'].map((one) => places.get(one)).filter((parser) => parser && !text.includes(`| ${parser}`)),
+    [name, 'rank']
+      .map((field) => fieldParsers.get(field))
+      .filter((parser) => parser && !text.includes(`| ${parser}`)),
   )
-  const parsing = [...parsers].map((parser) => ` | ${parser}`).join('')
-  return `${text}${parsing} | ${name}!="" | drop __error__, __error_details__`
+  const parserStages = [...parsers].map((parser) => ` | ${parser}`).join('')
+  return `${text}${parserStages} | ${name}!="" | drop __error__, __error_details__`
 }
 
-/** Counts the lines and the restarts of each value of `key`. */
-async function load(text: string, key: string, range: Span, places: Places, abort: AbortSignal): Promise<Run[]> {
+/** Counts lines, errors and restarts for each value of `key`. */
+async function loadRuns(
+  text: string,
+  key: string,
+  range: TimeSpan,
+  fieldParsers: FieldParsers,
+  abort: AbortSignal,
+): Promise<Run[]> {
   const step = niceStep(range, 120)
-  const lines = having(text, key, places)
+  const lines = requireField(text, key, fieldParsers)
   const end = range.end + BigInt(step) * SECOND
   const seconds = Number((range.end - range.start) / SECOND) || 1
-  const names = [...new Set([key, 'rank', 'service_name', ...INCARNATION])].join(', ')
-  const [counts, incarnations] = await Promise.all([
-    api.series(
+  const groupBy = [...new Set([key, 'rank', 'service_name', ...INSTANCE_KEYS])].join(', ')
+  const [counts, instances] = await Promise.all([
+    api.queryRange(
       `sum by (${key}, detected_level) (count_over_time(${lines} [${step}s]))`,
       range.start,
       end,
       step,
       abort,
     ),
-    api.values(`sum by (${names}) (count_over_time(${lines} [${seconds}s]))`, range.end, abort).catch(() => []),
+    api
+      .queryInstant(`sum by (${groupBy}) (count_over_time(${lines} [${seconds}s]))`, range.end, abort)
+      .catch(() => []),
   ])
-  const found = new Map<string, Run>()
+  const runs = new Map<string, Run>()
   for (const { metric, values } of counts) {
     const id = metric[key]
-    const run = found.get(id) ?? {
+    const run = runs.get(id) ?? {
       id,
       service: '',
       first: Infinity,
@@ -79,105 +89,108 @@ async function load(text: string, key: string, range: Span, places: Places, abor
       restarts: 0,
       samples: [],
     }
-    found.set(id, run)
-    const isError = ['error', 'critical'].includes(levelOf(metric.detected_level))
-    for (const [at, count] of values) {
+    runs.set(id, run)
+    const isError = ['error', 'critical'].includes(parseLevel(metric.detected_level))
+    for (const [time, count] of values) {
       if (!count) continue
-      run.first = Math.min(run.first, at - step)
-      run.last = Math.max(run.last, at)
+      run.first = Math.min(run.first, time - step)
+      run.last = Math.max(run.last, time)
       run.lines += count
       if (isError) run.errors += count
-      run.samples.push([at - step / 2, count])
+      run.samples.push([time - step / 2, count])
     }
   }
-  // Each rank, or else each pod, begins once. What comes after that is a restart. If all ranks restart together, it is one.
+  // Every instance of a rank (or pod) after its first is a restart. A run reports the maximum over its ranks, so a
+  // restart of all ranks counts once.
   const starts = new Map<string, number>()
-  for (const [labels] of incarnations) {
-    const run = found.get(labels[key])
-    const place = `${labels[key]} ${labels.rank ?? labels.pod} ${labels.container}`
+  for (const [labels] of instances) {
+    const run = runs.get(labels[key])
+    const worker = `${labels[key]} ${labels.rank ?? labels.pod} ${labels.container}`
     if (!run) continue
-    const before = starts.get(place) ?? 0
-    run.restarts = Math.max(run.restarts, before)
+    const previousStarts = starts.get(worker) ?? 0
+    run.restarts = Math.max(run.restarts, previousStarts)
     run.service ||= labels.service_name ?? ''
-    starts.set(place, before + 1)
+    starts.set(worker, previousStarts + 1)
   }
-  return [...found.values()].filter(({ lines }) => lines)
+  return [...runs.values()].filter(({ lines }) => lines)
 }
 
 export function Runs() {
-  /** The name by which somebody wants to see runs; empty for the first that there is. */
-  const wanted = useSignal('')
-  const places = useSignal<Places | undefined>(undefined)
-  const found = useSignal<Run[] | undefined>(undefined)
+  /** The grouping key that the user selected. Empty selects the first available one. */
+  const selectedKey = useSignal('')
+  const fieldParsers = useSignal<FieldParsers | undefined>(undefined)
+  const runs = useSignal<Run[] | undefined>(undefined)
   const error = useSignal('')
-  const opened = useSignal('')
+  const expandedId = useSignal('')
   const text = query.value
   const { from, to } = view.value.range
 
   useEffect(() => {
     const abort = new AbortController()
-    found.value = undefined
+    runs.value = undefined
     error.value = ''
-    const range = resolve({ from, to })
+    const range = resolveRange({ from, to })
     const search = async () => {
-      const known = await find(text, range, abort.signal)
-      places.value = known
-      const key = keyOf(known, wanted.value)
-      const all = key ? await load(text, key, range, known, abort.signal) : []
-      found.value = all.sort((a, b) => b.last - a.last || b.errors - a.errors)
+      const detected = await detectFields(text, range, abort.signal)
+      fieldParsers.value = detected
+      const key = resolveRunKey(detected, selectedKey.value)
+      const loaded = key ? await loadRuns(text, key, range, detected, abort.signal) : []
+      runs.value = loaded.sort((a, b) => b.last - a.last || b.errors - a.errors)
     }
-    search().catch((reason) => {
-      if (!api.isAbort(reason)) error.value = reason.message
+    search().catch((cause) => {
+      if (!api.isAbort(cause)) error.value = cause.message
     })
     return () => abort.abort()
-  }, [text, wanted.value, from, to, runs.value])
+  }, [text, selectedKey.value, from, to, refreshCount.value])
 
-  const known = places.value ?? new Map()
-  const key = keyOf(known, wanted.value)
+  const detected = fieldParsers.value ?? new Map()
+  const key = resolveRunKey(detected, selectedKey.value)
   return (
     <div class="runs">
-      <div class="by" role="radiogroup" aria-label="Runs by">
-        Runs by{' '}
-        {KEYS.filter((name) => known.has(name)).map((name) => (
-          <button key={name} role="radio" aria-checked={key === name} onClick={() => (wanted.value = name)}>
+      <div class="group-by" role="radiogroup" aria-label="Group runs by">
+        Group by{' '}
+        {RUN_KEYS.filter((name) => detected.has(name)).map((name) => (
+          <button key={name} role="radio" aria-checked={key === name} onClick={() => (selectedKey.value = name)}>
             {name}
           </button>
         ))}
       </div>
       {error.value && <p class="empty">{error.value}</p>}
-      {!error.value && !found.value && <p class="empty quiet">Loading…</p>}
-      {found.value?.length === 0 && (
-        <p class="empty">No line in this range names its run: with {KEYS.join(', ')}.</p>
+      {!error.value && !runs.value && <p class="empty muted">Loading…</p>}
+      {runs.value?.length === 0 && (
+        <p class="empty">
+          No runs in this time range. Logs need one of these labels or fields: {RUN_KEYS.join(', ')}.
+        </p>
       )}
-      {!!found.value?.length && (
+      {!!runs.value?.length && (
         <table>
           <thead>
             <tr>
               <th>{key}</th>
               <th class="service">Service</th>
-              <th class="when">When</th>
-              <th class="number first">First</th>
-              <th class="number">Last</th>
+              <th class="activity">Activity</th>
+              <th class="number first">First seen</th>
+              <th class="number">Last seen</th>
               <th class="number">Lines</th>
               <th class="number">Errors</th>
               <th class="number">Restarts</th>
             </tr>
           </thead>
           <tbody>
-            {found.value
+            {runs.value
               .slice(0, 300)
               .map((run) => [
                 <RunRow
                   key={run.id}
                   text={text}
                   name={key}
-                  places={known}
+                  fieldParsers={detected}
                   run={run}
-                  isOpen={opened.value === run.id}
-                  toggle={() => (opened.value = opened.value === run.id ? '' : run.id)}
+                  isOpen={expandedId.value === run.id}
+                  toggle={() => (expandedId.value = expandedId.value === run.id ? '' : run.id)}
                 />,
-                opened.value === run.id && (
-                  <Parts key={`${run.id} parts`} text={text} name={key} run={run} places={known} />
+                expandedId.value === run.id && (
+                  <WorkerRows key={`${run.id} workers`} text={text} name={key} run={run} fieldParsers={detected} />
                 ),
               ])}
           </tbody>
@@ -187,62 +200,68 @@ export function Runs() {
   )
 }
 
-/** Returns the name by which runs are shown. */
-const keyOf = (places: Places, wanted: string) =>
-  places.has(wanted) ? wanted : (KEYS.find((name) => places.has(name)) ?? '')
+/** Returns `selectedKey` if it was detected, and otherwise the first detected run key. */
+const resolveRunKey = (fieldParsers: FieldParsers, selectedKey: string) =>
+  fieldParsers.has(selectedKey) ? selectedKey : (RUN_KEYS.find((name) => fieldParsers.has(name)) ?? '')
 
 interface RowProps {
-  /** The query that the run is a part of. */
+  /** The query in which the run was found. */
   text: string
-  /** The label or field that names the run. */
+  /** The label or field that identifies the run. */
   name: string
   run: Run
-  places: Places
+  fieldParsers: FieldParsers
   isOpen?: boolean
   toggle?: () => void
 }
 
-const conditionOf = ({ name, run, places }: RowProps) => ({
+const runCondition = ({ name, run, fieldParsers }: RowProps) => ({
   name,
   value: run.id,
   isLabel: false,
-  parser: places.get(name) || undefined,
+  parser: fieldParsers.get(name) || undefined,
 })
 
 function RunRow(props: RowProps) {
   const { run, isOpen, toggle } = props
-  const range = resolve(view.value.range)
+  const range = resolveRange(view.value.range)
   const isLong = range.end - range.start > 20n * 3600n * SECOND
-  const time = (at: number) => {
-    const moment = BigInt(Math.round(at)) * SECOND
-    return isLong ? short(moment, utc.value) : clock(moment, utc.value).time.slice(0, 5)
+  const formatTime = (seconds: number) => {
+    const timestamp = BigInt(Math.round(seconds)) * SECOND
+    return isLong ? formatShort(timestamp, utc.value) : dateTimeParts(timestamp, utc.value).time.slice(0, 5)
   }
-  const only = (more: string) => show({ query: `${filterBy(props.text, conditionOf(props))}${more}`, tab: 'lines' })
+  const showLogs = (extraStages: string) =>
+    navigate({ query: `${filterBy(props.text, runCondition(props))}${extraStages}`, tab: 'lines' })
   return (
-    <tr class={toggle ? '' : 'part'}>
+    <tr class={toggle ? '' : 'subrow'}>
       <td>
         {toggle && (
-          <button class="fold" aria-expanded={isOpen} aria-label={`Parts of ${run.id}`} onClick={toggle}>
+          <button
+            class="expander"
+            aria-expanded={isOpen}
+            aria-label={`Ranks or pods of ${run.id}`}
+            onClick={toggle}
+          >
             <Icon name={isOpen ? 'down' : 'right'} />
           </button>
         )}
-        <button class="link" onClick={() => only('')}>
+        <button class="link" onClick={() => showLogs('')}>
           {toggle ? run.id : `${props.name} ${run.id}`}
         </button>
       </td>
       <td class="service">{toggle && run.service}</td>
-      <td class="when">
-        <Trend samples={run.samples} range={range} />
+      <td class="activity">
+        <Sparkline samples={run.samples} range={range} />
       </td>
-      <td class="number first">{time(run.first)}</td>
-      <td class="number" title={lengthName(run.last - run.first)}>
-        {time(run.last)}
+      <td class="number first">{formatTime(run.first)}</td>
+      <td class="number" title={formatDuration(run.last - run.first)}>
+        {formatTime(run.last)}
       </td>
-      <td class="number">{grouped(run.lines)}</td>
+      <td class="number">{formatCount(run.lines)}</td>
       <td class="number">
         {run.errors ? (
-          <button class="errors" onClick={() => only(' | detected_level=~"error|critical|fatal"')}>
-            {grouped(run.errors)}
+          <button class="errors" onClick={() => showLogs(' | detected_level=~"error|critical|fatal"')}>
+            {formatCount(run.errors)}
           </button>
         ) : (
           '–'
@@ -253,38 +272,39 @@ function RunRow(props: RowProps) {
   )
 }
 
-/** The ranks (or pods) of a run. */
-function Parts(props: RowProps) {
-  const { name, run, places } = props
-  const found = useSignal<[string, Run[]] | undefined>(undefined)
-  const text = filterBy(props.text, conditionOf(props))
+/** One row for each rank or pod of a run. */
+function WorkerRows(props: RowProps) {
+  const { name, run, fieldParsers } = props
+  const result = useSignal<[string, Run[]] | undefined>(undefined)
+  const text = filterBy(props.text, runCondition(props))
   useEffect(() => {
     const abort = new AbortController()
-    const find = async (): Promise<[string, Run[]]> => {
-      for (const part of PARTS.filter((part) => part !== name && places.has(part))) {
-        const parts = await load(text, part, resolve(view.value.range), places, abort.signal)
-        if (parts.length) return [part, parts.sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))]
+    const loadWorkers = async (): Promise<[string, Run[]]> => {
+      for (const workerKey of WORKER_KEYS.filter((key) => key !== name && fieldParsers.has(key))) {
+        const workers = await loadRuns(text, workerKey, resolveRange(view.value.range), fieldParsers, abort.signal)
+        if (workers.length)
+          return [workerKey, workers.sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))]
       }
       return ['', []]
     }
-    find()
-      .then((parts) => (found.value = parts))
+    loadWorkers()
+      .then((workers) => (result.value = workers))
       .catch(() => {})
     return () => abort.abort()
   }, [run.id])
-  if (!found.value)
+  if (!result.value)
     return (
-      <tr class="part">
-        <td colSpan={8} class="quiet">
+      <tr class="subrow">
+        <td colSpan={8} class="muted">
           Loading…
         </td>
       </tr>
     )
-  const [part, all] = found.value
+  const [workerKey, workers] = result.value
   return (
     <>
-      {all.map((one) => (
-        <RunRow key={one.id} text={text} name={part} run={one} places={places} />
+      {workers.map((worker) => (
+        <RunRow key={worker.id} text={text} name={workerKey} run={worker} fieldParsers={fieldParsers} />
       ))}
     </>
   )

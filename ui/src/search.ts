@@ -1,73 +1,73 @@
-/** The field for queries: a plain one at once, and the editor for LogQL in its place when the editor's code is there. */
+/** The search field. It starts as a `<textarea>` and upgrades to the LogQL editor once that bundle has loaded. */
 
-import type { Editor, Vocabulary } from './editor'
+import type { Editor, CompletionProvider } from './editor'
 
 const PLACEHOLDER = 'Search all logs, or type { for LogQL'
 
 export class SearchField {
-  /** The field as the page shows it. It stays the same, however often the page is rendered, so it gets one editor at most. */
+  /** Root element. It persists across renders, so at most one editor is created. */
   readonly element = document.createElement('div')
-  private readonly plain = document.createElement('textarea')
+  private readonly textarea = document.createElement('textarea')
   private editor?: Editor
   private isLoading = false
-  /** True while an input method puts a word together, which would be lost with the plain field. */
+  /** True during IME composition. Removing the textarea then would discard the uncommitted text. */
   private isComposing = false
   private error = ''
 
   constructor(
-    private readonly words: Vocabulary,
-    private readonly run: (text: string) => void,
+    private readonly completions: CompletionProvider,
+    private readonly onSubmit: (text: string) => void,
   ) {
-    const { plain } = this
-    plain.rows = 1
-    plain.placeholder = PLACEHOLDER
-    plain.spellcheck = false
-    plain.autocapitalize = 'off'
-    plain.ariaLabel = 'Search'
-    plain.addEventListener('keydown', (event) => {
+    const { textarea } = this
+    textarea.rows = 1
+    textarea.placeholder = PLACEHOLDER
+    textarea.spellcheck = false
+    textarea.autocapitalize = 'off'
+    textarea.ariaLabel = 'Search'
+    textarea.addEventListener('keydown', (event) => {
       if (event.isComposing) return
-      if (event.key === 'Escape') plain.blur()
-      else if (event.key === 'Enter' && !event.shiftKey) run(plain.value)
+      if (event.key === 'Escape') textarea.blur()
+      else if (event.key === 'Enter' && !event.shiftKey) onSubmit(textarea.value)
       else return
       event.preventDefault()
     })
-    plain.addEventListener('compositionstart', () => (this.isComposing = true))
-    plain.addEventListener('compositionend', () => (this.isComposing = false))
-    this.element.append(plain)
+    textarea.addEventListener('compositionstart', () => (this.isComposing = true))
+    textarea.addEventListener('compositionend', () => (this.isComposing = false))
+    this.element.append(textarea)
   }
 
   set text(text: string) {
     if (this.editor) this.editor.text = text
-    else if (text !== this.plain.value) this.plain.value = text
+    else if (text !== this.textarea.value) this.textarea.value = text
   }
 
   focus() {
-    ;(this.editor ?? this.plain).focus()
+    ;(this.editor ?? this.textarea).focus()
   }
 
-  /** Marks the place that an error of the server names. */
-  mark(error: string) {
+  /** Underlines the position that a server error refers to. */
+  showError(error: string) {
     this.error = error
-    this.editor?.mark(error)
+    this.editor?.showError(error)
   }
 
-  /** Fetches the editor and puts it in the place of the plain field. If it cannot be fetched, the plain one stays. */
-  async improve() {
+  /** Lazily loads the editor and replaces the textarea with it. If loading fails, the textarea remains. */
+  async loadEditor() {
     if (this.isLoading) return
     this.isLoading = true
-    const code = await import('./editor').catch(() => undefined)
-    if (!code) return
-    const { plain } = this
+    const module = await import('./editor').catch(() => undefined)
+    if (!module) return
+    const { textarea } = this
     while (this.isComposing)
-      await new Promise((done) => plain.addEventListener('compositionend', done, { once: true }))
-    const hasFocus = plain.matches(':focus')
-    const place = document.createElement('div')
-    this.element.append(place)
-    this.editor = new code.Editor(place, PLACEHOLDER, this.words, this.run)
-    this.editor.text = plain.value
-    this.editor.select(plain.selectionStart, plain.selectionEnd)
+      await new Promise((resolve) => textarea.addEventListener('compositionend', resolve, { once: true }))
+    const hasFocus = textarea.matches(':focus')
+    const container = document.createElement('div')
+    this.element.append(container)
+    this.editor = new module.Editor(container, PLACEHOLDER, this.completions, this.onSubmit)
+    this.editor.text = textarea.value
+    this.editor.select(textarea.selectionStart, textarea.selectionEnd)
     if (hasFocus) this.editor.focus()
-    plain.remove()
-    this.editor.mark(this.error)
+    textarea.remove()
+    this.editor.showError(this.error)
   }
 }

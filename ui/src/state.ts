@@ -1,25 +1,29 @@
-/** What the page shows. All of it is in the address, so a link or the back button leads to exactly the same view. */
+/**
+ * Shared UI state. The view is encoded in the URL, so links and browser history restore it exactly. Display
+ * preferences are persisted in `localStorage`.
+ */
 
 import { computed, effect, signal } from '@preact/signals'
-import { meant, parse } from './logql'
-import { isLive, type Range } from './time'
+import { parseQuery, toLogQL } from './logql'
+import { type TimeRange, isLive } from './time'
 
+/** Values of the `tab` URL parameter. `store` is the Status tab. */
 export type Tab = 'lines' | 'patterns' | 'runs' | 'store'
 
 export interface View {
-  /** The query as it was typed; empty shows everything. */
+  /** Raw text of the search field. Empty matches all logs. */
   query: string
-  range: Range
-  /** The time of the line that the view is about. */
+  range: TimeRange
+  /** Timestamp of the entry to scroll to and highlight, or empty. */
   at: string
   tab: Tab
-  /** The field by which the bars are divided, with its parser behind a dot if it has one; empty means the level. */
+  /** Field that groups the histogram, as `name` or `name.parser`. Empty groups by level. */
   by: string
 }
 
-function read(): View {
-  const parameters = new URLSearchParams(location.search)
-  const get = (name: string, or: string) => parameters.get(name) ?? or
+function viewFromUrl(): View {
+  const params = new URLSearchParams(location.search)
+  const get = (name: string, fallback: string) => params.get(name) ?? fallback
   return {
     query: get('query', ''),
     range: { from: get('from', 'now-1h'), to: get('to', 'now') },
@@ -29,61 +33,63 @@ function read(): View {
   }
 }
 
-export function address({ query, range, at, tab, by }: View): string {
-  const parameters = new URLSearchParams()
-  if (query) parameters.set('query', query)
+export function viewToUrl({ query, range, at, tab, by }: View): string {
+  const params = new URLSearchParams()
+  if (query) params.set('query', query)
   if (range.from !== 'now-1h' || range.to !== 'now') {
-    parameters.set('from', range.from)
-    parameters.set('to', range.to)
+    params.set('from', range.from)
+    params.set('to', range.to)
   }
-  if (at) parameters.set('at', at)
-  if (tab !== 'lines') parameters.set('tab', tab)
-  if (by) parameters.set('by', by)
-  const text = parameters.toString()
-  return location.pathname + (text && `?${text}`)
+  if (at) params.set('at', at)
+  if (tab !== 'lines') params.set('tab', tab)
+  if (by) params.set('by', by)
+  const search = params.toString()
+  return location.pathname + (search && `?${search}`)
 }
 
-export const view = signal<View>(read())
-addEventListener('popstate', () => (view.value = read()))
+export const view = signal<View>(viewFromUrl())
+addEventListener('popstate', () => (view.value = viewFromUrl()))
 
-/** Counts up when the same view shall be asked for again. */
-export const runs = signal(0)
+/** Incremented to reload the current view. */
+export const refreshCount = signal(0)
 
-/** Shows another view, and remembers the one before for the back button. */
-export function show(change: Partial<View>) {
+/** Applies `change` to the view and pushes a history entry. Reloads the view if the URL does not change. */
+export function navigate(change: Partial<View>) {
   const next = { ...view.value, at: '', ...change }
-  if (address(next) === address(view.value)) runs.value++
-  else history.pushState(null, '', address(next))
+  if (viewToUrl(next) === viewToUrl(view.value)) refreshCount.value++
+  else history.pushState(null, '', viewToUrl(next))
   view.value = next
-  if (isPhone()) showFields.value = false
+  if (isMobile()) showFields.value = false
 }
 
-/** The query as the API gets it. */
-export const query = computed(() => meant(view.value.query))
-/** Words have no numbers, and need not be parsed before the first lines. */
-export const isMetric = computed(() => query.value === view.value.query.trim() && parse(query.value).isMetric)
+/** The LogQL query that is sent to the API. */
+export const query = computed(() => toLogQL(view.value.query))
+/** True for a metric query. Plain-text searches are not parsed, which speeds up the initial load. */
+export const isMetric = computed(() => query.value === view.value.query.trim() && parseQuery(query.value).isMetric)
 
-function setting<T extends string | boolean>(name: string, or: T) {
+function persistedSignal<T extends string | boolean>(name: string, fallback: T) {
   const stored = localStorage.getItem(name)
-  const value = signal<T>((stored === null ? or : typeof or === 'boolean' ? stored === 'true' : stored) as T)
+  const value = signal<T>(
+    (stored === null ? fallback : typeof fallback === 'boolean' ? stored === 'true' : stored) as T,
+  )
   effect(() => localStorage.setItem(name, String(value.value)))
   return value
 }
 
-export const wrap = setting<boolean>('wrap', false)
-export const utc = setting<boolean>('utc', false)
-export const oldestFirst = setting<boolean>('oldestFirst', false)
-export const raw = setting<boolean>('raw', false)
-export const relative = setting<boolean>('relative', false)
-const isPhone = () => innerWidth <= 700
-/** On a phone the fields cover the lines, so they are open only while somebody chooses one. */
-export const showFields = isPhone() ? signal(false) : setting<boolean>('showFields', true)
-export const theme = setting<string>('theme', 'auto')
+export const wrap = persistedSignal<boolean>('wrap', false)
+export const utc = persistedSignal<boolean>('utc', false)
+export const oldestFirst = persistedSignal<boolean>('oldestFirst', false)
+export const raw = persistedSignal<boolean>('raw', false)
+export const relative = persistedSignal<boolean>('relative', false)
+const isMobile = () => innerWidth <= 700
+/** On mobile the sidebar covers the log lines, so it starts closed and its state is not persisted. */
+export const showFields = isMobile() ? signal(false) : persistedSignal<boolean>('showFields', true)
+export const theme = persistedSignal<string>('theme', 'auto')
 effect(() => {
   document.documentElement.dataset.theme = theme.value
 })
 
-/** Fields that stand before the line, as columns. */
+/** Names of the fields displayed as columns before the message. */
 export const columns = signal<string[]>(JSON.parse(localStorage.getItem('columns') ?? '[]'))
 effect(() => localStorage.setItem('columns', JSON.stringify(columns.value)))
 
@@ -93,32 +99,32 @@ export function toggleColumn(name: string) {
     : [...columns.value, name]
 }
 
-/** True while new lines are added as they come in. */
+/** True while live tailing is on. */
 export const following = signal(isLive(view.value.range) && !view.value.at)
 
-/** Resolves when what has been rendered is on the screen. */
-export const painted = () => new Promise<void>((done) => requestAnimationFrame(() => setTimeout(done)))
+/** Resolves after the browser has painted the next frame. */
+export const nextPaint = () => new Promise<void>((resolve) => requestAnimationFrame(() => setTimeout(resolve)))
 
-/** The newest message for the user, which goes away by itself. */
-export const notice = signal('')
-let noticeEnds = 0
-export function tell(text: string) {
-  notice.value = text
-  clearTimeout(noticeEnds)
-  noticeEnds = window.setTimeout(() => (notice.value = ''), 2500)
+/** Text of the current toast notification, or empty. */
+export const toast = signal('')
+let toastTimer = 0
+export function showToast(text: string) {
+  toast.value = text
+  clearTimeout(toastTimer)
+  toastTimer = window.setTimeout(() => (toast.value = ''), 2500)
 }
 
-export async function copy(text: string, what: string) {
+export async function copyToClipboard(text: string, description: string) {
   try {
     await navigator.clipboard.writeText(text)
   } catch {
-    // Browsers have a clipboard only for https and localhost.
-    const area = document.createElement('textarea')
-    area.value = text
-    document.body.append(area)
-    area.select()
+    // The Clipboard API is available only in secure contexts (HTTPS and localhost).
+    const textarea = document.createElement('textarea')
+    textarea.value = text
+    document.body.append(textarea)
+    textarea.select()
     document.execCommand('copy')
-    area.remove()
+    textarea.remove()
   }
-  tell(`${what} copied`)
+  showToast(`${description} copied`)
 }

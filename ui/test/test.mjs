@@ -1,89 +1,91 @@
-// Tries the page in a real browser, against servers that it starts itself: `node test/test.mjs BINARY [CHROMIUM] [ONLY]`.
-// With SOURCES=1 in the environment it tries the page as it is in src/, not the one in the binary.
+// End-to-end tests that run the web UI in Chromium against temporary Skald servers.
+//
+// Usage: `node test/test.mjs BINARY [CHROMIUM] [NAME_FILTER]`. With SOURCES=1, tests the UI in src/ instead of the
+// one embedded in the binary.
 import { spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { get } from 'node:http'
 import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as pause } from 'node:timers/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { chromium } from 'playwright-core'
 
-const [binary, executablePath = '/usr/bin/chromium', only = ''] = process.argv.slice(2)
-const folder = mkdtempSync(join(tmpdir(), 'skald-page-'))
+const [binary, executablePath = '/usr/bin/chromium', nameFilter = ''] = process.argv.slice(2)
+const tempDir = mkdtempSync(join(tmpdir(), 'skald-ui-'))
 
 const freePort = () =>
-  new Promise((done) => {
+  new Promise((resolve) => {
     const server = createServer().listen(0, '127.0.0.1', () => {
       const { port } = server.address()
-      server.close(() => done(port))
+      server.close(() => resolve(port))
     })
   })
 
-/** A server of Skald with a folder of its own. */
+/** A Skald process with its own data directory. */
 class Server {
   static async start(name, config = '', command = 'serve') {
     const server = new Server()
     server.command = command
-    server.folder = join(folder, name)
-    server.config = join(folder, `${name}.yaml`)
+    server.dataDir = join(tempDir, name)
+    server.config = join(tempDir, `${name}.yaml`)
     server.port = await freePort()
-    server.base = `http://127.0.0.1:${server.port}`
+    server.url = `http://127.0.0.1:${server.port}`
     writeFileSync(server.config, config)
     await server.run()
     if (process.env.SOURCES) {
       const port = await freePort()
-      server.page = spawn('node', ['dev.mjs', port, server.base], { stdio: 'ignore' })
-      server.base = `http://127.0.0.1:${port}`
-      await server.isReady()
+      server.devServer = spawn('node', ['dev.mjs', port, server.url], { stdio: 'ignore' })
+      server.url = `http://127.0.0.1:${port}`
+      await server.waitUntilReady()
     }
     return server
   }
 
   async run() {
-    const listen = ['--listen', `127.0.0.1:${this.port}`, '--data', this.folder, '--config.file', this.config]
+    const listen = ['--listen', `127.0.0.1:${this.port}`, '--data', this.dataDir, '--config.file', this.config]
     this.process = spawn(binary, [this.command, ...listen], { stdio: 'ignore' })
-    await this.isReady()
+    await this.waitUntilReady()
   }
 
-  async isReady() {
-    for (let tries = 0; tries < 300; tries++) {
-      if ((await fetch(`${this.base}/ready`).catch(() => undefined))?.ok) return
-      await pause(100)
+  async waitUntilReady() {
+    for (let attempt = 0; attempt < 300; attempt++) {
+      if ((await fetch(`${this.url}/ready`).catch(() => undefined))?.ok) return
+      await sleep(100)
     }
-    throw new Error('the server does not become ready')
+    throw new Error('timed out waiting for the server to become ready')
   }
 
-  async end() {
+  async close() {
     await this.stop()
-    this.page?.kill()
+    this.devServer?.kill()
   }
 
   async stop() {
     if (this.process.exitCode !== null) return
-    const ended = new Promise((done) => this.process.on('exit', done))
+    const exited = new Promise((resolve) => this.process.on('exit', resolve))
     this.process.kill()
-    await ended
+    await exited
   }
 
   async push(streams) {
     const body = JSON.stringify({ streams })
-    const answer = await fetch(`${this.base}/loki/api/v1/push`, {
+    const response = await fetch(`${this.url}/loki/api/v1/push`, {
       method: 'POST',
       headers: { 'Content-Type': 'application/json', ...this.headers },
       body,
     })
-    if (!answer.ok) throw new Error(`push: ${answer.status} ${await answer.text()}`)
+    if (!response.ok) throw new Error(`push failed: ${response.status} ${await response.text()}`)
   }
 }
 
-const BEGIN = BigInt(Date.now()) * 1_000_000n - 600_000_000_000n
-/** Returns entries, `apart` nanoseconds after each other. */
-const entries = (count, line, apart = 1_000_000n, begin = BEGIN) =>
-  Array.from({ length: count }, (_, i) => [String(begin + BigInt(i) * apart), line(i)])
+const START = BigInt(Date.now()) * 1_000_000n - 600_000_000_000n
+/** Returns `count` entries that are `interval` nanoseconds apart. */
+const makeEntries = (count, line, interval = 1_000_000n, start = START) =>
+  Array.from({ length: count }, (_, i) => [String(start + BigInt(i) * interval), line(i)])
 
-function check(holds, what) {
-  if (!holds) throw new Error(`it does not hold that ${what}`)
+function expect(condition, expectation) {
+  if (!condition) throw new Error(`assertion failed: ${expectation}`)
 }
 
 const search = async (page, text) => {
@@ -95,239 +97,241 @@ const search = async (page, text) => {
   await page.keyboard.press('Control+Enter')
 }
 const rows = (page, text) => page.locator('.row', { hasText: text })
-const seen = (locator) => locator.first().waitFor({ timeout: 15_000 })
+const waitVisible = (locator) => locator.first().waitFor({ timeout: 15_000 })
 
 const TESTS = {
-  async 'an empty store says how to send the first line, and shows it'({ page }) {
+  async 'welcome screen shows a working push command'({ page }) {
     const server = await Server.start('empty')
     try {
-      await page.goto(server.base)
-      await seen(page.getByText('waits for logs'))
+      await page.goto(server.url)
+      await waitVisible(page.getByText('ready to receive logs'))
       const command = await page.locator('.welcome pre').innerText()
-      const sent = spawnSync('bash', ['-c', command], { encoding: 'utf8' })
-      check(sent.status === 0, 'the command that is shown works')
-      await seen(rows(page, 'the first line'))
+      const result = spawnSync('bash', ['-c', command], { encoding: 'utf8' })
+      expect(result.status === 0, 'the displayed command succeeds')
+      await waitVisible(rows(page, 'the first line'))
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'the first lines of the example are there soon'({ browser }) {
-    const server = await Server.start('example', '', 'demo')
+  async 'measures time to first lines'({ browser }) {
+    const server = await Server.start('demo', '', 'demo')
     try {
       const times = []
       while (times.length < 9) {
         const context = await browser.newContext({ viewport: { width: 1400, height: 900 } })
         await context.addInitScript(() => {
-          // A timer that is set before a frame is drawn ends after it.
-          const look = () => {
+          // A timer set in an animation frame callback fires after that frame is painted.
+          const poll = () => {
             if (document.querySelector('.row')) setTimeout(() => (window.shownAfter = performance.now()))
-            else requestAnimationFrame(look)
+            else requestAnimationFrame(poll)
           }
-          look()
+          poll()
         })
         const page = await context.newPage()
-        await page.goto(server.base, { waitUntil: 'commit' })
+        await page.goto(server.url, { waitUntil: 'commit' })
         times.push(await (await page.waitForFunction(() => window.shownAfter)).jsonValue())
         await context.close()
       }
-      return `${Math.round(times.sort((a, b) => a - b)[4])} ms, the median of ${times.length} first visits`
+      return `${Math.round(times.sort((a, b) => a - b)[4])} ms (median of ${times.length} cold loads)`
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'what is typed before the editor is there stays, with its selection'({ page, server }) {
-    const typed = async (keys) => {
+  async 'editor upgrade preserves text and selection'({ page, server }) {
+    const pressKeys = async (keys) => {
       for (const key of keys) await page.keyboard.press(key)
     }
-    // Another tenant is asked for meanwhile, which takes the field off the page and puts it back.
+    // Opening the tenant form before the editor loads unmounts and remounts the search field.
     await page.addInitScript(() => localStorage.setItem('tenant', 'fake'))
-    const held = new Promise((done) => page.route('**/ui/editor.js', done))
-    await page.goto(server.base)
-    const editorCode = await held
+    const intercepted = new Promise((resolve) => page.route('**/ui/editor.js', resolve))
+    await page.goto(server.url)
+    const editorRoute = await intercepted
     await page.getByRole('button', { name: 'fake' }).click()
-    await page.getByRole('button', { name: 'Show the logs' }).click()
-    await typed('/order 49')
-    const plain = await page.locator('.search').boundingBox()
+    await page.getByRole('button', { name: 'Show logs' }).click()
+    await pressKeys('/order 49')
+    const before = await page.locator('.search').boundingBox()
     await page.keyboard.press('Shift+ArrowLeft')
-    await editorCode.continue()
+    await editorRoute.continue()
     const editor = page.locator('.search .cm-content')
-    await seen(editor)
-    check((await editor.innerText()) === 'order 49', `the words stay, not ${await editor.innerText()}`)
+    await waitVisible(editor)
+    expect((await editor.innerText()) === 'order 49', `the text is preserved, got ${await editor.innerText()}`)
     const { width, height } = await page.locator('.search').boundingBox()
-    check(width === plain.width && height === plain.height, 'nothing moves')
-    await typed('8')
+    expect(width === before.width && height === before.height, 'the search field keeps its size')
+    await pressKeys('8')
     await page.keyboard.press('Enter')
-    await seen(rows(page, 'order 48'))
-    check((await page.locator('.cm-editor').count()) === 1, 'there is one editor')
-    check(page.url().endsWith('?query=order+48'), `the selected digit was replaced: ${page.url()}`)
+    await waitVisible(rows(page, 'order 48'))
+    expect((await page.locator('.cm-editor').count()) === 1, 'exactly one editor exists')
+    expect(page.url().endsWith('?query=order+48'), `the selected digit was replaced: ${page.url()}`)
   },
 
-  async 'words are found, a wrong query is explained where it is wrong'({ page, server }) {
-    await page.goto(server.base)
+  async 'highlights search terms and reports parse errors'({ page, server }) {
+    await page.goto(server.url)
     await search(page, 'declined')
-    await seen(page.locator('.row mark', { hasText: 'Declined' }))
+    await waitVisible(page.locator('.row mark', { hasText: 'Declined' }))
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 5)
     await search(page, '{app="shop"} |= ')
-    await seen(page.locator('.search [role=alert]', { hasText: 'parse error' }))
+    await waitVisible(page.locator('.search [role=alert]', { hasText: 'parse error' }))
   },
 
-  async 'filters are clicks: a value, a level, a field of a line'({ page, server }) {
-    await page.goto(server.base)
+  async 'filters by label value, parsed field and level'({ page, server }) {
+    await page.goto(server.url)
     await page.locator('.value', { hasText: 'mail' }).click()
-    await seen(page.locator('.filters', { hasText: 'mail' }))
-    await rows(page, 'bounce 49').locator('.head').click()
-    await page.getByRole('button', { name: 'Only lines with user_id 1' }).click()
+    await waitVisible(page.locator('.filters', { hasText: 'mail' }))
+    await rows(page, 'bounce 49').locator('.row-summary').click()
+    await page.getByRole('button', { name: 'Filter by user_id = 1' }).click()
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 17)
     await page.getByRole('button', { name: /^Remove app/ }).click()
-    await page.goto(server.base)
+    await page.goto(server.url)
     await page.locator('.legend button', { hasText: 'error' }).click()
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 50)
   },
 
-  async 'fields that stored blocks have columns for are marked as quick'({ page }) {
-    const server = await Server.start('quick', 'ingester: {field_columns: true}')
+  async 'marks fields that have a field column'({ page }) {
+    const server = await Server.start('field-columns', 'ingester: {field_columns: true}')
     try {
       const line = (i) => JSON.stringify({ status: i % 2 ? 200 : 500, request: `r${i * 7919}` })
-      await server.push([{ stream: { app: 'api' }, values: entries(600, line) }])
+      await server.push([{ stream: { app: 'api' }, values: makeEntries(600, line) }])
       const name = (field) => page.locator('.field .name span', { hasText: field }).first()
-      await page.goto(server.base)
-      await seen(name('status'))
-      check((await page.getByTitle(/^Quick/).count()) === 0, 'nothing is quick that is only in memory')
-      await fetch(`${server.base}/flush`, { method: 'POST' })
+      await page.goto(server.url)
+      await waitVisible(name('status'))
+      expect((await page.getByTitle(/^Field column/).count()) === 0, 'no field is marked before the flush')
+      await fetch(`${server.url}/flush`, { method: 'POST' })
       await page.reload()
-      await seen(page.getByTitle(/^Quick/).and(name('status')))
-      check((await page.getByTitle(/^Quick/).count()) === 1, 'the field with a value for each line is not')
+      await waitVisible(page.getByTitle(/^Field column/).and(name('status')))
+      expect((await page.getByTitle(/^Field column/).count()) === 1, 'the high-cardinality field is not marked')
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'dragging over the bars chooses a range, and back returns'({ page, server }) {
-    await page.goto(server.base)
-    await seen(page.locator('.bar i'))
+  async 'histogram drag zooms in and browser back restores the range'({ page, server }) {
+    await page.goto(server.url)
+    await waitVisible(page.locator('.bar i'))
     const box = await page.locator('.plot').boundingBox()
     await page.mouse.move(box.x + box.width * 0.2, box.y + 20)
     await page.mouse.down()
     await page.mouse.move(box.x + box.width * 0.5, box.y + 20, { steps: 4 })
     await page.mouse.up()
-    await seen(page.getByText('No lines in this range'))
-    check(page.url().includes('from='), 'the address has the range')
+    await waitVisible(page.getByText('No logs in this time range'))
+    expect(page.url().includes('from='), 'the URL contains the range')
     await page.goBack()
-    await seen(page.locator('.row'))
+    await waitVisible(page.locator('.row'))
   },
 
-  async 'context shows what came before and after'({ page, server }) {
-    await page.goto(`${server.base}/?query=${encodeURIComponent('{app="shop"} |= "order 250 "')}`)
-    await rows(page, 'order 250 ').locator('.head').click()
-    await page.getByRole('button', { name: 'Before and after' }).click()
-    await seen(page.locator('.row.meant', { hasText: 'order 250 ' }))
-    await seen(rows(page, 'order 249 '))
-    await seen(rows(page, 'order 251 '))
+  async 'context view shows surrounding lines'({ page, server }) {
+    await page.goto(`${server.url}/?query=${encodeURIComponent('{app="shop"} |= "order 250 "')}`)
+    await rows(page, 'order 250 ').locator('.row-summary').click()
+    await page.getByRole('button', { name: 'Show context' }).click()
+    await waitVisible(page.locator('.row.target', { hasText: 'order 250 ' }))
+    await waitVisible(rows(page, 'order 249 '))
+    await waitVisible(rows(page, 'order 251 '))
   },
 
-  async 'patterns lead to their lines'({ page, server }) {
-    await page.goto(`${server.base}/?tab=patterns`)
+  async 'filters by pattern'({ page, server }) {
+    await page.goto(`${server.url}/?tab=patterns`)
     await page.locator('.patterns .pattern', { hasText: 'order' }).first().click()
-    await seen(rows(page, 'order'))
-    check((await rows(page, 'bounce').count()) === 0, 'other lines are gone')
+    await waitVisible(rows(page, 'order'))
+    expect((await rows(page, 'bounce').count()) === 0, 'other lines are filtered out')
   },
 
-  async 'new lines come in, 500 a second, and wait while somebody reads'({ page, server }) {
-    await page.goto(`${server.base}/?query=${encodeURIComponent('{app="live"}')}`)
-    await seen(page.getByText('No lines in this range'))
+  async 'live tail handles 500 lines per second and pauses when scrolled'({ page, server }) {
+    await page.goto(`${server.url}/?query=${encodeURIComponent('{app="live"}')}`)
+    await waitVisible(page.getByText('No logs in this time range'))
     const now = () => BigInt(Date.now()) * 1_000_000n
-    await server.push([{ stream: { app: 'live' }, values: entries(1, () => 'live first', 1n, now()) }])
+    await server.push([{ stream: { app: 'live' }, values: makeEntries(1, () => 'live first', 1n, now()) }])
     await page.locator('.name').click()
-    await seen(rows(page, 'live first'))
-    for (let part = 0; part < 20; part++) {
+    await waitVisible(rows(page, 'live first'))
+    for (let batch = 0; batch < 20; batch++) {
       await server.push([
-        { stream: { app: 'live' }, values: entries(50, (i) => `live ${part * 50 + i}.`, 1000n, now()) },
+        { stream: { app: 'live' }, values: makeEntries(50, (i) => `live ${batch * 50 + i}.`, 1000n, now()) },
       ])
-      await pause(100)
+      await sleep(100)
     }
-    await seen(rows(page, 'live 999.'))
+    await waitVisible(rows(page, 'live 999.'))
     const texts = await rows(page, /live \d+\./).allInnerTexts()
     const numbers = new Set(texts.map((text) => text.match(/live (\d+)\./)[1]))
-    check(
+    expect(
       numbers.size === 1000 && texts.length === 1000,
-      `each of 1000 lines is there once, not ${numbers.size} in ${texts.length}`,
+      `each of 1000 lines appears once, got ${numbers.size} distinct in ${texts.length} rows`,
     )
     await page.locator('.scroller').evaluate((box) => box.scrollTo(0, 3000))
-    await pause(300)
-    await server.push([{ stream: { app: 'live' }, values: entries(7, (i) => `late ${i}`, 1000n, now()) }])
+    await sleep(300)
+    await server.push([{ stream: { app: 'live' }, values: makeEntries(7, (i) => `late ${i}`, 1000n, now()) }])
     await page.locator('.newest', { hasText: '7 new lines' }).click()
-    await seen(rows(page, 'late 6'))
-    await server.push([{ stream: { app: 'live' }, values: entries(4000, (i) => `flood ${i}.`, 1000n, now()) }])
-    await seen(rows(page, 'flood 3999.'))
-    await seen(rows(page, 'flood 3950.'))
+    await waitVisible(rows(page, 'late 6'))
+    await server.push([{ stream: { app: 'live' }, values: makeEntries(4000, (i) => `flood ${i}.`, 1000n, now()) }])
+    await waitVisible(rows(page, 'flood 3999.'))
+    await waitVisible(rows(page, 'flood 3950.'))
   },
 
-  async '100,000 lines are scrolled in little memory, and saved'({ page, server }) {
-    for (let part = 0; part < 10; part++) {
-      const begin = BEGIN + BigInt(part) * 20_000_000_000n
-      // Several lines have the same time, and none may be lost or repeated.
+  async 'paginates 100,000 lines with bounded memory and exports them'({ page, server }) {
+    for (let batch = 0; batch < 10; batch++) {
+      const start = START + BigInt(batch) * 20_000_000_000n
+      // Groups of entries share a timestamp. Pagination must neither skip nor duplicate them.
       await server.push([
         {
           stream: { app: 'many' },
-          values: entries(10_000, (i) => `number ${part * 10_000 + i}`, 1_000_000n, begin).map(([, line], i) => [
-            String(begin + BigInt(i - (i % 7)) * 1_000_000n),
-            line,
-          ]),
+          values: makeEntries(10_000, (i) => `number ${batch * 10_000 + i}`, 1_000_000n, start).map(
+            ([, line], i) => [String(start + BigInt(i - (i % 7)) * 1_000_000n), line],
+          ),
         },
       ])
     }
-    await page.goto(`${server.base}/?query=${encodeURIComponent('{app="many"}')}`)
-    await seen(rows(page, 'number 99999'))
-    const found = new Set()
+    await page.goto(`${server.url}/?query=${encodeURIComponent('{app="many"}')}`)
+    await waitVisible(rows(page, 'number 99999'))
+    const seenNumbers = new Set()
     for (let steps = 0; steps < 12; steps++) {
       const texts = await page.locator('.row .text').allInnerTexts()
-      for (const text of texts) found.add(Number(text.match(/\d+/)))
+      for (const text of texts) seenNumbers.add(Number(text.match(/\d+/)))
       await page.locator('.scroller').evaluate((box) => box.scrollTo(0, box.scrollHeight - box.clientHeight - 100))
       await page.waitForFunction(
         (last) => [...document.querySelectorAll('.row .text')].at(-1).innerText !== last,
         texts.at(-1),
       )
     }
-    const least = Math.min(...found)
-    check(found.size === 100_000 - least && found.size > 2500, `no line is left out: ${found.size} from ${least}`)
-    check((await page.locator('.row').count()) <= 1800, 'few lines are kept')
-    const save = async (format) => {
+    const min = Math.min(...seenNumbers)
+    expect(
+      seenNumbers.size === 100_000 - min && seenNumbers.size > 2500,
+      `no line is skipped: ${seenNumbers.size} from ${min}`,
+    )
+    expect((await page.locator('.row').count()) <= 1800, 'at most 1800 rows are retained')
+    const downloadAs = async (format) => {
       await page.getByRole('button', { name: /^Share/ }).click()
-      const saving = page.waitForEvent('download', { timeout: 40_000 })
-      await page.getByRole('button', { name: format }).click()
-      return readFileSync(await (await saving).path())
+      const download = page.waitForEvent('download', { timeout: 40_000 })
+      await page.getByRole('button', { name: format, exact: true }).click()
+      return readFileSync(await (await download).path())
     }
     const size = 100_000 * 'number \n'.length + 488_890
-    check((await save('As text')).length === size, 'the file has every line once')
-    const table = await save('As Parquet')
-    check(table.subarray(0, 4) + table.subarray(-4) === 'PAR1PAR1', 'the other file is whole, too')
+    expect((await downloadAs('Text')).length === size, 'the text file contains every line once')
+    const parquet = await downloadAs('Parquet')
+    expect(parquet.subarray(0, 4) + parquet.subarray(-4) === 'PAR1PAR1', 'the Parquet file is complete')
   },
 
-  async 'runs show their ranks, errors and restarts'({ page, server }) {
+  async 'runs tab shows ranks, errors and restarts'({ page, server }) {
     const stream = (rank, start) => ({
       stream: {
         app: 'trainer',
         pod: `trainer-${rank}`,
         filename: `/var/log/pods/x_trainer-${rank}_1/main/${start}.log`,
       },
-      values: entries(20, (i) =>
+      values: makeEntries(20, (i) =>
         JSON.stringify({ level: i === 19 && !start ? 'error' : 'info', msg: `step ${i}`, run_id: 'run-7', rank }),
       ).map(([at, line]) => [String(BigInt(at) + BigInt(start) * 60_000_000_000n), line]),
     })
     await server.push([stream(0, 0), stream(0, 1), stream(1, 0)])
-    await page.goto(`${server.base}/?tab=runs&query=${encodeURIComponent('{app="trainer"}')}`)
+    await page.goto(`${server.url}/?tab=runs&query=${encodeURIComponent('{app="trainer"}')}`)
     const run = page.locator('.runs tr', { hasText: 'run-7' })
-    await seen(run)
+    await waitVisible(run)
     const cells = await run.locator('.number').allInnerTexts()
-    check(cells.slice(2).join() === '60,2,1', `60 lines, 2 errors and 1 restart, not ${cells}`)
-    await run.getByRole('button', { name: 'Parts of run-7' }).click()
-    await page.locator('.part .link', { hasText: 'rank 1' }).click()
+    expect(cells.slice(2).join() === '60,2,1', `60 lines, 2 errors and 1 restart, got ${cells}`)
+    await run.getByRole('button', { name: 'Ranks or pods of run-7' }).click()
+    await page.locator('.subrow .link', { hasText: 'rank 1' }).click()
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 20)
   },
 
-  async 'who runs the store sees alerts, and ends a query'({ page }) {
+  async 'status tab shows alerts and cancels a query'({ page }) {
     const server = await Server.start(
       'queries',
       `limits_config: {ingestion_rate_mb: 100, ingestion_burst_size_mb: 100,
@@ -336,52 +340,52 @@ const TESTS = {
     try {
       const labels = { alertname: 'TooManyErrors' }
       const alert = { labels, annotations: {}, state: 'firing', activeAt: '2026-01-01T00:00:00Z' }
-      const answer = { json: { status: 'success', data: { alerts: [alert] } } }
-      await page.route('**/prometheus/api/v1/alerts', (route) => route.fulfill(answer))
-      for (let part = 0; part < 15; part++) {
-        const begin = BEGIN + BigInt(part) * 2_000_000_000n
+      const response = { json: { status: 'success', data: { alerts: [alert] } } }
+      await page.route('**/prometheus/api/v1/alerts', (route) => route.fulfill(response))
+      for (let batch = 0; batch < 15; batch++) {
+        const start = START + BigInt(batch) * 2_000_000_000n
         await server.push([
-          { stream: { app: 'long' }, values: entries(2000, () => 'x'.repeat(1000), 1_000_000n, begin) },
+          { stream: { app: 'long' }, values: makeEntries(2000, () => 'x'.repeat(1000), 1_000_000n, start) },
         ])
       }
-      // A client that does not read its answer.
+      // This client never reads its response, so its query stays active.
       const query = encodeURIComponent('{app="long"}')
-      const slow = await new Promise((done) => get(`${server.base}/api/v1/entries?query=${query}`, done))
-      await page.goto(`${server.base}/?tab=store`)
-      await seen(page.getByText('TooManyErrors'))
-      const row = page.locator('.store tr', { hasText: 'app="long"' })
-      await row.getByRole('button', { name: 'End it' }).click()
+      const stalled = await new Promise((resolve) => get(`${server.url}/api/v1/entries?query=${query}`, resolve))
+      await page.goto(`${server.url}/?tab=store`)
+      await waitVisible(page.getByText('TooManyErrors'))
+      const row = page.locator('.status tr', { hasText: 'app="long"' })
+      await row.getByRole('button', { name: 'Cancel' }).click()
       await row.waitFor({ state: 'detached' })
-      const isWhole = await new Promise((done) => {
-        slow.on('error', () => {}).on('close', () => done(slow.complete))
-        slow.resume()
+      const isComplete = await new Promise((resolve) => {
+        stalled.on('error', () => {}).on('close', () => resolve(stalled.complete))
+        stalled.resume()
       })
-      check(!isWhole, 'the client notices that its answer is not whole')
+      expect(!isComplete, 'the client sees a truncated response')
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'a server that went away is waited for'({ page, server }) {
-    await page.goto(server.base)
-    await seen(page.locator('.row'))
+  async 'reconnects after a server restart'({ page, server }) {
+    await page.goto(server.url)
+    await waitVisible(page.locator('.row'))
     await server.stop()
-    await seen(page.getByText('The server does not answer'))
-    check((await page.locator('.row').count()) > 0, 'the lines stay')
+    await waitVisible(page.getByText('Cannot reach the server'))
+    expect((await page.locator('.row').count()) > 0, 'the lines remain visible')
     await server.run()
-    await page.getByText('The server does not answer').waitFor({ state: 'detached', timeout: 15_000 })
+    await page.getByText('Cannot reach the server').waitFor({ state: 'detached', timeout: 15_000 })
   },
 
-  async 'there may be 10,000 labels'({ page }) {
+  async 'handles 10,000 label names'({ page }) {
     const server = await Server.start('labels', 'limits_config: {max_global_streams_per_user: 0}')
     try {
       const stream = (i) => ({
         stream: { app: 'odd', [`label_${i}`]: 'x' },
-        values: [[String(BEGIN + BigInt(i)), `with ${i}`]],
+        values: [[String(START + BigInt(i)), `with ${i}`]],
       })
       await server.push(Array.from({ length: 10_000 }, (_, i) => stream(i)))
-      await page.goto(server.base)
-      await seen(rows(page, 'with 9999'))
+      await page.goto(server.url)
+      await waitVisible(rows(page, 'with 9999'))
       await page.getByRole('searchbox', { name: 'Find a field' }).fill('label_777')
       await page
         .locator('.fields .name', { hasText: /^label_7771/ })
@@ -391,44 +395,44 @@ const TESTS = {
       await page.locator('.value', { hasText: 'x' }).last().click()
       await page.waitForFunction(() => document.querySelectorAll('.row').length === 1)
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'a label may have 10,000 values'({ page }) {
+  async 'handles 10,000 values of one label'({ page }) {
     const server = await Server.start('values', 'limits_config: {max_global_streams_per_user: 0}')
     try {
       const streams = Array.from({ length: 10_000 }, (_, i) => ({
         stream: { app: 'pods', pod: `pod-${i}` },
-        values: [[String(BEGIN + BigInt(i)), `from ${i}`]],
+        values: [[String(START + BigInt(i)), `from ${i}`]],
       }))
       await server.push(streams)
-      await page.goto(server.base)
-      await seen(rows(page, 'from 9999'))
+      await page.goto(server.url)
+      await waitVisible(rows(page, 'from 9999'))
       await search(page, '{pod="pod-777"}')
       await page.waitForFunction(() => document.querySelectorAll('.row').length === 1)
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 
-  async 'users sign in with their password'({ browser }) {
+  async 'signs in with basic authentication'({ browser }) {
     const hash = spawnSync(binary, ['auth', 'hash'], { input: 'secret-words', encoding: 'utf8' }).stdout.trim()
-    const users = join(folder, 'accounts.yaml')
+    const users = join(tempDir, 'accounts.yaml')
     writeFileSync(users, `users:\n- {name: ada, ${hash}, tenants: [team], rights: [read, write]}\n`)
     const server = await Server.start('users', `auth: {file: ${JSON.stringify(users)}}`)
     try {
       server.headers = { Authorization: `Basic ${btoa('ada:secret-words')}` }
-      await server.push([{ stream: { app: 'private' }, values: entries(3, (i) => `private ${i}`) }])
-      const stranger = await fetch(server.base, { headers: { Accept: 'text/html' } })
-      check(process.env.SOURCES || stranger.status === 401, 'strangers do not see the page')
+      await server.push([{ stream: { app: 'private' }, values: makeEntries(3, (i) => `private ${i}`) }])
+      const anonymous = await fetch(server.url, { headers: { Accept: 'text/html' } })
+      expect(process.env.SOURCES || anonymous.status === 401, 'unauthenticated requests get 401')
       const context = await browser.newContext({ httpCredentials: { username: 'ada', password: 'secret-words' } })
       const page = await context.newPage()
-      await page.goto(server.base)
-      await seen(rows(page, 'private 2'))
+      await page.goto(server.url)
+      await waitVisible(rows(page, 'private 2'))
       await context.close()
     } finally {
-      await server.end()
+      await server.close()
     }
   },
 }
@@ -436,36 +440,36 @@ const TESTS = {
 const browser = await chromium.launch({ executablePath, args: ['--no-sandbox'] })
 const server = await Server.start('main')
 await server.push([
-  { stream: { app: 'shop' }, values: entries(500, (i) => `order ${i} ${i % 100 ? 'paid' : 'Declined'}`) },
+  { stream: { app: 'shop' }, values: makeEntries(500, (i) => `order ${i} ${i % 100 ? 'paid' : 'Declined'}`) },
   {
     stream: { app: 'mail' },
-    values: entries(50, (i) => JSON.stringify({ level: 'error', msg: `bounce ${i}`, user: { id: i % 3 } })),
+    values: makeEntries(50, (i) => JSON.stringify({ level: 'error', msg: `bounce ${i}`, user: { id: i % 3 } })),
   },
 ])
 let failed = 0
-for (const [name, test] of Object.entries(TESTS).filter(([name]) => name.includes(only))) {
+for (const [name, test] of Object.entries(TESTS).filter(([name]) => name.includes(nameFilter))) {
   const context = await browser.newContext({ viewport: { width: 1400, height: 900 }, acceptDownloads: true })
   const page = await context.newPage()
   page.setDefaultTimeout(15_000)
-  const faults = []
-  page.on('pageerror', (error) => faults.push(error.message))
-  // Chromium itself tries to style text that is typed over other text.
-  const isFault = (text) => /Content Security Policy/.test(text) && !/Applying inline style/.test(text)
-  page.on('console', (message) => isFault(message.text()) && faults.push(message.text()))
+  const errors = []
+  page.on('pageerror', (error) => errors.push(error.message))
+  // Ignore inline style violations: Chromium causes them itself when typing replaces a selection.
+  const isCspViolation = (text) => /Content Security Policy/.test(text) && !/Applying inline style/.test(text)
+  page.on('console', (message) => isCspViolation(message.text()) && errors.push(message.text()))
   const start = Date.now()
   try {
-    const figure = await test({ browser, page, server })
-    check(!faults.length, `the page has no errors: ${faults}`)
+    const measurement = await test({ browser, page, server })
+    expect(!errors.length, `no browser errors occur: ${errors}`)
     const seconds = ((Date.now() - start) / 1000).toFixed(1)
-    console.log(`page: ${name} (${seconds} s)${figure ? `: ${figure}` : ''}`)
+    console.log(`ui: ${name} (${seconds} s)${measurement ? `: ${measurement}` : ''}`)
   } catch (error) {
     failed++
-    console.log(`page FAILED: ${name}: ${error.message}`)
-    await page.screenshot({ path: join(tmpdir(), `skald-page-failed-${failed}.png`) }).catch(() => {})
+    console.log(`ui FAILED: ${name}: ${error.message}`)
+    await page.screenshot({ path: join(tmpdir(), `skald-ui-failed-${failed}.png`) }).catch(() => {})
   }
   await context.close()
 }
 await browser.close()
-await server.end()
-rmSync(folder, { recursive: true, force: true })
+await server.close()
+rmSync(tempDir, { recursive: true, force: true })
 process.exit(failed ? 1 : 0)

@@ -1,0 +1,382 @@
+/** Status tab for operators: alerts, active queries, ingestion, storage, delete requests and cluster members. */
+
+import { useSignal } from '@preact/signals'
+import type { ComponentChildren } from 'preact'
+import { useEffect } from 'preact/hooks'
+import * as api from './api'
+import { formatCount } from './histogram'
+import { extractLogQuery, matchAllSelector } from './logql'
+import { navigate, refreshCount, showToast, utc, view } from './state'
+import { SECOND, formatAgo, formatDuration, formatShort, parseTime, resolveRange } from './time'
+
+interface TableStatus {
+  tenant: string
+  rows: number
+  bytes: number
+  raw_bytes: number
+  blocks: number
+  oldest_entry: string | null
+  last_error: string | null
+  pending: { merges: number; removals: number; delete_requests: number }
+}
+
+interface Member {
+  name: string
+  roles: string[]
+  state: string
+  alive: boolean
+  last_heartbeat: string
+}
+
+interface DeleteRequest {
+  request_id: string
+  query: string
+  status: string
+}
+
+interface Alert {
+  labels: api.Labels
+  annotations: api.Labels
+  state: string
+  activeAt: string
+}
+
+interface Rule {
+  name: string
+  query: string
+  lastError?: string
+}
+
+interface StatusData {
+  alerts: Alert[]
+  rules: Rule[]
+  volumes: [string, number][]
+  streams: number
+  tables: TableStatus[]
+  retention: string
+  members: Member[]
+  deleteRequests: DeleteRequest[]
+}
+
+const REFRESH_INTERVAL_MS = 10_000
+const QUERY_POLL_INTERVAL_MS = 2000
+
+export function formatBytes(bytes: number): string {
+  for (const [unit, name] of [
+    [1e12, 'TB'],
+    [1e9, 'GB'],
+    [1e6, 'MB'],
+    [1e3, 'kB'],
+  ] as const) {
+    if (bytes >= unit) return `${Number((bytes / unit).toPrecision(3))} ${name}`
+  }
+  return `${Math.round(bytes)} B`
+}
+
+const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
+
+/** Describes the retention policy. Rejects if the account may not read the configuration. */
+async function describeRetention(abort: AbortSignal): Promise<string> {
+  const getText = async (path: string) => (await api.request(path, {}, { signal: abort })).text()
+  const [config, limits] = await Promise.all([getText('config'), getText('config/tenant/v1/limits')])
+  const period = limits.match(/^ *retention_period: *(\S+)/m)?.[1] ?? '0s'
+  if (!/^ *retention_enabled: *true/m.test(config) || /^0\w*$/.test(period))
+    return 'Logs are retained indefinitely.'
+  return `Logs are retained for ${period}${/^ *retention_stream: *$/m.test(limits) ? ', with per-stream overrides' : ''}.`
+}
+
+async function loadStatus(from: string, to: string, abort: AbortSignal): Promise<StatusData> {
+  // Any request may fail: the account may lack the permission, or this process may not run the required role.
+  const withFallback = <T,>(response: Promise<T>, fallback: T) => response.catch(() => fallback)
+  const get = <T,>(path: string) => api.get<T>(path, abort)
+  const { start, end } = resolveRange({ from, to })
+  const [alerts, groups, volumes, streams, tables, retention, members, deleteRequests] = await Promise.all([
+    withFallback(
+      get<{ data: { alerts: Alert[] } }>('prometheus/api/v1/alerts').then(({ data }) => data.alerts ?? []),
+      [],
+    ),
+    withFallback(
+      get<{ data: { groups: { rules: Rule[] }[] } }>('prometheus/api/v1/rules').then(
+        ({ data }) => data.groups ?? [],
+      ),
+      [],
+    ),
+    withFallback(api.volumes(matchAllSelector.value, 'service_name', start, end, abort), []),
+    withFallback(api.streamCount(matchAllSelector.value, start, end, abort), 0),
+    withFallback(
+      get<{ tables: TableStatus[] }>('compactor/status').then((response) => response.tables),
+      [],
+    ),
+    withFallback(describeRetention(abort), ''),
+    withFallback(
+      get<{ members: Member[] }>('memberlist').then((response) => response.members),
+      [],
+    ),
+    withFallback(get<DeleteRequest[]>('loki/api/v1/delete'), []),
+  ])
+  return {
+    alerts,
+    rules: groups.flatMap(({ rules }) => rules),
+    volumes,
+    streams,
+    tables,
+    retention,
+    members,
+    deleteRequests,
+  }
+}
+
+export function Status() {
+  const state = useSignal<StatusData | undefined>(undefined)
+  const { from, to } = view.value.range
+
+  useEffect(() => {
+    const abort = new AbortController()
+    const refresh = () =>
+      loadStatus(from, to, abort.signal).then((data) => {
+        if (!abort.signal.aborted) state.value = data
+      })
+    void refresh()
+    const timer = setInterval(() => !document.hidden && void refresh(), REFRESH_INTERVAL_MS)
+    return () => {
+      abort.abort()
+      clearInterval(timer)
+    }
+  }, [from, to, refreshCount.value])
+
+  if (!state.value) return <p class="empty muted">Loading…</p>
+  const { alerts, rules, volumes, streams, tables, members, deleteRequests } = state.value
+  return (
+    <div class="status">
+      <Alerts alerts={alerts} rules={rules} />
+      <ActiveQueries />
+      <Ingestion volumes={volumes} streams={streams} />
+      {(tables.length > 0 || state.value.retention) && (
+        <Section title="Storage" description={state.value.retention}>
+          {tables.length > 0 && <StorageTable tables={tables} />}
+        </Section>
+      )}
+      {deleteRequests.length > 0 && (
+        <Section title="Delete requests">
+          <Table headers={['Query', '#Status']}>
+            {deleteRequests.map(({ request_id, query, status }) => (
+              <tr key={request_id}>
+                <td>
+                  <code>{query}</code>
+                </td>
+                <td class="number">{status}</td>
+              </tr>
+            ))}
+          </Table>
+        </Section>
+      )}
+      {members.length > 0 && (
+        <Section title="Cluster members">
+          <Table headers={['Name', 'Roles', 'State', '#Last heartbeat']}>
+            {members.map(({ name, roles, state, alive, last_heartbeat }) => (
+              <tr key={name}>
+                <td>{name}</td>
+                <td>{roles.join(', ')}</td>
+                <td class={alive ? '' : 'errors'}>{alive ? state.toLowerCase() : 'unreachable'}</td>
+                <td class="number">{formatAgo(parseTimestamp(last_heartbeat))}</td>
+              </tr>
+            ))}
+          </Table>
+        </Section>
+      )}
+    </div>
+  )
+}
+
+function Section({
+  title,
+  description,
+  children,
+}: {
+  title: string
+  description?: string
+  children?: ComponentChildren
+}) {
+  return (
+    <section>
+      <h2>{title}</h2>
+      {description && <p>{description}</p>}
+      {children}
+    </section>
+  )
+}
+
+/** A table. A `#` prefix marks the header of a right-aligned column. */
+function Table({ headers, children }: { headers: string[]; children: ComponentChildren }) {
+  return (
+    <div class="table-scroll">
+      <table>
+        <thead>
+          <tr>
+            {headers.map((name) => (
+              <th key={name} class={name.startsWith('#') ? 'number' : ''}>
+                {name.replace('#', '')}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>{children}</tbody>
+      </table>
+    </div>
+  )
+}
+
+function Alerts({ alerts, rules }: { alerts: Alert[]; rules: Rule[] }) {
+  const failing = rules.filter(({ lastError }) => lastError)
+  if (!alerts.length && !failing.length) return null
+  const sorted = [...alerts].sort((a, b) => a.state.localeCompare(b.state) || (a.activeAt < b.activeAt ? 1 : -1))
+  return (
+    <Section title="Alerts">
+      <Table headers={['Alert', 'Summary', 'State', '#Active since']}>
+        {sorted.map(({ labels: { alertname, ...labels }, annotations, state, activeAt }) => (
+          <tr key={JSON.stringify(labels) + alertname}>
+            <td>
+              <button
+                class="link"
+                title="Show the logs that this rule queries"
+                onClick={() =>
+                  navigate({
+                    query: extractLogQuery(rules.find(({ name }) => name === alertname)?.query ?? ''),
+                    tab: 'lines',
+                  })
+                }
+              >
+                {alertname}
+              </button>
+            </td>
+            <td>
+              {annotations.summary ?? annotations.description}{' '}
+              <span class="muted">
+                {Object.entries(labels)
+                  .map(([name, value]) => `${name}=${value}`)
+                  .join(' ')}
+              </span>
+            </td>
+            <td class={state === 'firing' ? 'errors' : ''}>{state}</td>
+            <td class="number">{formatAgo(parseTimestamp(activeAt))}</td>
+          </tr>
+        ))}
+        {failing.map(({ name, lastError }) => (
+          <tr key={`rule ${name}`}>
+            <td>{name}</td>
+            <td>{lastError}</td>
+            <td class="errors">evaluation failed</td>
+            <td />
+          </tr>
+        ))}
+      </Table>
+    </Section>
+  )
+}
+
+/** Lists the active queries, each with a cancel button. */
+function ActiveQueries() {
+  const queries = useSignal<api.ActiveQuery[]>([])
+  useEffect(() => {
+    const abort = new AbortController()
+    const poll = () =>
+      api.activeQueries(abort.signal).then(
+        (active) => (queries.value = active),
+        () => {},
+      )
+    void poll()
+    const timer = setInterval(() => !document.hidden && void poll(), QUERY_POLL_INTERVAL_MS)
+    return () => {
+      abort.abort()
+      clearInterval(timer)
+    }
+  }, [])
+  const cancel = async ({ id }: api.ActiveQuery) => {
+    try {
+      await api.request(`api/v1/active-queries/${id}`, {}, { method: 'DELETE' })
+      queries.value = queries.value.filter((query) => query.id !== id)
+    } catch (error) {
+      showToast((error as Error).message)
+    }
+  }
+  if (!queries.value.length) return <Section title="Active queries" description="No queries are running." />
+  return (
+    <Section title="Active queries">
+      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', '']}>
+        {queries.value.map((query) => (
+          <tr key={query.id}>
+            <td>
+              <code>{query.query}</code>
+            </td>
+            <td>{query.tenant}</td>
+            <td class="number">{formatDuration(query.seconds)}</td>
+            <td class="number">{query.entries ? formatCount(query.entries) : ''}</td>
+            <td class="number">
+              <button class="link" onClick={() => void cancel(query)}>
+                Cancel
+              </button>
+            </td>
+          </tr>
+        ))}
+      </Table>
+    </Section>
+  )
+}
+
+function Ingestion({ volumes, streams }: { volumes: [string, number][]; streams: number }) {
+  const span = resolveRange(view.value.range)
+  const seconds = Number((span.end - span.start) / SECOND) || 1
+  const total = volumes.reduce((sum, [, bytes]) => sum + bytes, 0)
+  return (
+    <Section
+      title="Ingestion"
+      description={`${formatBytes(total)} in ${formatDuration(seconds)} (${formatBytes(total / seconds)}/s) from ${formatCount(streams)} streams`}
+    >
+      <Table headers={['Service', '#Bytes', '#Percent']}>
+        {volumes.slice(0, 20).map(([name, bytes]) => (
+          <tr key={name}>
+            <td>
+              <button
+                class="link"
+                onClick={() => navigate({ query: `{service_name=${JSON.stringify(name)}}`, tab: 'lines' })}
+              >
+                {name}
+              </button>
+            </td>
+            <td class="number">{formatBytes(bytes)}</td>
+            <td class="number">{((bytes / (total || 1)) * 100).toFixed(1)} %</td>
+          </tr>
+        ))}
+      </Table>
+    </Section>
+  )
+}
+
+function StorageTable({ tables }: { tables: TableStatus[] }) {
+  return (
+    <Table
+      headers={['Tenant', '#Lines', '#Stored size', '#Raw size', '#Blocks', '#Pending merges', '#Oldest entry']}
+    >
+      {tables.map((table) => [
+        <tr key={table.tenant}>
+          <td>{table.tenant}</td>
+          <td class="number">{formatCount(table.rows)}</td>
+          <td class="number">{formatBytes(table.bytes)}</td>
+          <td class="number">{formatBytes(table.raw_bytes)}</td>
+          <td class="number">{formatCount(table.blocks)}</td>
+          <td class="number">{formatCount(table.pending.merges)}</td>
+          <td class="number">
+            {table.oldest_entry ? formatShort(parseTimestamp(table.oldest_entry), utc.value) : '–'}
+          </td>
+        </tr>,
+        table.last_error && (
+          <tr key={`${table.tenant} error`}>
+            <td colSpan={7} class="errors">
+              {table.last_error}
+            </td>
+          </tr>
+        ),
+      ])}
+    </Table>
+  )
+}
