@@ -156,8 +156,7 @@ impl App {
         }
         let server_metrics = ServerMetrics::new(&registry).map_err(|e| e.to_string())?;
         let name = (self.environment)("HOSTNAME").filter(|name| !name.is_empty()).unwrap_or(host_name);
-        let process =
-            ProcessContext { metrics, server_metrics, host_name: name, environment: self.environment };
+        let process = ProcessContext { metrics, server_metrics, host_name: name };
         Box::pin(self.serve_jobs(config, config_text, clients, process)).await
     }
 

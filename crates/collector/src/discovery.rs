@@ -16,7 +16,6 @@ use prometheus::IntGauge;
 use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
-use crate::app::EnvLookup;
 use crate::config::{ScrapeConfig, TargetGroup};
 use crate::relabel::Relabeling;
 use crate::targets::TargetRegistry;
@@ -74,14 +73,11 @@ impl Discovery {
         scrape: &ScrapeConfig,
         relabeling: Relabeling,
         host: &str,
-        environment: EnvLookup,
         registry: Arc<TargetRegistry>,
         active_targets: IntGauge,
     ) -> Result<Self, String> {
-        let kubernetes = scrape
-            .kubernetes_sd_configs
-            .iter()
-            .map(|config| KubernetesDiscoverer::new(config, host, environment));
+        let kubernetes =
+            scrape.kubernetes_sd_configs.iter().map(|config| KubernetesDiscoverer::new(config, host));
         Ok(Self {
             static_groups: scrape.static_configs.iter().cloned().map(Arc::new).collect(),
             files: FileDiscoverer::new(scrape.file_sd_configs.clone()),

@@ -6,13 +6,20 @@ pub(crate) mod objects;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::HeaderMap;
-use skald_kubernetes::{Client, READ_TIMEOUT};
+use http::header::AUTHORIZATION;
+use http_body_util::BodyExt as _;
+use kube::Client;
+use kube::client::Body;
+use tower::BoxError;
 use url::Url;
 
-use crate::app::EnvLookup;
 use crate::config::HttpConfig;
+
+/// Read timeout for an explicit `api_server`. Longer than the five minutes for which a watch can be idle.
+const READ_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// The settings for connecting to an API server.
 pub(crate) struct ApiServerConfig<'c> {
@@ -24,16 +31,43 @@ pub(crate) struct ApiServerConfig<'c> {
 impl ApiServerConfig<'_> {
     /// Creates a client from `kubeconfig_file` or else `api_server`. If neither is set, uses the in-cluster
     /// configuration.
-    pub(crate) fn client(&self, environment: EnvLookup) -> Result<Arc<Client>, String> {
-        let client = match (self.kubeconfig_file, self.api_server) {
-            ("", "") => Client::in_cluster(environment),
-            ("", server) => {
-                let url: Url = server.parse().map_err(|e| format!("api_server {server}: {e}"))?;
-                let authorization = self.http.authorization(&url, READ_TIMEOUT)?;
-                Ok(Client::new(url, self.http.client(HeaderMap::new(), READ_TIMEOUT)?, authorization))
-            }
-            (file, _) => Client::from_kubeconfig(Path::new(file)),
+    pub(crate) fn client(&self) -> Result<Client, String> {
+        let kubeconfig = match (self.kubeconfig_file, self.api_server) {
+            ("", "") => None,
+            ("", _) => return self.explicit_client(),
+            (file, _) => Some(Path::new(file)),
         };
-        client.map(Arc::new).map_err(|e| e.to_string())
+        skald_kubernetes::connect(kubeconfig).map_err(|e| e.to_string())
+    }
+
+    /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
+    /// equivalent in a kubeconfig.
+    fn explicit_client(&self) -> Result<Client, String> {
+        let server: Url =
+            self.api_server.parse().map_err(|e| format!("api_server {}: {e}", self.api_server))?;
+        let authorization = Arc::new(self.http.authorization(&server, READ_TIMEOUT)?);
+        let http = self.http.client(HeaderMap::new(), READ_TIMEOUT)?;
+        let base =
+            format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/'));
+        let send = move |request: http::Request<Body>| {
+            let (http, authorization, url) =
+                (http.clone(), authorization.clone(), format!("{base}{}", request.uri()));
+            async move {
+                let (http::request::Parts { method, mut headers, .. }, body) = request.into_parts();
+                if let Some(authorization) = &*authorization {
+                    headers.insert(AUTHORIZATION, authorization.header().await?);
+                }
+                let body = body.collect().await?.to_bytes();
+                let response =
+                    http.send(&skald_push::Request { method, url: url.parse()?, headers, body }).await?;
+                if let (http::StatusCode::UNAUTHORIZED, Some(authorization)) =
+                    (response.status(), &*authorization)
+                {
+                    authorization.invalidate_token().await;
+                }
+                Ok::<_, BoxError>(http::Response::from(response))
+            }
+        };
+        Ok(Client::new(tower::service_fn(send), "default"))
     }
 }

@@ -11,7 +11,6 @@ use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
 use tokio::sync::Notify;
 
-use crate::app::EnvLookup;
 use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
@@ -37,7 +36,6 @@ pub(crate) struct ProcessContext {
     pub(crate) server_metrics: ServerMetrics,
     /// Compared with `__host__` labels, and used as the Kubernetes node name.
     pub(crate) host_name: String,
-    pub(crate) environment: EnvLookup,
 }
 
 /// Options that come from the command line rather than the configuration.
@@ -217,14 +215,7 @@ impl Service {
         let source =
             FileSource::new(&scrape, config, registry.clone(), self.positions.clone(), files, files_at_risk)?;
         let active = process.metrics.targets_active.clone();
-        let discovery = Discovery::new(
-            &scrape,
-            relabeling,
-            &process.host_name,
-            process.environment,
-            registry.clone(),
-            active,
-        );
+        let discovery = Discovery::new(&scrape, relabeling, &process.host_name, registry.clone(), active);
         let discovery = discovery.map_err(|e| format!("job {name:?}: {e}"))?;
         self.registries.push((name.clone(), registry));
         self.spawn_job(&name, Job { source, feed }, context, spool);

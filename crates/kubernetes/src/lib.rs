@@ -1,25 +1,40 @@
-//! A light client of the Kubernetes API.
+//! Kubernetes client setup and watches for the collector and the ruler, built on [`kube`].
 //!
-//! It owns the way to the API server: addresses and credentials from the pod or from a kubeconfig file, single requests, and
-//! watches. A [`Watch`] lists objects once and then follows their changes; it resumes where a connection ended, and lists
-//! again only if the server no longer knows that place. Callers bring the types of objects, with just the fields that they
-//! need, so that nothing else is kept in memory.
+//! Callers define their own [`Object`] types with only the fields that they read, which keeps large lists
+//! small in memory and tolerates fields that an API version omits.
 //!
-//! It knows no kind of object, keeps none, and starts no task.
+//! ```no_run
+//! use skald_kubernetes::{Change, Metadata, Object, Selection, Watch};
+//!
+//! #[derive(Clone, Debug, serde::Deserialize)]
+//! struct Pod {
+//!     metadata: Metadata,
+//! }
+//!
+//! impl Object for Pod {
+//!     fn metadata(&self) -> &Metadata {
+//!         &self.metadata
+//!     }
+//! }
+//!
+//! # async fn example() -> Result<(), skald_kubernetes::ConfigError> {
+//! let client = skald_kubernetes::connect(None)?;
+//! let mut pods = Watch::<Pod>::new(client, &Selection::new("v1", "pods"));
+//! if let Change::All(pods) = pods.next().await {
+//!     assert!(pods.iter().all(|pod| !pod.metadata.name.is_empty()));
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
-#![cfg_attr(
-    test,
-    allow(clippy::disallowed_methods, reason = "tests start tasks and tell the time as they like")
-)]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the clock"))]
 
 mod client;
-mod kubeconfig;
 mod object;
 #[cfg(any(test, feature = "test-server"))]
 pub mod test_server;
 mod watch;
 
-pub use client::{Client, READ_TIMEOUT, SetupError};
+pub use client::{ConfigError, connect, has_status, with_timeout};
 pub use object::{Metadata, Object, Owner, or_default};
-pub use skald_push::Error;
 pub use watch::{Change, Selection, Watch};

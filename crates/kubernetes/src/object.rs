@@ -1,29 +1,33 @@
-//! The fields that all objects have.
+//! Lightweight Kubernetes objects, and their adapter to [`kube::Resource`].
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
+use kube::api::{ApiResource, ObjectMeta};
+use kube::core::DynamicResourceScope;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// An object of the API. Its type needs a default for each field, since some answers carry the metadata alone.
-pub trait Object: DeserializeOwned + Send {
-    /// Returns the metadata.
+/// A Kubernetes object, reduced to the fields that the caller needs.
+pub trait Object: DeserializeOwned + Clone + Debug + Send + 'static {
+    /// Returns the object's metadata.
     fn metadata(&self) -> &Metadata;
 }
 
-/// The metadata of an object.
+/// The subset of `ObjectMeta` that Skald reads. Missing fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metadata {
-    /// The namespace; empty if the object lies in none.
+    /// The namespace. Empty for cluster-scoped objects.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    /// The name.
+    /// The name, unique per namespace and kind.
     pub name: String,
-    /// Tells the object from others that had its name before.
+    /// Distinguishes the object from earlier ones with the same name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// Changes with every change of the object.
+    /// An opaque version that changes with every update.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
     /// The labels.
@@ -32,34 +36,74 @@ pub struct Metadata {
     /// The annotations.
     #[serde(deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// The objects that this one belongs to.
+    /// The objects that own this one.
     #[serde(deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
     pub owner_references: Vec<Owner>,
 }
 
-/// An object that another one belongs to.
+/// The subset of `OwnerReference` that Skald reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(default)]
 pub struct Owner {
-    /// The version of the API that the owner is of.
-    pub api_version: String,
-    /// The kind of the owner.
+    /// The owner's kind, such as `ReplicaSet`.
     pub kind: String,
-    /// The name of the owner.
+    /// The owner's name.
     pub name: String,
-    /// The owner's own number.
-    pub uid: String,
-    /// True for the one owner that controls the object.
+    /// Whether the owner is the object's managing controller.
     #[serde(deserialize_with = "or_default")]
     pub controller: bool,
 }
 
-/// Reads a field for which the API may answer `null`.
+/// Deserializes `null` as the default value. Go APIs encode empty maps and lists as `null`.
 ///
 /// # Errors
-/// Fails if the value is of another type.
+/// Fails if the value has the wrong type.
 pub fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Adapts an [`Object`] to `kube`, whose watcher needs only the resource version.
+#[derive(Clone, Debug)]
+pub(crate) struct Versioned<T> {
+    pub(crate) object: T,
+    meta: Box<ObjectMeta>,
+}
+
+impl<'de, T: Object> Deserialize<'de> for Versioned<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let object = T::deserialize(deserializer)?;
+        let resource_version = Some(object.metadata().resource_version.clone());
+        Ok(Self { object, meta: Box::new(ObjectMeta { resource_version, ..ObjectMeta::default() }) })
+    }
+}
+
+impl<T> kube::Resource for Versioned<T> {
+    type DynamicType = ApiResource;
+    type Scope = DynamicResourceScope;
+
+    fn kind(resource: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&resource.kind)
+    }
+
+    fn group(resource: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&resource.group)
+    }
+
+    fn version(resource: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&resource.version)
+    }
+
+    fn plural(resource: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&resource.plural)
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.meta
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.meta
+    }
 }

@@ -191,15 +191,23 @@ impl HttpClient {
         self.open(request).await?.into_bytes().await
     }
 
+    /// Sends a request once and returns the response, whatever its status.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable or the connection breaks.
+    pub async fn send(&self, request: &Request) -> Result<reqwest::Response, Error> {
+        let Request { method, url, headers, body } = request.clone();
+        let response = self.0.request(method, url).headers(headers).body(body).send().await;
+        response.map_err(|error| transport_error(&request.url, error))
+    }
+
     /// Sends a request without retrying, and returns as soon as the response headers arrive. The body may
     /// stream for hours.
     ///
     /// # Errors
     /// Fails if the server is unreachable or returns an error status.
     pub async fn open(&self, request: &Request) -> Result<HttpResponse, Error> {
-        let Request { method, url, headers, body } = request.clone();
-        let result = self.0.request(method, url).headers(headers).body(body).send().await;
-        let inner = result.map_err(|error| transport_error(&request.url, error))?;
+        let inner = self.send(request).await?;
         let (status, retry_after) = (inner.status(), retry_after(inner.headers()));
         let response = HttpResponse { url: request.url.clone(), inner };
         if status.is_success() && status.as_u16() != STATUS_INGESTION_BLOCKED {

@@ -7,10 +7,10 @@ mod roles;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skald_kubernetes::{Client, Metadata, Object, Selection, Watch};
+use kube::Client;
+use skald_kubernetes::{Metadata, Object, Selection, Watch};
 
 use super::{GroupSink, join_host_port, sanitize_label_name};
-use crate::app::EnvLookup;
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
@@ -22,19 +22,15 @@ pub(crate) use pod::pod_labels;
 /// Watches the objects of one role, and the related objects whose labels are attached to their targets.
 pub(super) struct KubernetesDiscoverer {
     config: KubernetesDiscovery,
-    client: Arc<Client>,
+    client: Client,
     /// The name of the node that this collector runs on.
     node: String,
 }
 
 impl KubernetesDiscoverer {
-    pub(super) fn new(
-        config: &KubernetesDiscovery,
-        node: &str,
-        environment: EnvLookup,
-    ) -> Result<Self, String> {
+    pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self, String> {
         let KubernetesDiscovery { api_server, kubeconfig_file, .. } = config;
-        let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client(environment);
+        let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client();
         let client = client.map_err(|e| format!("kubernetes_sd_configs: {e}"))?;
         Ok(Self { config: config.clone(), client, node: node.to_owned() })
     }
@@ -42,12 +38,12 @@ impl KubernetesDiscoverer {
     /// Publishes target groups to `sink` until the future is dropped.
     pub(super) async fn run(self, sink: GroupSink) {
         let attach_metadata = self.config.attach_metadata;
-        let mut nodes = self.informer::<Node>("/api/v1", "nodes", Role::Node, attach_metadata.node);
+        let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, attach_metadata.node);
         let mut namespaces =
-            self.informer::<Namespace>("/api/v1", "namespaces", Role::Unset, attach_metadata.namespace);
+            self.informer::<Namespace>("v1", "namespaces", Role::Unset, attach_metadata.namespace);
         match self.config.role {
             Role::Pod | Role::Unset => {
-                let mut pods = Informer::new(self.watches("/api/v1", "pods", Role::Pod), PodTargets::new);
+                let mut pods = Informer::new(self.watches("v1", "pods", Role::Pod), PodTargets::new);
                 loop {
                     tokio::select! {
                         () = pods.changed() => {}
@@ -60,24 +56,24 @@ impl KubernetesDiscoverer {
                 }
             }
             Role::Node => {
-                let watches = self.watches("/api/v1", "nodes", Role::Node);
+                let watches = self.watches("v1", "nodes", Role::Node);
                 discover(watches, roles::node_groups, &sink).await;
             }
             Role::Service => {
-                let watches = self.watches("/api/v1", "services", Role::Service);
+                let watches = self.watches("v1", "services", Role::Service);
                 discover(watches, roles::service_groups, &sink).await;
             }
             Role::Ingress => {
-                let watches = self.watches("/apis/networking.k8s.io/v1", "ingresses", Role::Ingress);
+                let watches = self.watches("networking.k8s.io/v1", "ingresses", Role::Ingress);
                 discover(watches, roles::ingress_groups, &sink).await;
             }
             Role::Endpoints => {
-                let watches: Vec<Watch<Endpoints>> = self.watches("/api/v1", "endpoints", Role::Endpoints);
+                let watches: Vec<Watch<Endpoints>> = self.watches("v1", "endpoints", Role::Endpoints);
                 self.discover_endpoints(Informer::new(watches, endpoints::from_endpoints), &sink).await;
             }
             Role::EndpointSlice => {
                 let watches: Vec<Watch<EndpointSlice>> =
-                    self.watches("/apis/discovery.k8s.io/v1", "endpointslices", Role::EndpointSlice);
+                    self.watches("discovery.k8s.io/v1", "endpointslices", Role::EndpointSlice);
                 self.discover_endpoints(Informer::new(watches, endpoints::from_endpoint_slice), &sink).await;
             }
         }
@@ -89,10 +85,9 @@ impl KubernetesDiscoverer {
         mut endpoints: Informer<T, endpoints::ServiceEndpoints>,
         sink: &GroupSink,
     ) {
-        let mut services = self.informer::<Service>("/api/v1", "services", Role::Service, true);
-        let mut pods = self.informer::<Pod>("/api/v1", "pods", Role::Pod, true);
-        let mut nodes =
-            self.informer::<Node>("/api/v1", "nodes", Role::Node, self.config.attach_metadata.node);
+        let mut services = self.informer::<Service>("v1", "services", Role::Service, true);
+        let mut pods = self.informer::<Pod>("v1", "pods", Role::Pod, true);
+        let mut nodes = self.informer::<Node>("v1", "nodes", Role::Node, self.config.attach_metadata.node);
         loop {
             tokio::select! {
                 () = endpoints.changed() => {}
@@ -112,21 +107,26 @@ impl KubernetesDiscoverer {
     }
 
     /// Creates an informer that stores entire objects. A disabled informer stays empty.
-    fn informer<T: Object + Clone>(
+    fn informer<T: Object>(
         &self,
-        api: &str,
-        resource: &str,
+        api_version: &'static str,
+        resource: &'static str,
         role: Role,
         is_enabled: bool,
     ) -> Informer<T, T> {
-        let watches = if is_enabled { self.watches(api, resource, role) } else { vec![] };
+        let watches = if is_enabled { self.watches(api_version, resource, role) } else { vec![] };
         Informer::new(watches, T::clone)
     }
 
     /// Returns one watch per configured namespace, or a single cluster-wide watch.
-    fn watches<T: Object>(&self, api: &str, resource: &str, role: Role) -> Vec<Watch<T>> {
+    fn watches<T: Object>(
+        &self,
+        api_version: &'static str,
+        resource: &'static str,
+        role: Role,
+    ) -> Vec<Watch<T>> {
         let selector = self.config.selectors.iter().find(|selector| selector.role == role);
-        let mut selection = Selection::default();
+        let mut selection = Selection::new(api_version, resource);
         if let Some(selector) = selector {
             (selection.fields, selection.labels) = (selector.field.clone(), selector.label.clone());
         }
@@ -136,14 +136,16 @@ impl KubernetesDiscoverer {
             selection.fields += &format!("{separator}spec.nodeName={}", self.node);
         }
         let namespaces = &self.config.namespaces;
-        let own_namespace = self.client.namespace.clone().filter(|_| namespaces.own_namespace);
+        let own_namespace = namespaces.own_namespace.then(|| self.client.default_namespace().to_owned());
         let mut names: Vec<String> = namespaces.names.iter().cloned().chain(own_namespace).collect();
         names.dedup();
-        let watch = |path| Watch::new(self.client.clone(), Selection { path, ..selection.clone() });
         if names.is_empty() || matches!(resource, "nodes" | "namespaces") {
-            return vec![watch(format!("{api}/{resource}"))];
+            return vec![Watch::new(self.client.clone(), &selection)];
         }
-        names.iter().map(|name| watch(format!("{api}/namespaces/{name}/{resource}"))).collect()
+        names
+            .iter()
+            .map(|name| Watch::new(self.client.clone(), &selection.clone().in_namespace(name)))
+            .collect()
     }
 }
 

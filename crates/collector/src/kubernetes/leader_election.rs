@@ -1,12 +1,13 @@
 //! Leader election among collectors with a Kubernetes `Lease`, as in client-go's `leaderelection` package.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
-use skald_gotext::{Time, layout};
-use skald_kubernetes::{Client, Error, Metadata};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::jiff;
+use kube::api::PostParams;
+use kube::{Api, Error, ResourceExt as _};
+use skald_kubernetes::{has_status, with_timeout};
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock};
 use tokio::time::Instant;
@@ -21,29 +22,9 @@ const RETRY_PERIOD: Duration = Duration::from_secs(4);
 /// work is complete.
 const WATERMARK_ANNOTATION: &str = "skald-collector/done-until";
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Lease {
-    api_version: String,
-    kind: String,
-    metadata: Metadata,
-    spec: LeaseSpec,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct LeaseSpec {
-    holder_identity: Option<String>,
-    lease_duration_seconds: Option<u64>,
-    acquire_time: Option<String>,
-    renew_time: Option<String>,
-    lease_transitions: Option<u64>,
-}
-
 /// A candidate in the leader election.
 pub(crate) struct LeaderElector {
-    pub(crate) client: Arc<Client>,
-    pub(crate) namespace: String,
+    pub(crate) leases: Api<Lease>,
     pub(crate) lease_name: String,
     /// Must be unique among all candidates.
     pub(crate) identity: String,
@@ -66,10 +47,9 @@ impl LeaderElector {
                         Some((previous, observed_at)) if *previous == lease => *observed_at,
                         _ => Instant::now(),
                     };
-                    if lease.can_acquire(&self.identity, observed_at.elapsed()) {
+                    if can_acquire(&lease, &self.identity, observed_at.elapsed()) {
                         let watermark = lease
-                            .metadata
-                            .annotations
+                            .annotations()
                             .get(WATERMARK_ANNOTATION)
                             .and_then(|value| value.parse().ok());
                         match self.update_lease(lease.clone(), watermark).await {
@@ -91,7 +71,7 @@ impl LeaderElector {
         while last_renewal.elapsed() < LEASE_DURATION - RETRY_PERIOD {
             tokio::time::sleep(RETRY_PERIOD).await;
             let result = match self.get_lease().await {
-                Ok(Some(lease)) if lease.is_held_by(&self.identity) => {
+                Ok(Some(lease)) if is_held_by(&lease, &self.identity) => {
                     self.update_lease(lease, watermark()).await
                 }
                 Ok(_) => break,
@@ -107,72 +87,55 @@ impl LeaderElector {
 
     fn log_error(&self, error: &Error) {
         // A conflict is expected: another candidate won the race.
-        if error.status() != Some(StatusCode::CONFLICT) {
+        if !has_status(error, 409) {
             tracing::warn!(lease = self.lease_name, %error, "failed to acquire or renew lease, will retry");
         }
     }
 
-    fn leases_path(&self) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", self.namespace)
-    }
-
     async fn get_lease(&self) -> Result<Option<Lease>, Error> {
-        let path = format!("{}/{}", self.leases_path(), self.lease_name);
-        match self.client.request(Method::GET, &path, None::<&()>).await {
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            result => result.map(Some),
-        }
+        with_timeout(self.leases.get_opt(&self.lease_name)).await
     }
 
     async fn create_lease(&self) -> Result<(), Error> {
-        let mut lease = Lease {
-            api_version: "coordination.k8s.io/v1".into(),
-            kind: "Lease".into(),
-            metadata: Metadata {
-                name: self.lease_name.clone(),
-                namespace: self.namespace.clone(),
-                ..Metadata::default()
-            },
-            spec: LeaseSpec::default(),
-        };
-        lease.set_holder(&self.identity, None);
-        self.client.request::<Lease>(Method::POST, &self.leases_path(), Some(&lease)).await.map(drop)
+        let mut lease = Lease::default();
+        lease.metadata.name = Some(self.lease_name.clone());
+        set_holder(&mut lease, &self.identity, None);
+        with_timeout(self.leases.create(&PostParams::default(), &lease)).await.map(drop)
     }
 
     /// Updates the lease with this collector as its holder. Fails with a conflict if it was modified
     /// concurrently.
     async fn update_lease(&self, mut lease: Lease, watermark: Option<Timestamp>) -> Result<(), Error> {
-        lease.set_holder(&self.identity, watermark);
-        let path = format!("{}/{}", self.leases_path(), self.lease_name);
-        self.client.request::<Lease>(Method::PUT, &path, Some(&lease)).await.map(drop)
+        set_holder(&mut lease, &self.identity, watermark);
+        with_timeout(self.leases.replace(&self.lease_name, &PostParams::default(), &lease)).await.map(drop)
     }
 }
 
-impl Lease {
-    fn is_held_by(&self, identity: &str) -> bool {
-        self.spec.holder_identity.as_deref() == Some(identity)
-    }
+fn is_held_by(lease: &Lease, identity: &str) -> bool {
+    lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()) == Some(identity)
+}
 
-    /// Returns `true` if the lease has no holder, is already held by `identity`, or has expired.
-    fn can_acquire(&self, identity: &str, unchanged_for: Duration) -> bool {
-        let duration = self.spec.lease_duration_seconds.map_or(LEASE_DURATION, Duration::from_secs);
-        let has_holder = self.spec.holder_identity.as_deref().is_some_and(|holder| !holder.is_empty());
-        !has_holder || self.is_held_by(identity) || unchanged_for > duration
-    }
+/// Returns `true` if the lease has no holder, is already held by `identity`, or has expired.
+fn can_acquire(lease: &Lease, identity: &str, unchanged_for: Duration) -> bool {
+    let Some(spec) = &lease.spec else { return true };
+    let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+    spec.holder_identity.as_deref().is_none_or(|holder| holder.is_empty() || holder == identity)
+        || unchanged_for > seconds.map_or(LEASE_DURATION, Duration::from_secs)
+}
 
-    fn set_holder(&mut self, identity: &str, watermark: Option<Timestamp>) {
-        let now = Time::from_nanos(i128::from(SystemClock.now()));
-        let now = Some(layout::format(&now, "2006-01-02T15:04:05.000000Z07:00"));
-        if !self.is_held_by(identity) {
-            self.spec.acquire_time = now.clone();
-            self.spec.lease_transitions = Some(self.spec.lease_transitions.map_or(0, |count| count + 1));
-        }
-        self.spec.renew_time = now;
-        self.spec.holder_identity = Some(identity.to_owned());
-        self.spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs());
-        if let Some(watermark) = watermark {
-            self.metadata.annotations.insert(WATERMARK_ANNOTATION.into(), watermark.to_string());
-        }
+fn set_holder(lease: &mut Lease, identity: &str, watermark: Option<Timestamp>) {
+    let now = jiff::Timestamp::from_nanosecond(SystemClock.now().into()).ok().map(MicroTime);
+    let is_transition = !is_held_by(lease, identity);
+    let spec = lease.spec.get_or_insert_default();
+    if is_transition {
+        spec.acquire_time = now.clone();
+        spec.lease_transitions = Some(spec.lease_transitions.map_or(0, |count| count.saturating_add(1)));
+    }
+    spec.renew_time = now;
+    spec.holder_identity = Some(identity.to_owned());
+    spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs() as i32);
+    if let Some(watermark) = watermark {
+        lease.annotations_mut().insert(WATERMARK_ANNOTATION.into(), watermark.to_string());
     }
 }
 
@@ -183,14 +146,17 @@ mod tests {
     #[test]
     fn lease_expires_without_renewal() {
         let mut lease = Lease::default();
-        assert!(lease.can_acquire("b", Duration::ZERO));
-        lease.set_holder("a", Some(5));
-        assert!(lease.can_acquire("a", Duration::ZERO));
-        assert!(!lease.can_acquire("b", LEASE_DURATION));
-        assert!(lease.can_acquire("b", LEASE_DURATION + Duration::from_secs(1)));
-        lease.set_holder("b", None);
+        assert!(can_acquire(&lease, "b", Duration::ZERO));
+        set_holder(&mut lease, "a", Some(5));
+        assert!(can_acquire(&lease, "a", Duration::ZERO));
+        assert!(!can_acquire(&lease, "b", LEASE_DURATION));
+        assert!(can_acquire(&lease, "b", LEASE_DURATION + Duration::from_secs(1)));
+        set_holder(&mut lease, "b", None);
         assert_eq!(
-            (lease.spec.lease_transitions, lease.metadata.annotations[WATERMARK_ANNOTATION].as_str()),
+            (
+                lease.spec.as_ref().unwrap().lease_transitions,
+                lease.annotations()[WATERMARK_ANNOTATION].as_str()
+            ),
             (Some(1), "5")
         );
     }

@@ -77,7 +77,7 @@ async fn start(base_dir: &Path, url: &str, jobs: &str) -> Service {
     let clients = Clients::new(&config.clients, &metrics.clients).unwrap();
     let plan = ServicePlan::new(config, clients, &metrics, RunOptions::default()).unwrap();
     let server_metrics = ServerMetrics::new(&Registry::new()).unwrap();
-    let process = ProcessContext { metrics, server_metrics, host_name: "one".into(), environment: |_| None };
+    let process = ProcessContext { metrics, server_metrics, host_name: "one".into() };
     plan.start(&process).await.unwrap()
 }
 
@@ -141,7 +141,7 @@ async fn delivers_all_lines_of_short_lived_pods() {
             // Catch up first: pods whose watch history expires before it is read cannot be discovered.
             40 => {
                 wait_for(&received, 2 * (index + 1)).await;
-                api.forget();
+                api.compact();
             }
             _ => {}
         }

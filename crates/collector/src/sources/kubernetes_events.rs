@@ -10,8 +10,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, StatusCode};
-use skald_kubernetes::{Change, Client, Metadata, Selection, Watch};
+use kube::{Api, Client};
+use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
@@ -44,7 +44,7 @@ const EVENTS_SOURCE_ID: u32 = 2;
 
 /// Watches the cluster's events and the pods on this node.
 pub(crate) struct EventSource {
-    client: Arc<Client>,
+    client: Client,
     config: KubernetesEvents,
     node: String,
     relabeling: Relabeling,
@@ -68,7 +68,7 @@ impl EventSource {
             kubeconfig_file: &config.kubeconfig_file,
             http: config.http(),
         };
-        let client = server.client(process.environment)?;
+        let client = server.client()?;
         let relabeling =
             if rules.is_empty() { Relabeling::compile(&default_relabel_configs())? } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");
@@ -99,8 +99,8 @@ impl EventSource {
         let since = watermark.map_or(now - LOOKBACK_NANOS, |watermark| watermark - MAX_OUT_OF_ORDER_NANOS);
         let mut emitter = Emitter::new(EXITS_SOURCE_ID, since);
         let fields = format!("spec.nodeName={}", self.node);
-        let selection = Selection { path: "/api/v1/pods".into(), fields, labels: String::new() };
-        let mut watch: Watch<Pod> = Watch::new(self.client.clone(), selection);
+        let selection = Selection { fields, ..Selection::new("v1", "pods") };
+        let mut watch: Watch<Pod> = Watch::new(self.client.clone(), &selection);
         let mut seen_exits: HashMap<String, HashSet<String>> = HashMap::new();
         loop {
             let change = tokio::select! {
@@ -156,14 +156,13 @@ impl EventSource {
 
     /// Takes part in leader election, and emits cluster events while this collector is the leader.
     async fn run_leader_election(&self) {
-        let namespace = match (&self.config.lease_namespace, &self.client.namespace) {
-            (name, _) if !name.is_empty() => name.clone(),
-            (_, Some(own_namespace)) => own_namespace.clone(),
-            _ => "default".to_owned(),
+        let leases = match self.config.lease_namespace.as_str() {
+            "" => Api::default_namespaced(self.client.clone()),
+            namespace => Api::namespaced(self.client.clone(), namespace),
         };
         let identity = format!("{}-{:08x}", self.node, skald_runtime::random() as u32);
         let lease_name = self.config.lease_name.clone();
-        let elector = LeaderElector { client: self.client.clone(), namespace, lease_name, identity };
+        let elector = LeaderElector { leases, lease_name, identity };
         loop {
             let watermark = elector.acquire().await;
             tracing::info!(lease = elector.lease_name, "elected leader for collecting Kubernetes events");
@@ -181,14 +180,14 @@ impl EventSource {
 
     async fn watch_events(&self, emitter: &mut Emitter) {
         let names = &self.config.namespaces;
-        let paths = if names.is_empty() {
-            vec!["/api/v1/events".to_owned()]
+        let all = Selection::new("v1", "events");
+        let selections = if names.is_empty() {
+            vec![all]
         } else {
-            names.iter().map(|name| format!("/api/v1/namespaces/{name}/events")).collect()
+            names.iter().map(|name| all.clone().in_namespace(name)).collect()
         };
-        let selection = |path| Selection { path, ..Selection::default() };
         let mut watches: Vec<Watch<Event>> =
-            paths.into_iter().map(|path| Watch::new(self.client.clone(), selection(path))).collect();
+            selections.iter().map(|selection| Watch::new(self.client.clone(), selection)).collect();
         let mut pod_cache = HashMap::new();
         while !watches.is_empty() {
             let next = watches.iter_mut().map(|watch| Box::pin(watch.next()));
@@ -238,14 +237,10 @@ impl EventSource {
 
     /// Fetches a pod's meta labels. If the pod is unavailable, builds them from its namespace, name and UID.
     async fn fetch_pod_labels(&self, namespace: &str, name: &str, uid: &str) -> TargetLabels {
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-        let response = self.client.request::<Pod>(Method::GET, &path, None::<&()>).await;
-        let response = response.inspect_err(|error| {
-            if error.status() != Some(StatusCode::NOT_FOUND) {
-                tracing::warn!(%error, "failed to get pod for event");
-            }
-        });
-        let pod = response.ok().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| Pod {
+        let pods = Selection::new("v1", "pods").in_namespace(namespace);
+        let response = pods.get::<Pod>(self.client.clone(), name).await;
+        let response = response.inspect_err(|error| tracing::warn!(%error, "failed to get pod for event"));
+        let pod = response.ok().flatten().filter(|pod| pod.metadata.uid == uid).unwrap_or_else(|| Pod {
             metadata: Metadata {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),

@@ -1,23 +1,21 @@
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
-use skald_push::{HttpClient, HttpSettings};
-use skald_runtime::tls::{Trust, client_config};
 
 use super::*;
+use crate::Metadata;
 use crate::test_server::TestServer;
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
-struct Thing {
+struct Widget {
     metadata: Metadata,
     size: u64,
 }
 
-impl Object for Thing {
+impl Object for Widget {
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
@@ -25,70 +23,63 @@ impl Object for Thing {
 
 const API: &str = "/api/v1";
 
-fn watch(server: &TestServer) -> Watch<Thing> {
-    let settings = HttpSettings {
-        headers: http::HeaderMap::new(),
-        tls: client_config(Trust::SkipVerification, None).unwrap(),
-        accept_gzip: false,
-        timeout: crate::READ_TIMEOUT,
-    };
-    let client = Client::new(server.url().parse().unwrap(), HttpClient::new(settings).unwrap(), None);
-    let selection = Selection { path: "/api/v1/things".into(), ..Selection::default() };
-    Watch::new(Arc::new(client), selection)
+fn watch(server: &TestServer) -> Watch<Widget> {
+    Watch::new(server.client(), &Selection::new("v1", "widgets"))
 }
 
 fn put(server: &TestServer, name: &str, size: u64) {
-    server.apply(API, "things", json!({"metadata": {"namespace": "n", "name": name}, "size": size}));
+    server.apply(API, "widgets", json!({"metadata": {"namespace": "n", "name": name}, "size": size}));
 }
 
-/// The sizes of all things by their names, as one learns them from changes.
+/// Object sizes by name, as reconstructed from the watch.
 #[derive(Default)]
-struct Known(BTreeMap<String, u64>);
+struct Store(BTreeMap<String, u64>);
 
-impl Known {
-    fn take(&mut self, change: Change<Thing>) {
+impl Store {
+    fn apply(&mut self, change: Change<Widget>) {
         match change {
             Change::All(all) => self.0 = all.into_iter().map(|t| (t.metadata.name, t.size)).collect(),
-            Change::Applied(thing) => drop(self.0.insert(thing.metadata.name, thing.size)),
-            Change::Deleted(thing) => drop(self.0.remove(&thing.metadata.name)),
+            Change::Applied(widget) => drop(self.0.insert(widget.metadata.name, widget.size)),
+            Change::Deleted(widget) => drop(self.0.remove(&widget.metadata.name)),
         }
     }
 }
 
 #[tokio::test]
-async fn objects_are_listed_once_and_followed_over_connections_that_end() {
+async fn lists_once_and_resumes_after_disconnect() {
     let server = TestServer::start().await;
     put(&server, "a", 1);
-    let (mut watch, mut known) = (watch(&server), Known::default());
-    known.take(watch.next().await);
+    let (mut watch, mut store) = (watch(&server), Store::default());
+    store.apply(watch.next().await);
     for size in 2..6 {
         server.disconnect();
         put(&server, "a", size);
-        known.take(watch.next().await);
-        assert_eq!(known.0, [("a".to_owned(), size)].into());
+        store.apply(watch.next().await);
+        assert_eq!(store.0, [("a".to_owned(), size)].into());
     }
-    server.delete(API, "things", "n", "a");
-    known.take(watch.next().await);
-    assert_eq!(known.0, BTreeMap::new());
+    server.delete(API, "widgets", "n", "a");
+    store.apply(watch.next().await);
+    assert_eq!(store.0, BTreeMap::new());
     let lists = server.requests().into_iter().filter(|request| !request.contains("watch=true")).count();
     assert_eq!(lists, 1);
+    assert!(server.requests()[0].contains("resourceVersion=0"), "the first list is served from the cache");
 }
 
 #[tokio::test]
-async fn a_server_that_has_forgotten_the_place_is_asked_for_all_objects() {
+async fn relists_when_resource_version_expires() {
     let server = TestServer::start().await;
     put(&server, "gone", 1);
-    let (mut watch, mut known) = (watch(&server), Known::default());
-    known.take(watch.next().await);
-    server.delete(API, "things", "n", "gone");
+    let (mut watch, mut store) = (watch(&server), Store::default());
+    store.apply(watch.next().await);
+    server.delete(API, "widgets", "n", "gone");
     put(&server, "new", 2);
-    server.forget();
-    known.take(watch.next().await);
-    assert_eq!(known.0, [("new".to_owned(), 2)].into());
+    server.compact();
+    store.apply(watch.next().await);
+    assert_eq!(store.0, [("new".to_owned(), 2)].into());
 }
 
 #[tokio::test]
-async fn changes_that_came_together_are_taken_together_and_waiting_can_be_given_up() {
+async fn batches_ready_changes_and_is_cancel_safe() {
     let server = TestServer::start().await;
     let mut watch = watch(&server);
     assert_eq!(watch.next().await, Change::All(vec![]));
@@ -96,15 +87,15 @@ async fn changes_that_came_together_are_taken_together_and_waiting_can_be_given_
     assert!(waiting.is_err());
     server.disconnect();
     (0..100).for_each(|size| put(&server, "a", size));
-    let mut known = Known::default();
+    let mut store = Store::default();
     let mut count = 0;
     while count < 100 {
-        known.take(watch.next().await);
+        store.apply(watch.next().await);
         count += 1;
         while let Some(change) = watch.next_ready() {
-            known.take(change);
+            store.apply(change);
             count += 1;
         }
     }
-    assert_eq!(known.0, [("a".to_owned(), 99)].into());
+    assert_eq!(store.0, [("a".to_owned(), 99)].into());
 }

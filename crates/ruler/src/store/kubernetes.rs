@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::{Method, StatusCode};
+use kube::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skald_kubernetes::{Change, Client, Metadata, Object, Selection, Watch};
+use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, has_status, with_timeout};
 use skald_model::{Result, TenantId};
 use skald_runtime::Clock;
 
@@ -69,7 +69,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Watches Kubernetes objects and caches the rule groups that they contain.
 pub struct KubernetesRuleWatcher {
-    client: Arc<Client>,
+    client: Client,
     clock: Arc<dyn Clock>,
     label_selector: String,
     /// The tenant of objects that do not specify one.
@@ -122,7 +122,7 @@ impl KubernetesRuleWatcher {
         label_selector: &str,
         default_tenant: TenantId,
     ) -> Self {
-        let (client, label_selector) = (Arc::new(client), label_selector.to_owned());
+        let label_selector = label_selector.to_owned();
         Self { client, clock, label_selector, default_tenant, objects: Mutex::default() }
     }
 
@@ -136,9 +136,11 @@ impl KubernetesRuleWatcher {
         while !self.is_kind_served(kind).await {
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
         }
-        let path = format!("/apis/{}/{}", kind.api_version, kind.plural);
-        let selection = Selection { path, labels: self.label_selector.clone(), fields: String::new() };
-        let mut watch = Watch::<RuleObject>::new(self.client.clone(), selection);
+        let selection = Selection {
+            labels: self.label_selector.clone(),
+            ..Selection::new(kind.api_version, kind.plural)
+        };
+        let mut watch = Watch::<RuleObject>::new(self.client.clone(), &selection);
         loop {
             let tenants = match watch.next().await {
                 Change::All(objects) => {
@@ -160,14 +162,11 @@ impl KubernetesRuleWatcher {
 
     /// Returns `true` if the API server serves `kind`, that is, if its CRD is installed.
     async fn is_kind_served(&self, kind: &ObjectKind) -> bool {
-        let path = format!("/apis/{}", kind.api_version);
-        match self.client.request::<Value>(Method::GET, &path, None::<&()>).await {
-            Ok(response) => {
-                response["resources"].as_array().into_iter().flatten().any(|r| r["name"] == kind.plural)
-            }
+        match with_timeout(self.client.list_api_group_resources(kind.api_version)).await {
+            Ok(response) => response.resources.iter().any(|resource| resource.name == kind.plural),
             Err(error) => {
-                if error.status() != Some(StatusCode::NOT_FOUND) {
-                    tracing::warn!(path, %error, "failed to discover Kubernetes API resources");
+                if !has_status(&error, 404) {
+                    tracing::warn!(api_version = kind.api_version, %error, "failed to discover Kubernetes API resources");
                 }
                 false
             }
@@ -284,21 +283,11 @@ mod tests {
         })
     }
 
-    async fn client(server: &TestServer) -> Client {
-        let http = skald_push::HttpClient::from_settings(
-            http::HeaderMap::new(),
-            &skald_push::settings::TlsConfig { insecure_skip_verify: true, ..Default::default() },
-            "",
-            Duration::from_secs(60),
-        );
-        Client::new(server.url().parse().unwrap(), http.unwrap(), None)
-    }
-
     #[tokio::test]
     async fn loads_logql_groups_of_unlabeled_prometheus_rule() {
         let server = TestServer::start().await;
         let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRuleWatcher::new(client(&server).await, Arc::new(SystemClock), "", tenant);
+        let kubernetes = KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant);
         let groups_after = async |exprs: &[&str]| {
             let group = |expr| json!({ "name": expr, "rules": [{ "alert": "A", "expr": expr }] });
             let groups: Vec<_> = exprs.iter().map(group).collect();
@@ -320,13 +309,13 @@ mod tests {
         server.apply(&api, kind.plural, object("one", valid_expr));
         let tenant = TenantId::new("fake").unwrap();
         let kubernetes =
-            KubernetesRuleWatcher::new(client(&server).await, Arc::new(SystemClock), "", tenant.clone());
+            KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant.clone());
         let kubernetes = Arc::new(kubernetes);
         let store = Arc::new(LocalRuleStore::new("/none".into()));
         let rules = MergedRuleStore { store, kubernetes: kubernetes.clone() };
         // Drive the watch manually, so that each change is applied before it is asserted on.
-        let selection = Selection { path: format!("{api}/{}", kind.plural), ..Selection::default() };
-        let mut watch = Watch::<RuleObject>::new(kubernetes.client.clone(), selection);
+        let selection = Selection::new(kind.api_version, kind.plural);
+        let mut watch = Watch::<RuleObject>::new(kubernetes.client.clone(), &selection);
         let Change::All(objects) = watch.next().await else { panic!() };
         for object in objects {
             assert_eq!(kubernetes.apply(kind, object).await, [tenant.clone()].into());

@@ -1,9 +1,9 @@
 //! Reports whether an object's rules were accepted, through status conditions and events that
 //! `kubectl describe` shows.
 
-use http::{Method, StatusCode};
+use kube::api::{DynamicObject, ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use skald_kubernetes::Metadata;
+use skald_kubernetes::{Metadata, Selection, has_status, with_timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{KubernetesRuleWatcher, ObjectKind, RuleObject};
@@ -19,13 +19,14 @@ impl KubernetesRuleWatcher {
             return;
         };
         let Metadata { namespace, name, .. } = &object.metadata;
-        let ObjectKind { api_version, plural, .. } = kind;
-        let path = format!("/apis/{api_version}/namespaces/{namespace}/{plural}/{name}/status");
-        let patch = json!({ "status": { "conditions": conditions } });
-        let result = self.client.request::<Value>(Method::PATCH, &path, Some(&patch)).await;
+        let api = Selection::new(kind.api_version, kind.plural)
+            .in_namespace(namespace)
+            .dynamic_api(self.client.clone());
+        let patch = Patch::Merge(json!({ "status": { "conditions": conditions } }));
+        let result = with_timeout(api.patch_status(name, &PatchParams::default(), &patch)).await;
         // The object may have been deleted.
         if let Err(error) = result.map(drop)
-            && error.status() != Some(StatusCode::NOT_FOUND)
+            && !has_status(&error, 404)
         {
             tracing::warn!(namespace, name, %error, "failed to update status of rule object");
         }
@@ -37,8 +38,7 @@ impl KubernetesRuleWatcher {
         let now = format_time(self.clock.now());
         // A deterministic name deduplicates the event across rulers.
         let event_name = format!("{name}.{:016x}", xxh3_64(format!("{resource_version}{error}").as_bytes()));
-        let event = json!({
-            "metadata": { "name": event_name, "namespace": namespace },
+        let data = json!({
             "involvedObject": {
                 "apiVersion": kind.api_version, "kind": kind.name, "namespace": namespace, "name": name, "uid": uid,
                 "resourceVersion": resource_version,
@@ -51,10 +51,12 @@ impl KubernetesRuleWatcher {
             "lastTimestamp": now,
             "count": 1,
         });
-        let path = format!("/api/v1/namespaces/{namespace}/events");
-        let result = self.client.request::<Value>(Method::POST, &path, Some(&event)).await;
+        let metadata = ObjectMeta { name: Some(event_name), ..ObjectMeta::default() };
+        let event = DynamicObject { types: None, metadata, data };
+        let api = Selection::new("v1", "events").in_namespace(namespace).dynamic_api(self.client.clone());
+        let result = with_timeout(api.create(&PostParams::default(), &event)).await;
         if let Err(error) = result.map(drop)
-            && error.status() != Some(StatusCode::CONFLICT)
+            && !has_status(&error, 409)
         {
             tracing::warn!(namespace, name, %error, "failed to create event for invalid rules");
         }

@@ -6,7 +6,6 @@ use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::Ownership;
-use skald_kubernetes::Client;
 use skald_model::TenantId;
 use skald_ruler::store::{BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, RuleStore};
 use skald_ruler::{Config, Dependencies, FrontendQueryClient, KubernetesConfig, Ruler};
@@ -64,17 +63,10 @@ fn open_kubernetes_rules(
     if !config.enabled {
         return Ok(None);
     }
-    let env_var = |name: &str| {
-        crate::config::environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
-    };
-    let client = if config.kubeconfig.as_os_str().is_empty() {
-        Client::in_cluster(env_var)
-    } else {
-        Client::from_kubeconfig(&config.kubeconfig)
-    };
+    let kubeconfig = Some(config.kubeconfig.as_path()).filter(|path| !path.as_os_str().is_empty());
     let tenant = if config.tenant.is_empty() { no_auth_tenant } else { &config.tenant };
     let tenant = TenantId::new(tenant).context("ruler.kubernetes.tenant")?;
-    let client = client.context("ruler.kubernetes")?;
+    let client = skald_kubernetes::connect(kubeconfig).context("ruler.kubernetes")?;
     Ok(Some(Arc::new(KubernetesRuleWatcher::new(
         client,
         context.clock.clone(),
