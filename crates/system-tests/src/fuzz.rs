@@ -266,8 +266,8 @@ fn tables(data: &Path) -> Result<Vec<String>> {
     let mut tables = Vec::new();
     for entry in entries {
         let name = entry.context("failed to list the tables")?.file_name().to_string_lossy().into_owned();
-        // These directories hold the server's own state and exist without any tenant.
-        if name != "_skald" && name != ".staging" {
+        // This directory holds the server's own state and exists without any tenant.
+        if name != "_skald" {
             tables.push(name);
         }
     }

@@ -1,5 +1,7 @@
 //! Errors from opening a store, and classification of request errors.
 
+use std::io;
+
 use skald_model::Kind;
 
 /// The result of opening a store.
@@ -48,14 +50,15 @@ pub enum Error {
     },
 }
 
-/// Error source that marks a full disk or an exceeded quota.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct StorageFull(pub(crate) String);
-
 /// Returns `true` if a request failed because the store is out of space. An immediate retry would fail too.
 pub(crate) fn is_full(error: &object_store::Error) -> bool {
-    matches!(error, object_store::Error::Generic { source, .. } if source.is::<StorageFull>())
+    matches!(io_error_kind(error), Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+}
+
+/// Returns the kind of the I/O error that caused `error`, if any.
+pub(super) fn io_error_kind(error: &object_store::Error) -> Option<io::ErrorKind> {
+    let mut causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind)
 }
 
 /// Returns true if a read failed because the object ends before the requested range. `object_store` has no public type for this.

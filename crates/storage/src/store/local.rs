@@ -1,13 +1,11 @@
-//! Crash-safe object store backed by a local directory.
+//! Object store backed by a local directory.
 //!
-//! Wraps `LocalFileSystem`, adding sorted listings, pooled buffers for range reads, and durable writes,
-//! because `LocalFileSystem` does not fsync. A write goes to a file under `.staging`, which is fsynced and
-//! then published atomically: by hard link for a create, which fails if the path exists, or by rename for an
-//! overwrite. The parent directory is fsynced before the write is acknowledged. Readers never see a partial
-//! file, even after a power loss.
+//! Wraps [`LocalFileSystem`] with fsync enabled, which writes to a staging file `NAME#N`, syncs it, publishes it
+//! atomically and syncs the directory. This wrapper adds a space reserve, cleanup of abandoned staging files,
+//! sorted listings, and pooled buffers for range reads.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path as FsPath, PathBuf};
@@ -18,22 +16,24 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, Extensions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
-    UploadPart,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::buffer_pool::BufferPool;
-use super::error::StorageFull;
+use super::error::io_error_kind;
 use super::space::{Reserve, UseReserve};
+use crate::table::BlockOrigin;
 
 const STORE: &str = "LocalStore";
-const STAGING: &str = ".staging";
+/// Earlier versions staged uploads here, as `PID-RANDOM#N`.
+const LEGACY_STAGING_DIR: &str = ".staging";
 const WRITES_PER_HOUSEKEEPING: u64 = 16;
 /// Staging files older than this were left by a killed process. Newer ones may belong to a running process
 /// that shares the directory.
@@ -44,7 +44,8 @@ const MAX_STAGING_AGE: Duration = Duration::from_secs(3600);
 pub(crate) struct LocalStore {
     inner: LocalFileSystem,
     root: Arc<PathBuf>,
-    sequence: Arc<AtomicU64>,
+    writes: Arc<AtomicU64>,
+    last_cleanup: Arc<Mutex<Option<Instant>>>,
     buffers: Arc<BufferPool>,
     reserve: Arc<Reserve>,
 }
@@ -61,165 +62,82 @@ impl LocalStore {
     /// Opens `root` without writing to it.
     pub(crate) fn open_existing(root: &FsPath) -> io::Result<Self> {
         let root = fs::canonicalize(root)?;
-        let inner = LocalFileSystem::new_with_prefix(&root).map_err(io::Error::other)?;
-        let reserve = Arc::new(Reserve::new(&root));
-        Ok(Self { inner, reserve, root: Arc::new(root), sequence: Arc::default(), buffers: Arc::default() })
+        Ok(Self {
+            inner: LocalFileSystem::new_with_prefix(&root).map_err(io::Error::other)?.with_fsync(true),
+            reserve: Arc::new(Reserve::new(&root)),
+            root: Arc::new(root),
+            writes: Arc::default(),
+            last_cleanup: Arc::default(),
+            buffers: Arc::default(),
+        })
     }
 
-    /// Removes the staging directory if it is empty.
-    pub(crate) fn remove_empty_staging(&self) {
-        // A non-empty or missing directory is not an error.
-        let _ = fs::remove_dir(self.root.join(STAGING));
-    }
-
-    /// Refills the space reserve, and deletes the staging files of killed processes. Failures are retried the next time.
+    /// Refills the space reserve and, once an hour, deletes abandoned staging files. Best effort.
     fn housekeep(&self) {
         let _ = self.reserve.fill();
-        let Ok(entries) = fs::read_dir(self.root.join(STAGING)) else { return };
-        for entry in entries.flatten() {
-            let modified = entry.metadata().and_then(|m| m.modified());
-            let age = modified.ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age > MAX_STAGING_AGE)
-                && entry.file_name().to_str().is_some_and(is_staging_name)
-            {
-                let _ = fs::remove_file(entry.path());
-            }
+        let Some(mut last_cleanup) = self.last_cleanup.try_lock() else { return };
+        if last_cleanup.is_none_or(|last| last.elapsed() > MAX_STAGING_AGE) {
+            *last_cleanup = Some(Instant::now());
+            delete_abandoned_uploads(&self.root);
+            // Fails unless the directory is empty.
+            let _ = fs::remove_dir(self.root.join(LEGACY_STAGING_DIR));
         }
     }
 
-    fn stage(&self, extensions: &Extensions) -> Result<StagedFile> {
-        let dir = self.root.join(STAGING);
-        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        if (sequence + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
-            self.housekeep();
+    async fn before_write(&self) -> Result<()> {
+        if (self.writes.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(WRITES_PER_HOUSEKEEPING) {
+            let store = self.clone();
+            blocking(move || store.housekeep()).await?;
         }
-        let random = skald_runtime::random();
-        // `LocalFileSystem` omits names that end in `#<digits>` from listings.
-        let path = dir.join(format!("{}-{random}#{sequence}", std::process::id()));
-        let create = || OpenOptions::new().write(true).create_new(true).open(&path);
-        let file = create().or_else(|e| match e.kind() {
-            ErrorKind::NotFound => fs::create_dir_all(&dir).and_then(|()| create()),
-            _ => Err(e),
-        });
-        let file = file.map_err(|e| io_error("create", &path, &e))?;
-        let reserve = extensions.get::<UseReserve>().map(|_| self.reserve.clone());
-        Ok(StagedFile { file: Some(file), path, reserve })
-    }
-
-    fn destination(&self, location: &Path) -> Result<PathBuf> {
-        self.inner.path_to_filesystem(location)
+        Ok(())
     }
 }
 
-/// Returns true for a name of the form `<pid>-<random>#<sequence>`.
-fn is_staging_name(name: &str) -> bool {
-    name.replace(|c: char| c.is_ascii_digit(), "") == "-#"
-}
-
-/// An unpublished file in the staging directory, deleted on drop.
-#[derive(Debug)]
-struct StagedFile {
-    file: Option<File>,
-    path: PathBuf,
-    /// Set if the file may borrow from the reserve.
-    reserve: Option<Arc<Reserve>>,
-}
-
-impl StagedFile {
-    fn write(&mut self, payload: &PutPayload) -> Result<()> {
-        let Some(file) = self.file.as_mut() else {
-            return Err(io_error("write", &self.path, &io::Error::other("upload already ended")));
-        };
-        if let Some(reserve) = &self.reserve {
-            reserve.lend(payload.content_length() as u64);
+/// Deletes the old staging files of blocks below `dir`. `LocalFileSystem` can neither list nor delete them.
+/// Other staging files are small, and their names do not prove that they are Skald's.
+fn delete_abandoned_uploads(dir: &FsPath) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
+            delete_abandoned_uploads(&path);
+        } else if is_staged_block(&path).unwrap_or(false) && age().is_some_and(|age| age > MAX_STAGING_AGE) {
+            let _ = fs::remove_file(path);
         }
-        payload
-            .iter()
-            .try_for_each(|chunk| file.write_all(chunk))
-            .map_err(|e| io_error("write", &self.path, &e))
-    }
-
-    /// Fsyncs the file and atomically publishes it at `to`. The staging file is removed even on failure.
-    fn publish(mut self, to: &FsPath, mode: &PutMode) -> Result<PutResult> {
-        let Some(file) = self.file.take() else {
-            return Err(io_error("publish", to, &io::Error::other("upload already ended")));
-        };
-        file.sync_all().map_err(|e| io_error("sync", &self.path, &e))?;
-        drop(file);
-        let link = || match mode {
-            PutMode::Create => fs::hard_link(&self.path, to),
-            _ => fs::rename(&self.path, to),
-        };
-        let dir = to.parent().unwrap_or(to);
-        let result = link().or_else(|e| match e.kind() {
-            ErrorKind::NotFound => create_dir_durably(dir).and_then(|()| link()),
-            _ => Err(e),
-        });
-        match result {
-            Ok(()) => {}
-            Err(source) if source.kind() == ErrorKind::AlreadyExists => {
-                return Err(Error::AlreadyExists { path: to.display().to_string(), source: source.into() });
-            }
-            Err(e) => return Err(io_error("publish", to, &e)),
-        }
-        sync_dir(dir).map_err(|e| io_error("sync", dir, &e))?;
-        Ok(PutResult { e_tag: None, version: None, extensions: Extensions::default() })
     }
 }
 
-impl Drop for StagedFile {
-    fn drop(&mut self) {
-        self.file = None;
-        // The file no longer exists after a rename.
-        let _ = fs::remove_file(&self.path);
-        let _ = self.reserve.as_ref().map(|reserve| reserve.reclaim());
-    }
+fn is_staged_block(path: &FsPath) -> Option<bool> {
+    let (name, suffix) = path.file_name()?.to_str()?.rsplit_once('#')?;
+    let partition = path.parent()?.file_name()?.to_str()?;
+    let is_legacy = partition == LEGACY_STAGING_DIR && name.trim_matches(|c: char| c.is_ascii_digit()) == "-";
+    let is_block = BlockOrigin::from_path(&format!("{partition}/{name}")).is_some();
+    Some(suffix.parse::<u64>().is_ok() && (is_block || is_legacy))
 }
 
-fn io_error(action: &str, path: &FsPath, source: &io::Error) -> Error {
-    let message = format!("failed to {action} {}: {source}", path.display());
-    match source.kind() {
-        ErrorKind::PermissionDenied => {
-            Error::PermissionDenied { path: path.display().to_string(), source: message.into() }
+/// Maps `EACCES` to [`Error::PermissionDenied`], which is not retried.
+fn write_error(location: &Path, error: Error) -> Error {
+    match io_error_kind(&error) {
+        Some(ErrorKind::PermissionDenied) => {
+            Error::PermissionDenied { path: location.to_string(), source: error.into() }
         }
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            Error::Generic { store: STORE, source: StorageFull(message).into() }
-        }
-        _ => Error::Generic { store: STORE, source: message.into() },
+        _ => error,
     }
 }
 
 /// Creates `dir` and any missing ancestors, and fsyncs the parent of each.
 fn create_dir_durably(dir: &FsPath) -> io::Result<()> {
-    match fs::create_dir(dir) {
-        Ok(()) => sync_dir(dir.parent().unwrap_or(dir)),
-        Err(e) if e.kind() == ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
-        Err(e) if e.kind() == ErrorKind::NotFound => {
-            let parent = dir.parent().filter(|p| !p.as_os_str().is_empty() && *p != dir).ok_or(e)?;
-            create_dir_durably(parent)?;
-            create_dir_durably(dir)
-        }
-        Err(e) => Err(e),
-    }
-}
-
-#[cfg(unix)]
-fn sync_dir(dir: &FsPath) -> io::Result<()> {
-    let dir = if dir.as_os_str().is_empty() { FsPath::new(".") } else { dir };
-    File::open(dir)?.sync_all()
-}
-
-/// Other platforms cannot open a directory as a file, and order directory updates themselves.
-#[cfg(not(unix))]
-fn sync_dir(_: &FsPath) -> io::Result<()> {
-    Ok(())
+    let dir = std::path::absolute(dir)?;
+    let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    fs::create_dir_all(&dir)?;
+    dir.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Runs file I/O on a blocking thread, or inline outside a Tokio runtime.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     match tokio::runtime::Handle::try_current() {
-        Ok(_) => skald_runtime::blocking(work).await?,
-        Err(_) => work(),
+        Ok(_) => Ok(skald_runtime::blocking(work).await?),
+        Err(_) => Ok(work()),
     }
 }
 
@@ -232,20 +150,16 @@ impl std::fmt::Display for LocalStore {
 #[async_trait]
 impl ObjectStore for LocalStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
-        if matches!(opts.mode, PutMode::Update(_)) {
-            return self.inner.put_opts(location, payload, opts).await;
+        self.before_write().await?;
+        let (reserve, bytes) = (self.reserve.clone(), payload.content_length() as u64);
+        let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(reserve.clone()));
+        if loan.is_some() {
+            blocking(move || reserve.lend(bytes)).await?;
+        } else if opts.mode == PutMode::Create {
+            // Commits are conditional puts. Without a reserve, the write reports the full disk.
+            let _ = blocking(move || reserve.release(bytes)).await?;
         }
-        let (store, to) = (self.clone(), self.destination(location)?);
-        blocking(move || {
-            if opts.mode == PutMode::Create {
-                // Commits are conditional puts. Without a reserve the write below reports the full disk.
-                let _ = store.reserve.release(payload.content_length() as u64);
-            }
-            let mut staged = store.stage(&opts.extensions)?;
-            staged.write(&payload)?;
-            staged.publish(&to, &opts.mode)
-        })
-        .await
+        self.inner.put_opts(location, payload, opts).await.map_err(|error| write_error(location, error))
     }
 
     async fn put_multipart_opts(
@@ -253,12 +167,20 @@ impl ObjectStore for LocalStore {
         location: &Path,
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let (store, to) = (self.clone(), self.destination(location)?);
-        let staged = blocking(move || store.stage(&opts.extensions)).await?;
+        self.before_write().await?;
+        let loan = opts.extensions.get::<UseReserve>().map(|_| Loan(self.reserve.clone()));
+        let inner = self
+            .inner
+            .put_multipart_opts(location, opts)
+            .await
+            .map_err(|error| write_error(location, error))?;
+        let mut staging_path = self.inner.path_to_filesystem(location)?.into_os_string();
+        staging_path.push("#1");
         Ok(Box::new(LocalUpload {
-            file: Arc::new(Mutex::new(UploadFile { staged: Some(staged), written: 0 })),
-            next_offset: 0,
-            destination: to,
+            inner,
+            staging_path: staging_path.into(),
+            loan,
+            unwritten_parts: Arc::default(),
         }))
     }
 
@@ -267,7 +189,8 @@ impl ObjectStore for LocalStore {
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let (path, ranges, buffers) = (self.destination(location)?, ranges.to_vec(), self.buffers.clone());
+        let (path, ranges, buffers) =
+            (self.inner.path_to_filesystem(location)?, ranges.to_vec(), self.buffers.clone());
         blocking(move || {
             let read = || {
                 let file = File::open(&path)?;
@@ -279,10 +202,13 @@ impl ObjectStore for LocalStore {
             };
             read().map_err(|e| match e.kind() {
                 ErrorKind::NotFound => Error::NotFound { path: path.display().to_string(), source: e.into() },
-                _ => io_error("read", &path, &e),
+                _ => Error::Generic {
+                    store: STORE,
+                    source: format!("failed to read {}: {e}", path.display()).into(),
+                },
             })
         })
-        .await
+        .await?
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -291,7 +217,7 @@ impl ObjectStore for LocalStore {
             let reserve = reserve.clone();
             async move {
                 if reserve.has_lent() {
-                    let _ = blocking(move || Ok(reserve.reclaim())).await;
+                    let _ = blocking(move || reserve.reclaim()).await;
                 }
                 deleted
             }
@@ -312,30 +238,15 @@ impl ObjectStore for LocalStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let mut listing = self.inner.list_with_delimiter(prefix).await?;
-        listing.common_prefixes.retain(|p| p.as_ref() != STAGING);
-        Ok(listing)
+        self.inner.list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.inner.copy_opts(from, to, options).await?;
-        self.sync_parent(to).await
+        self.inner.copy_opts(from, to, options).await
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        self.inner.rename_opts(from, to, options).await?;
-        self.sync_parent(to).await
-    }
-}
-
-impl LocalStore {
-    async fn sync_parent(&self, location: &Path) -> Result<()> {
-        let to = self.destination(location)?;
-        blocking(move || {
-            let dir = to.parent().unwrap_or(&to);
-            sync_dir(dir).map_err(|e| io_error("sync", dir, &e))
-        })
-        .await
+        self.inner.rename_opts(from, to, options).await
     }
 }
 
@@ -348,67 +259,55 @@ fn sorted(listing: BoxStream<'static, Result<ObjectMeta>>) -> BoxStream<'static,
     collected.try_flatten_stream().boxed()
 }
 
-/// A multipart upload. Parts are laid out in `put_part` call order, regardless of polling order.
+/// Reclaims the space that a write borrowed from the reserve when dropped.
+#[derive(Debug)]
+struct Loan(Arc<Reserve>);
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        let _ = self.0.reclaim();
+    }
+}
+
+/// A multipart upload that may borrow from the reserve, and never publishes a file with a hole.
 #[derive(Debug)]
 struct LocalUpload {
-    file: Arc<Mutex<UploadFile>>,
-    next_offset: u64,
-    destination: PathBuf,
-}
-
-#[derive(Debug)]
-struct UploadFile {
-    staged: Option<StagedFile>,
-    written: u64,
-}
-
-impl UploadFile {
-    fn write_at(&mut self, offset: u64, payload: &PutPayload) -> Result<()> {
-        use std::io::{Seek, SeekFrom};
-        let Some(staged) = self.staged.as_mut() else {
-            return Err(Error::Generic { store: STORE, source: "upload already ended".into() });
-        };
-        if let Some(file) = staged.file.as_mut() {
-            file.seek(SeekFrom::Start(offset)).map_err(|e| io_error("seek", &staged.path, &e))?;
-        }
-        staged.write(payload)?;
-        self.written += payload.content_length() as u64;
-        Ok(())
-    }
+    inner: Box<dyn MultipartUpload>,
+    staging_path: PathBuf,
+    loan: Option<Loan>,
+    /// Parts that are in flight, failed or were dropped.
+    unwritten_parts: Arc<AtomicU64>,
 }
 
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let offset = self.next_offset;
-        self.next_offset += data.content_length() as u64;
-        let file = Arc::clone(&self.file);
-        blocking(move || file.lock().write_at(offset, &data)).boxed()
+        let (reserve, bytes) = (self.loan.as_ref().map(|loan| loan.0.clone()), data.content_length() as u64);
+        let (write, unwritten_parts) = (self.inner.put_part(data), self.unwritten_parts.clone());
+        unwritten_parts.fetch_add(1, Ordering::SeqCst);
+        Box::pin(async move {
+            if let Some(reserve) = reserve {
+                blocking(move || reserve.lend(bytes)).await?;
+            }
+            write.await?;
+            unwritten_parts.fetch_sub(1, Ordering::SeqCst);
+            Ok(())
+        })
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let (file, to, size) = (Arc::clone(&self.file), self.destination.clone(), self.next_offset);
-        blocking(move || {
-            let mut file = file.lock();
-            // A part that failed or was never polled leaves a hole, so the file must not be published.
-            if file.written != size {
-                let message = format!("upload has {} of {size} bytes", file.written);
-                return Err(Error::Generic { store: STORE, source: message.into() });
-            }
-            let Some(staged) = file.staged.take() else {
-                return Err(Error::Generic { store: STORE, source: "upload already ended".into() });
-            };
-            staged.publish(&to, &PutMode::Overwrite)
-        })
-        .await
+        if self.unwritten_parts.load(Ordering::SeqCst) > 0 {
+            return Err(Error::Generic { store: STORE, source: "upload has unwritten parts".into() });
+        }
+        let result = self.inner.complete().await;
+        if result.is_err() {
+            // `LocalFileSystem` leaks the staging file if the sync or the rename fails, as on a full disk.
+            let _ = tokio::fs::remove_file(&self.staging_path).await;
+        }
+        result
     }
 
     async fn abort(&mut self) -> Result<()> {
-        let file = Arc::clone(&self.file);
-        blocking(move || {
-            drop(file.lock().staged.take());
-            Ok(())
-        })
-        .await
+        self.inner.abort().await
     }
 }

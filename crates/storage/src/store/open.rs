@@ -107,9 +107,7 @@ async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Ar
     let directory = config.directory.clone();
     let opened = skald_runtime::blocking(move || LocalStore::open(&directory)).await;
     let store = opened.map_err(|e| unusable(e.into()))?.map_err(|e| unusable(e.into()))?;
-    let probe_result = probe(&store, "").await;
-    store.remove_empty_staging();
-    match probe_result {
+    match probe(&store, "").await {
         Ok(()) => Ok(Arc::new(store)),
         Err(ProbeError::Failed(e)) => Err(unusable(e.into())),
         Err(ProbeError::NoConditionalPut(outcome)) => {

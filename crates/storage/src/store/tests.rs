@@ -168,7 +168,7 @@ async fn local_store_honors_put_mode() {
     assert_eq!(read(&store, path.as_ref()).await, "one");
     store.put(&path, "three".into()).await.unwrap();
     assert_eq!(read(&store, path.as_ref()).await, "three");
-    assert_eq!(std::fs::read_dir(temp.path().join(".staging")).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(temp.path().join("t/date=2026-01-01")).unwrap().count(), 1);
     let root = store.list_with_delimiter(None).await.unwrap();
     assert_eq!(root.common_prefixes, [Path::from("t")]);
 }
@@ -214,22 +214,24 @@ async fn local_multipart_upload_is_atomic() {
     let mut aborted = store.put_multipart(&Path::from("t/z")).await.unwrap();
     aborted.put_part("ab".into()).await.unwrap();
     aborted.abort().await.unwrap();
-    drop((incomplete, aborted));
+    incomplete.abort().await.unwrap();
     assert_eq!(paths(&store).await, ["t/x"]);
-    assert_eq!(std::fs::read_dir(temp.path().join(".staging")).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(temp.path().join("t")).unwrap().count(), 1);
 }
 
 #[tokio::test]
 async fn deletes_stale_staging_files() {
     let temp = tempfile::tempdir().unwrap();
-    let staging = temp.path().join(".staging");
-    std::fs::create_dir(&staging).unwrap();
-    let old = std::fs::File::create(staging.join("1-2#3")).unwrap();
-    old.set_modified(std::time::SystemTime::now() - Duration::from_secs(7200)).unwrap();
-    std::fs::File::create(staging.join("1-2#4")).unwrap();
+    let partition = temp.path().join("t/date=2026-01-01");
+    std::fs::create_dir_all(&partition).unwrap();
+    let block = "1-i-1-1-0-0123456789abcdef.parquet";
+    let files = [(format!("{block}#1"), 7200), (format!("{block}#2"), 0), ("foreign.parquet#1".into(), 7200)];
+    for (name, age_seconds) in &files {
+        let file = std::fs::File::create(partition.join(name)).unwrap();
+        file.set_modified(std::time::SystemTime::now() - Duration::from_secs(*age_seconds)).unwrap();
+    }
     let store = LocalStore::open(temp.path()).unwrap();
-    let remaining: Vec<_> = std::fs::read_dir(&staging).unwrap().map(|e| e.unwrap().file_name()).collect();
-    assert_eq!(remaining, ["1-2#4"]);
+    assert_eq!(files.map(|(name, _)| partition.join(name).exists()), [false, true, true]);
     assert!(paths(&store).await.is_empty());
 }
 
