@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Outcome;
 use crate::connection::Connection;
-use crate::reporter::{format_count, progress_bar};
+use crate::reporter::format_count;
 use crate::session::Session;
 
 use counts::PushCounts;
@@ -221,13 +221,10 @@ impl Pusher<'_> {
 
     fn show_progress(&self, input: &Input) {
         let counts = &self.requests.counts;
-        self.session.reporter.draw_progress(|| {
-            let entries = format!("{} entries", format_count(counts.acknowledged()));
-            match input.total_bytes() {
-                Some(size) => format!("{} {entries}", progress_bar(input.bytes_read(), size, 30)),
-                None => entries,
-            }
-        });
+        let fraction = input.total_bytes().map(|size| input.bytes_read() as f64 / size.max(1) as f64);
+        self.session
+            .reporter
+            .draw_progress(fraction, || format!("{} entries", format_count(counts.acknowledged())));
     }
 }
 

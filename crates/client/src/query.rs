@@ -117,7 +117,7 @@ async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -
         pages += 1;
         session
             .reporter
-            .draw_progress(|| format!("{} lines, {} pages", format_count(lines), format_count(pages)));
+            .draw_progress(None, || format!("{} lines, {} pages", format_count(lines), format_count(pages)));
     }
     if lines == 0 {
         report_no_results(session, args, start, end);

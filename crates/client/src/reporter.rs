@@ -1,13 +1,14 @@
 //! Status messages and the progress line on stderr.
 
-use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-const MIN_REDRAW_INTERVAL: Duration = Duration::from_millis(150);
+/// Callers report progress per entry, which is too often to format a message.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Retries are reported once they have lasted this long.
 const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(5);
 /// A retry streak ends after this long without a failure.
@@ -23,7 +24,8 @@ pub(crate) fn write_stderr(text: &str) {
 pub(crate) struct Reporter {
     quiet: bool,
     is_terminal: bool,
-    progress_line: Arc<Mutex<ProgressLine>>,
+    /// The progress line, and the earliest time of its next update.
+    progress_bar: Arc<Mutex<Option<(ProgressBar, Instant)>>>,
     retries: Arc<Mutex<RetryStreak>>,
 }
 
@@ -53,19 +55,13 @@ impl RetryStreak {
     }
 }
 
-#[derive(Debug, Default)]
-struct ProgressLine {
-    drawn_at: Option<Instant>,
-    width: usize,
-}
-
 impl Reporter {
     /// If `quiet` is set, only [`Reporter::warn`] produces output.
     pub(crate) fn new(quiet: bool) -> Self {
         Self {
             quiet,
             is_terminal: stderr().is_terminal(),
-            progress_line: Arc::default(),
+            progress_bar: Arc::default(),
             retries: Arc::default(),
         }
     }
@@ -95,27 +91,31 @@ impl Reporter {
         write_stderr(text);
     }
 
-    /// Redraws the progress line, at most once per [`MIN_REDRAW_INTERVAL`] and only on a terminal.
-    pub(crate) fn draw_progress(&self, text: impl FnOnce() -> String) {
+    /// Shows `message` on the progress line, after a bar if the `fraction` completed (0 to 1) is known. Does
+    /// nothing unless stderr is a terminal.
+    pub(crate) fn draw_progress(&self, fraction: Option<f64>, message: impl FnOnce() -> String) {
         if self.quiet || !self.is_terminal {
             return;
         }
-        let mut progress_line = self.progress_line.lock().unwrap_or_else(PoisonError::into_inner);
-        if progress_line.drawn_at.is_some_and(|drawn_at| drawn_at.elapsed() < MIN_REDRAW_INTERVAL) {
+        let mut progress_bar = self.progress_bar.lock().unwrap_or_else(PoisonError::into_inner);
+        let (bar, next_update) = progress_bar.get_or_insert_with(|| {
+            let template =
+                if fraction.is_some() { "[{bar:20}] {percent:>3}% {wide_msg}" } else { "{wide_msg}" };
+            let style = ProgressStyle::with_template(template).expect("the template is valid");
+            (ProgressBar::new(1000).with_style(style.progress_chars("=> ")), Instant::now())
+        });
+        if Instant::now() < *next_update {
             return;
         }
-        let text = text();
-        let width = text.chars().count();
-        let _ = write!(stderr(), "\r{text}{}", " ".repeat(progress_line.width.saturating_sub(width)));
-        *progress_line = ProgressLine { drawn_at: Some(Instant::now()), width };
+        *next_update = Instant::now() + PROGRESS_INTERVAL;
+        bar.set_position((fraction.unwrap_or(0.0) * 1000.0) as u64);
+        bar.set_message(message());
     }
 
     /// Erases the progress line. Call this before writing other output.
     pub(crate) fn clear_progress(&self) {
-        let mut progress_line = self.progress_line.lock().unwrap_or_else(PoisonError::into_inner);
-        if progress_line.width > 0 {
-            let _ = write!(stderr(), "\r{}\r", " ".repeat(progress_line.width));
-            *progress_line = ProgressLine::default();
+        if let Some((bar, _)) = self.progress_bar.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            bar.finish_and_clear();
         }
     }
 }
@@ -130,24 +130,7 @@ fn strip_admin_advice(text: &str) -> &str {
 
 /// Formats `number` with thousands separators.
 pub(crate) fn format_count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
-}
-
-/// Renders `done / total` as a bar of `width` characters followed by a percentage.
-pub(crate) fn progress_bar(done: u64, total: u64, width: usize) -> String {
-    let fraction = if total == 0 { 1.0 } else { (done as f64 / total as f64).min(1.0) };
-    let filled = (fraction * width as f64) as usize;
-    let mut out = String::new();
-    let _ = write!(out, "[{}{}] {:3.0}%", "#".repeat(filled), "-".repeat(width - filled), fraction * 100.0);
-    out
+    HumanCount(number).to_string()
 }
 
 #[cfg(test)]
@@ -179,13 +162,5 @@ mod tests {
             "429: limit of 4 MB/s exceeded, reduce log volume or contact your Loki administrator to see";
         assert_eq!(strip_admin_advice(text), "429: limit of 4 MB/s exceeded");
         assert_eq!(strip_admin_advice("no route"), "no route");
-    }
-
-    #[test]
-    fn renders_progress_bar() {
-        assert_eq!(progress_bar(0, 10, 4), "[----]   0%");
-        assert_eq!(progress_bar(5, 10, 4), "[##--]  50%");
-        assert_eq!(progress_bar(11, 10, 4), "[####] 100%");
-        assert_eq!(progress_bar(0, 0, 2), "[##] 100%");
     }
 }

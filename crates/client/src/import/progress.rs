@@ -10,7 +10,7 @@ use skald_runtime::units::format_nanos;
 use tokio::time::Instant;
 
 use super::copy::CopyReport;
-use crate::reporter::{Reporter, format_count, progress_bar};
+use crate::reporter::{Reporter, format_count};
 use crate::response::LabelMap;
 
 /// Interval between progress messages if stderr is not a terminal.
@@ -70,10 +70,11 @@ impl Progress {
         let mut state = self.state();
         state.lines += lines;
         state.bytes += bytes;
-        self.reporter.draw_progress(|| self.progress_line(&state));
+        let fraction = state.done_nanos as f64 / self.total_nanos.max(1) as f64;
+        self.reporter.draw_progress(Some(fraction), || self.progress_line(&state));
         if !self.reporter.is_terminal() && state.reported_at.elapsed() >= REPORT_INTERVAL {
             state.reported_at = Instant::now();
-            self.reporter.info(&self.progress_line(&state));
+            self.reporter.info(&format!("{:.0}% {}", fraction * 100.0, self.progress_line(&state)));
         }
     }
 
@@ -142,8 +143,7 @@ impl Progress {
             String::new()
         };
         format!(
-            "{} {} lines, {}, {}/s{eta}",
-            progress_bar(state.done_nanos.max(0) as u64, self.total_nanos.max(1) as u64, 20),
+            "{} lines, {}, {}/s{eta}",
             format_count(state.lines),
             format_bytes(state.bytes),
             format_bytes((state.bytes as f64 / elapsed) as u64),
