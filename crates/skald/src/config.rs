@@ -14,6 +14,7 @@ mod limits;
 mod loki_file;
 mod memory;
 mod overrides;
+mod renamed;
 mod rule_storage;
 mod s3_url;
 mod secrets;

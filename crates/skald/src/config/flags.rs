@@ -48,10 +48,10 @@ fn parse(table: &'static str) -> Vec<FlagMapping> {
 /// unknown.
 pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
-        return Some(key.clone());
+        return Some(super::renamed::resolve_key(key));
     }
     let name = flag.name.trim_start_matches('-');
-    let direct_key = name.replace('-', "_");
+    let direct_key = super::renamed::resolve_key(&name.replace('-', "_"));
     let matching = || FLAGS.iter().filter(|entry| entry.matches(name));
     if let Some(exact) = matching().find(|entry| !entry.is_prefix) {
         return exact.map_to_key(name);

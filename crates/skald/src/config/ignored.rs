@@ -35,11 +35,11 @@ pub(crate) struct IgnoredSummary {
 impl IgnoredSummary {
     pub(crate) fn new(ignored: &[IgnoredSetting]) -> Self {
         let names = |reason: IgnoreReason| {
-            let matching = ignored.iter().filter(|u| u.reason == reason);
-            join_by_section(matching.map(|u| u.name.as_str()))
+            let matching = ignored.iter().filter(|setting| setting.reason == reason);
+            join_by_section(matching.map(|setting| setting.name.as_str()))
         };
-        let unsupported = ignored.iter().filter_map(|u| match u.reason {
-            IgnoreReason::Unsupported(message) => Some((u.name.clone(), message)),
+        let unsupported = ignored.iter().filter_map(|setting| match setting.reason {
+            IgnoreReason::Unsupported(message) => Some((setting.name.clone(), message)),
             IgnoreReason::Unneeded | IgnoreReason::Tuning => None,
         });
         Self {

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::ignored::{IgnoreReason, IgnoredSetting};
 use super::keys::Effect;
-use super::{Error, Flag, expand, flags, keys, loki_file, read_file, storage, yaml};
+use super::{Error, Flag, expand, flags, keys, loki_file, read_file, renamed, storage, yaml};
 
 /// A tree of keys from a single source.
 pub(super) struct Layer {
@@ -65,6 +65,7 @@ impl Layer {
         }
         let mut tree = yaml::parse(&text).map_err(fail)?;
         let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
+        renamed::resolve_file(&mut tree).map_err(fail)?;
         let moved = loki_file::normalize(&mut tree).map_err(fail)?;
         let ignored = keys::check(&mut tree, defaults, moved.as_ref()).map_err(fail)?;
         coerce(&mut tree, defaults, false);
@@ -146,6 +147,7 @@ impl Default for LayerBuilder {
 
 impl LayerBuilder {
     fn set(&mut self, name: &str, key: &str, value: &str, defaults: &Value) -> Result<(), String> {
+        let key = &renamed::resolve_key(key);
         match keys::effect(key, value, defaults)? {
             Effect::Applied => insert(&mut self.tree, key, Value::String(value.to_owned())),
             Effect::Ignored(reason) => self.ignored.push(IgnoredSetting { name: name.to_owned(), reason }),

@@ -40,6 +40,25 @@ fn check_error(text: &str, fragments: &[&str]) {
 }
 
 #[test]
+fn accepts_old_names_of_renamed_settings() {
+    let defaults = serde_json::to_value(Config::default()).unwrap();
+    for (section, old, new) in renamed::RENAMED {
+        let value = match &defaults[section][new] {
+            Value::Bool(default) => (!default).to_string(),
+            Value::Array(_) => "[a]".to_owned(),
+            Value::String(text) if text.ends_with('s') => "77s".to_owned(),
+            _ => "77MB".to_owned(),
+        };
+        let expected = load_yaml(&format!("{section}: {{{new}: {value}}}")).unwrap().config;
+        assert_ne!(expected, load_yaml("").unwrap().config, "{new}");
+        assert_eq!(load_yaml(&format!("{section}: {{{old}: {value}}}")).unwrap().config, expected);
+        let variable = format!("SKALD_{section}__{old}").to_uppercase();
+        assert_eq!(load_environment(&[(&variable, value.trim_matches(['[', ']']))]).unwrap(), expected);
+        check_error(&format!("{section}: {{{old}: {value}, {new}: {value}}}"), &[old, new]);
+    }
+}
+
+#[test]
 fn loads_loki_example() {
     let LoadedConfig { config, ignored, .. } = load_fixture("single-binary-filesystem.yaml");
     assert_eq!(config.common.storage.location(), "/tmp/loki/chunks/skald");
