@@ -103,8 +103,9 @@ pub(crate) enum ConfigCommand {
 pub(crate) enum BlockCommand {
     /// Print a block's metadata: rows, streams, sizes and filters.
     Inspect {
-        /// The block's Parquet file.
-        file: PathBuf,
+        /// The Parquet files of the blocks.
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
 }
 

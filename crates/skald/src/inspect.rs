@@ -2,14 +2,34 @@
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use skald_storage::block;
 
+/// Prints each block, under its name if there are several. An invalid file does not stop the others.
+pub(crate) fn run(files: &[PathBuf]) -> Result<()> {
+    if let [file] = files {
+        print!("{}", describe(file)?);
+        return Ok(());
+    }
+    let mut failures = 0;
+    for file in files {
+        match describe(file) {
+            Ok(description) => println!("==> {} <==\n{description}", file.display()),
+            Err(error) => {
+                eprintln!("error: {error:#}");
+                failures += 1;
+            }
+        }
+    }
+    ensure!(failures == 0, "failed to inspect {failures} of {} files", files.len());
+    Ok(())
+}
+
 /// Describes the block at `path`. Reads only the metadata at the end of the file.
-pub(crate) fn describe(path: &Path) -> Result<String> {
+fn describe(path: &Path) -> Result<String> {
     let name = path.display();
     let mut reader = File::open(path).with_context(|| format!("failed to open {name}"))?;
     let size = reader.metadata().with_context(|| format!("failed to read {name}"))?.len();

@@ -73,10 +73,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             print!("{}", load_config(&args)?.config.to_yaml());
             Ok(())
         }
-        Command::Block(BlockCommand::Inspect { file }) => {
-            print!("{}", inspect::describe(&file)?);
-            Ok(())
-        }
+        Command::Block(BlockCommand::Inspect { files }) => inspect::run(&files),
         Command::Retention(RetentionCommand::Plan { tenants, args }) => {
             print!(
                 "{}",
