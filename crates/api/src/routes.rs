@@ -203,6 +203,10 @@ impl Route {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
     use super::*;
 
     /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
@@ -216,32 +220,63 @@ mod tests {
         Some(body.split_once("://")?.1.split_once([';', '/'])?.0)
     }
 
-    fn paths<S>(routes: &[RouteEntry<S>]) -> Vec<&'static str> {
-        routes.iter().map(|(route, _)| route.path).collect()
+    fn routes<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {
+        entries.iter().map(|(route, _)| *route).collect()
     }
 
-    #[test]
-    fn gateway_forwards_each_route_to_its_component() {
-        let tables = [
-            (paths(&process_routes()), Some("query-frontend")),
-            (paths(&distributor_routes()), Some("distributor")),
-            (paths(&query_frontend_routes()), Some("query-frontend")),
-            (paths(&tail_routes()), Some("query-frontend")),
-            (paths(&delete_request_routes()), Some("query-frontend")),
-            (paths(&flush_routes()), Some("query-frontend")),
-            (paths(&ingester_routes()), None),
-            (paths(&compactor_routes()), Some("compactor")),
-            (paths(&ruler_routes()), Some("ruler")),
-            (paths(&cluster_routes()), Some("query-frontend")),
-            (paths(&ui_routes()), Some("query-frontend")),
+    /// Returns every route table with the component that the gateway should forward it to.
+    fn route_tables() -> Vec<(Vec<Route>, Option<&'static str>)> {
+        let tables = vec![
+            (routes(&process_routes()), Some("query-frontend")),
+            (routes(&distributor_routes()), Some("distributor")),
+            (routes(&query_frontend_routes()), Some("query-frontend")),
+            (routes(&tail_routes()), Some("query-frontend")),
+            (routes(&delete_request_routes()), Some("query-frontend")),
+            (routes(&flush_routes()), Some("query-frontend")),
+            (routes(&ingester_routes()), None),
+            (routes(&compactor_routes()), Some("compactor")),
+            (routes(&ruler_routes()), Some("ruler")),
+            (routes(&cluster_routes()), Some("query-frontend")),
+            (routes(&ui_routes()), Some("query-frontend")),
         ];
         assert_eq!(
             include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(),
             tables.len() + 1,
             "a route table is missing from this test"
         );
-        for (paths, expected) in tables {
-            for path in paths {
+        tables
+    }
+
+    #[test]
+    fn openapi_description_matches_routes() {
+        let methods =
+            [("get", GET), ("post", POST), ("put", PUT), ("delete", DELETE), ("patch", MethodFilter::PATCH)];
+        let openapi: Value = serde_yaml_ng::from_str(include_str!("../../../docs/openapi.yaml")).unwrap();
+        let mut documented = BTreeSet::new();
+        for (path, item) in openapi["paths"].as_object().unwrap() {
+            for (method, _) in methods.iter().filter(|(method, _)| item.get(method).is_some()) {
+                documented.insert(format!("{method} {path} {}", item[method]["x-access"].as_str().unwrap()));
+            }
+        }
+        let mut served = BTreeSet::new();
+        for route in route_tables().into_iter().flat_map(|(routes, _)| routes) {
+            let access = format!("{:?}", route.access).to_lowercase();
+            for (method, _) in methods.iter().filter(|(_, filter)| route.methods.or(*filter) == route.methods)
+            {
+                served.insert(format!("{method} {} {access}", route.path));
+            }
+        }
+        let mismatches: Vec<_> = served.symmetric_difference(&documented).collect();
+        assert!(
+            mismatches.is_empty(),
+            "only in the route table or only in docs/openapi.yaml: {mismatches:?}"
+        );
+    }
+
+    #[test]
+    fn gateway_forwards_each_route_to_its_component() {
+        for (routes, expected) in route_tables() {
+            for Route { path, .. } in routes {
                 let is_per_process = ["/metrics", "/log_level"].contains(&path);
                 assert_eq!(upstream(path), expected.filter(|_| !is_per_process), "{path}");
             }

@@ -1,0 +1,1024 @@
+openapi: 3.1.0
+info:
+  title: Skald HTTP API
+  version: 0.1.0
+  license: {name: Apache License 2.0, identifier: Apache-2.0}
+  description: |
+    Skald is a log store that implements the HTTP API of Loki 3.5. It adds ingestion formats, exports and administration endpoints.
+    A process serves only the endpoints of the roles that it runs and returns 404 for the others. Every `GET` also accepts `HEAD`.
+
+    **Authentication** is off unless `auth.file` is set. The `x-access` field of each operation names the access that it then requires:
+
+    - `open`: no credentials.
+    - `metrics`: no credentials while `auth.metrics_open` is true (the default), otherwise the `admin` permission.
+    - `authenticated`: any account.
+    - `read`, `write`, `admin`: an account with that permission.
+
+    **Forms.** Operations with a form body read their query parameters from the form first and the URL second. A mandatory parameter
+    of such an operation is therefore marked as required in its description only. An empty value counts as absent.
+
+    **Browsers.** Cross-origin WebSocket and state-changing requests get 403 unless `server.http_allowed_origins` lists the origin.
+servers:
+  - {url: "http://127.0.0.1:3100", description: "The default address. Append `server.http_path_prefix` if it is set."}
+security: [{}, {bearerAuth: []}, {basicAuth: []}]
+tags:
+  - {name: Ingestion, description: Push log entries. Served by distributors.}
+  - {name: Query, description: "Run LogQL queries, export entries and tail streams. Served by query frontends."}
+  - {name: Metadata, description: "Discover labels, streams, fields, patterns and volumes. Served by query frontends."}
+  - {name: Active queries, description: List and cancel the queries that run on one query frontend.}
+  - {name: Deletion, description: Manage delete requests. All return 403 if the tenant's `deletion_mode` is `disabled`.}
+  - {name: Rules, description: Manage alerting and recording rules. Served by rulers unless `ruler.enable_api` is false.}
+  - {name: Status, description: "Probes, metrics, configuration and limits. Served by every process."}
+  - {name: Cluster, description: "Membership, flushes, ingester shutdown and compaction status."}
+  - {name: Web UI, description: The built-in web UI. Served by query frontends unless `server.ui_enabled` is false.}
+
+paths:
+  # Ingestion
+  /loki/api/v1/push:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Import"}]
+    post:
+      operationId: push
+      summary: Push entries
+      tags: [Ingestion]
+      x-access: write
+      description: >-
+        If some entries are rejected, the others are still stored, and the error lists up to ten rejections. Retries are deduplicated. While
+        ingestion is blocked for the tenant, the status is `block_ingestion_status_code` (260 by default).
+      requestBody:
+        required: true
+        description: JSON, or a Snappy-compressed `logproto.PushRequest`. `Content-Encoding` may be `gzip` or `deflate`.
+        content: {application/json: {schema: {$ref: "#/components/schemas/PushRequest"}}, application/x-protobuf: {}}
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
+  /otlp/v1/logs:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    post:
+      operationId: pushOtlp
+      summary: Push OpenTelemetry logs
+      tags: [Ingestion]
+      x-access: write
+      description: The tenant's `otlp_config` selects the attributes that become labels. The others become structured metadata.
+      requestBody:
+        required: true
+        description: An OTLP `ExportLogsServiceRequest`. `Content-Encoding` may be `gzip`, `zstd` or `lz4`.
+        content: {application/x-protobuf: {}, application/json: {schema: {type: object}}}
+      responses:
+        "204": {$ref: "#/components/responses/Done"}
+        default: {description: "A protobuf `google.rpc.Status`, or text if authentication fails. Internal errors are reported as 503.",
+          content: {application/octet-stream: {}, text/plain: {}}}
+  /insert/jsonline:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: {operationId: pushJsonLines, summary: "Push JSON objects, each stored verbatim as one log line", tags: [Ingestion],
+      x-access: write, requestBody: {$ref: "#/components/requestBodies/Documents"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /insert/lines:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"}]
+    post: {operationId: pushLines, summary: "Push plain UTF-8 lines, timestamped on arrival", tags: [Ingestion], x-access: write,
+      requestBody: {$ref: "#/components/requestBodies/Documents"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /elasticsearch/_bulk:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post:
+      operationId: pushBulk
+      summary: Push documents in the Elasticsearch bulk format
+      tags: [Ingestion]
+      x-access: write
+      description: >-
+        Only the `index` and `create` actions are supported. `_index` becomes the `index` label. Validation failures are reported in the
+        items; malformed input, overload and server errors fail the whole request.
+      requestBody: {$ref: "#/components/requestBodies/Documents"}
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/Error"}}
+  /_bulk:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
+      {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
+    post: {operationId: pushBulkAlias, summary: Alias of /elasticsearch/_bulk, tags: [Ingestion], x-access: write,
+      requestBody: {$ref: "#/components/requestBodies/Documents"},
+      responses: {"200": {$ref: "#/components/responses/Bulk"}, default: {$ref: "#/components/responses/Error"}}}
+  /elasticsearch:
+    get: {operationId: getElasticsearchInfo, summary: Respond to the version check of Elasticsearch shippers, tags: [Ingestion],
+      x-access: write,
+      responses: {"200": {$ref: "#/components/responses/ElasticsearchInfo"}, default: {$ref: "#/components/responses/Error"}}}
+  /elasticsearch/:
+    get: {operationId: getElasticsearchInfoAlias, summary: Alias of /elasticsearch, tags: [Ingestion], x-access: write,
+      responses: {"200": {$ref: "#/components/responses/ElasticsearchInfo"}, default: {$ref: "#/components/responses/Error"}}}
+  # Query
+  /loki/api/v1/query_range:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Step"},
+      {$ref: "#/components/parameters/Interval"}, {$ref: "#/components/parameters/Limit"}, {$ref: "#/components/parameters/Direction"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {$ref: "#/components/parameters/EncodingFlags"}]
+    get:
+      operationId: queryRange
+      summary: Run a range query
+      tags: [Query]
+      x-access: read
+      description: Log queries return `streams`; metric queries return a `matrix`. The range may span at most 11,000 steps.
+      responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}
+    post: {operationId: queryRangePost, summary: Run a range query (form), tags: [Query], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/query:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Limit"},
+      {$ref: "#/components/parameters/Direction"}, {$ref: "#/components/parameters/QueryTags"},
+      {$ref: "#/components/parameters/QueryLimits"}, {$ref: "#/components/parameters/EncodingFlags"},
+      {name: time, in: query, description: The evaluation time. Defaults to now., schema: {$ref: "#/components/schemas/Time"}}]
+    get: {operationId: query, summary: Run an instant query, tags: [Query], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: queryPost, summary: Run an instant query (form), tags: [Query], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/entries:
+    parameters:
+      - {$ref: "#/components/parameters/Tenant"}
+      - {$ref: "#/components/parameters/Query"}
+      - {$ref: "#/components/parameters/Start"}
+      - {$ref: "#/components/parameters/End"}
+      - {$ref: "#/components/parameters/Since"}
+      - {$ref: "#/components/parameters/Direction"}
+      - {$ref: "#/components/parameters/QueryTags"}
+      - {$ref: "#/components/parameters/QueryLimits"}
+      - {name: format, in: query, description: "Defaults to the first supported type in `Accept`, or `json`.",
+          schema: {enum: [json, text, csv, parquet]}}
+      - {name: limit, in: query, description: "The page size. A page may hold up to 1,000 more entries that share its last timestamp.",
+          schema: {type: integer, minimum: 1, maximum: 10000}}
+      - {name: cursor, in: query, description: The `X-Next-Cursor` of an earlier response. Valid in both directions.,
+          schema: {type: string}}
+      - {name: tags, in: query, description: Overrides `X-Query-Tags`., schema: {type: string}}
+    get:
+      operationId: exportEntries
+      summary: Export the entries of a log query
+      tags: [Query]
+      x-access: read
+      description: Streams all matching entries, or one page if `limit` is set. `max_entries_limit_per_query` does not apply.
+      responses: {"200": {$ref: "#/components/responses/Entries"}, default: {$ref: "#/components/responses/Error"}}
+    post: {operationId: exportEntriesPost, summary: Export the entries of a log query (form), tags: [Query], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Entries"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/tail:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Limit"},
+      {$ref: "#/components/parameters/DelayFor"}, {$ref: "#/components/parameters/Regexp"}, {$ref: "#/components/parameters/EncodingFlags"}]
+    get:
+      operationId: tail
+      summary: Tail a log query over WebSocket
+      tags: [Query]
+      x-access: read
+      description: >-
+        Sends up to `limit` entries since `start`, then new entries as they arrive. Each text message is a `TailFrame` of at most 100
+        entries. Errors after the upgrade close the socket with code 1011 and a reason.
+      responses: {"101": {description: Switched to WebSocket.}, default: {$ref: "#/components/responses/Error"}}
+  /loki/api/v1/format_query:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}]
+    get: {operationId: formatQuery, summary: Format a LogQL query, tags: [Query], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Formatted"}, "400": {$ref: "#/components/responses/InvalidQuery"},
+        default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: formatQueryPost, summary: Format a LogQL query (form), tags: [Query], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Formatted"}, "400": {$ref: "#/components/responses/InvalidQuery"},
+        default: {$ref: "#/components/responses/Error"}}}
+  # Metadata
+  /loki/api/v1/labels:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listLabels, summary: List label names, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listLabelsPost, summary: List label names (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/label:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listLabelsAlias, summary: Alias of /loki/api/v1/labels, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listLabelsAliasPost, summary: Alias of /loki/api/v1/labels (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/label/{name}/values:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Name"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listLabelValues, summary: List the values of a label, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listLabelValuesPost, summary: List the values of a label (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Labels"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/series:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Match"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listSeries, summary: List streams, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Series"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listSeriesPost, summary: List streams (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Series"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/patterns:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Selector"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/Step"}]
+    get: {operationId: listPatterns, summary: List line patterns, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Patterns"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listPatternsPost, summary: List line patterns (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Patterns"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/index/stats:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Selector"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: getIndexStats, summary: "Count streams, chunks, bytes and entries", tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/IndexStats"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getIndexStatsPost, summary: "Count streams, chunks, bytes and entries (form)", tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/IndexStats"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/index/shards:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Selector"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: getIndexShards, summary: Get the query shards, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Shards"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getIndexShardsPost, summary: Get the query shards (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Shards"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/index/volume:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Selector"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/VolumeLimit"}, {$ref: "#/components/parameters/TargetLabels"},
+      {$ref: "#/components/parameters/AggregateBy"}]
+    get: {operationId: getVolume, summary: Get the total log volume, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Volume"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getVolumePost, summary: Get the total log volume (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Volume"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/index/volume_range:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Selector"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/Step"}, {$ref: "#/components/parameters/VolumeLimit"}, {$ref: "#/components/parameters/TargetLabels"},
+      {$ref: "#/components/parameters/AggregateBy"}]
+    get: {operationId: getVolumeRange, summary: Get the log volume per step, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Volume"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getVolumeRangePost, summary: Get the log volume per step (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Volume"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/detected_labels:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listDetectedLabels, summary: List labels with their cardinality, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/DetectedLabels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listDetectedLabelsPost, summary: List labels with their cardinality (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/DetectedLabels"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/detected_fields:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/LineLimit"},
+      {$ref: "#/components/parameters/FieldLimit"}]
+    get: {operationId: listDetectedFields, summary: Detect fields in the newest entries, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/DetectedFields"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listDetectedFieldsPost, summary: Detect fields in the newest entries (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/DetectedFields"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/detected_field/{name}/values:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Name"}, {$ref: "#/components/parameters/Query"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/LineLimit"}, {$ref: "#/components/parameters/FieldLimit"}]
+    get: {operationId: listDetectedFieldValues, summary: List the values of a detected field, tags: [Metadata], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/FieldValues"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listDetectedFieldValuesPost, summary: List the values of a detected field (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/FieldValues"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/field-columns:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get:
+      operationId: listFieldColumns
+      summary: List field columns
+      tags: [Metadata]
+      x-access: read
+      description: Samples up to 32 blocks across the time range. Entries still in memory are not counted.
+      responses: {"200": {$ref: "#/components/responses/FieldColumns"}, default: {$ref: "#/components/responses/Error"}}
+    post: {operationId: listFieldColumnsPost, summary: List field columns (form), tags: [Metadata], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/FieldColumns"}, default: {$ref: "#/components/responses/Error"}}}
+  # Active queries
+  /api/v1/active-queries:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: listActiveQueries, summary: List the tenant's running queries, tags: [Active queries], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/active-queries/all:
+    get: {operationId: listAllActiveQueries, summary: List the running queries of all tenants, tags: [Active queries], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/ActiveQueries"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/active-queries/{id}:
+    delete: {operationId: cancelQuery, summary: Cancel a running query of any tenant, tags: [Active queries], x-access: admin,
+      parameters: [{name: id, in: path, required: true, schema: {type: string}}],
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  # Deletion
+  /loki/api/v1/delete:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: listDeleteRequests, summary: List delete requests, tags: [Deletion], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/DeleteRequests"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: createDeleteRequest, summary: Create a delete request, tags: [Deletion], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      parameters: [{$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/DeleteStart"},
+        {$ref: "#/components/parameters/DeleteEnd"}, {$ref: "#/components/parameters/MaxInterval"}],
+      responses: {"204": {$ref: "#/components/responses/DeleteAccepted"}, default: {$ref: "#/components/responses/Error"}}}
+    put: {operationId: createDeleteRequestPut, summary: Alias of POST, tags: [Deletion], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      parameters: [{$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/DeleteStart"},
+        {$ref: "#/components/parameters/DeleteEnd"}, {$ref: "#/components/parameters/MaxInterval"}],
+      responses: {"204": {$ref: "#/components/responses/DeleteAccepted"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: cancelDeleteRequest, summary: Cancel a delete request that is not yet processed, tags: [Deletion],
+      x-access: admin,
+      parameters: [{name: request_id, in: query, required: true, schema: {type: string}},
+        {name: force, in: query, description: Also cancel a partly processed request., schema: {type: boolean, default: false}}],
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/cache/generation_numbers:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: getDeleteGeneration, summary: Get the generation of the tenant's delete requests, tags: [Deletion], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Generation"}, default: {$ref: "#/components/responses/Error"}}}
+  # Rules
+  /loki/api/v1/rules:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/RuleLabels"}]
+    get: {operationId: listRuleGroups, summary: List all rule groups, tags: [Rules], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/rules/{namespace}:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Namespace"}]
+    get: {operationId: listNamespaceRuleGroups, summary: List the rule groups of a namespace, tags: [Rules], x-access: read,
+      parameters: [{$ref: "#/components/parameters/RuleLabels"}],
+      responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: setRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/RuleGroup"},
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: deleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: admin,
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
+        default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/rules/{namespace}/{group}:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Namespace"},
+      {$ref: "#/components/parameters/Group"}]
+    get: {operationId: getRuleGroup, summary: Get a rule group, tags: [Rules], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RuleGroup"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: deleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: admin,
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
+        default: {$ref: "#/components/responses/Error"}}}
+  /prometheus/api/v1/rules:
+    parameters:
+      - {$ref: "#/components/parameters/Tenant"}
+      - {name: type, in: query, schema: {enum: [alert, record]}}
+      - {name: "rule_name[]", in: query, schema: {$ref: "#/components/schemas/Strings"}}
+      - {name: "rule_group[]", in: query, schema: {$ref: "#/components/schemas/Strings"}}
+      - {name: "file[]", in: query, description: Namespaces., schema: {$ref: "#/components/schemas/Strings"}}
+      - {name: "match[]", in: query, description: Selectors for the rule's labels., schema: {$ref: "#/components/schemas/Strings"}}
+      - {name: exclude_alerts, in: query, schema: {type: boolean, default: false}}
+    get:
+      operationId: listRuleStates
+      summary: List rules with their evaluation state
+      tags: [Rules]
+      x-access: read
+      description: The brackets in parameter names are optional.
+      responses:
+        "200": {$ref: "#/components/responses/RulerStatus"}
+        "400": {$ref: "#/components/responses/RulerStatus"}
+        default: {$ref: "#/components/responses/Error"}
+  /prometheus/api/v1/alerts:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: listAlerts, summary: List pending and firing alerts, tags: [Rules], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RulerStatus"}, default: {$ref: "#/components/responses/Error"}}}
+  # Status
+  /ready:
+    get: {operationId: getReadiness, summary: Check readiness (503 with the reason during startup and shutdown), tags: [Status],
+      x-access: open, security: [],
+      responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
+  /metrics:
+    get: {operationId: getMetrics, summary: Get metrics in the Prometheus text format, tags: [Status], x-access: metrics,
+      responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
+  /services:
+    get: {operationId: listServices, summary: List the services of the process and their states, tags: [Status], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
+  /config:
+    get: {operationId: getConfig, summary: "Get the effective configuration, with secrets redacted", tags: [Status], x-access: admin,
+      parameters: [{name: mode, in: query, description: Return the changed settings or the defaults., schema: {enum: [diff, defaults]}}],
+      responses: {"200": {$ref: "#/components/responses/Yaml"}, default: {$ref: "#/components/responses/Error"}}}
+  /runtime_config:
+    get: {operationId: getRuntimeConfig, summary: Get the limits of all tenants that have overrides, tags: [Status], x-access: admin,
+      parameters: [{name: mode, in: query, description: Return only the overridden limits., schema: {enum: [diff]}}],
+      responses: {"200": {$ref: "#/components/responses/Yaml"}, default: {$ref: "#/components/responses/Error"}}}
+  /config/tenant/v1/limits:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: getTenantLimits, summary: Get the tenant's limits, tags: [Status], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Yaml"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/drilldown-limits:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: getDrilldownLimits, summary: Get the limits and features for Grafana Logs Drilldown, tags: [Status], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/DrilldownLimits"}, default: {$ref: "#/components/responses/Error"}}}
+  /loki/api/v1/status/buildinfo:
+    get: {operationId: getBuildInfo, summary: Get version and build information, tags: [Status], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/BuildInfo"}, default: {$ref: "#/components/responses/Error"}}}
+  /log_level:
+    get: {operationId: getLogLevel, summary: Get the log level, tags: [Status], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/LogLevel"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: setLogLevel, summary: Set the log level, tags: [Status], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      parameters: [{name: log_level, in: query, description: Required., schema: {enum: [debug, info, warn, error]}}],
+      responses: {"200": {$ref: "#/components/responses/LogLevel"}, "400": {$ref: "#/components/responses/LogLevel"},
+        default: {$ref: "#/components/responses/Error"}}}
+  # Cluster
+  /flush:
+    parameters: [{$ref: "#/components/parameters/Wait"}]
+    post:
+      operationId: flush
+      summary: Flush all in-memory entries to the tables
+      tags: [Cluster]
+      x-access: admin
+      description: An ingester flushes itself. A distributor or query frontend flushes all ingesters.
+      requestBody: {$ref: "#/components/requestBodies/Form"}
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
+    get: {operationId: flushGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: admin,
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /flush/tenant:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Wait"}]
+    post: {operationId: flushTenant, summary: Flush one tenant's in-memory entries, tags: [Cluster], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /ingester/prepare_shutdown:
+    post:
+      operationId: prepareShutdown
+      summary: Mark the ingester to flush and leave the cluster at its next shutdown
+      tags: [Cluster]
+      x-access: admin
+      description: The mark is persistent.
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}
+    get: {operationId: getShutdownMark, summary: Get the shutdown mark (`set` or `unset`), tags: [Cluster], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Text"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: clearShutdownMark, summary: Clear the shutdown mark, tags: [Cluster], x-access: admin,
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /ingester/shutdown:
+    parameters:
+      - {name: flush, in: query, description: Flush in-memory entries first., schema: {type: boolean, default: true}}
+      - {name: terminate, in: query, description: Exit the process afterward., schema: {type: boolean, default: true}}
+      - {name: delete_ring_tokens, in: query, description: "Ignored, because tokens derive from the member name.", schema: {type: boolean}}
+    post: {operationId: shutDownIngester, summary: Take the ingester out of service, tags: [Cluster], x-access: admin,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+    get: {operationId: shutDownIngesterGet, summary: Alias of POST (403 for browsers), tags: [Cluster], x-access: admin,
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /ring:
+    get: {operationId: getRing, summary: Get the ingester ring, tags: [Cluster], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Ring"}, default: {$ref: "#/components/responses/Error"}}}
+    post:
+      operationId: forgetIngester
+      summary: Remove a dead ingester from the registry
+      tags: [Cluster]
+      x-access: admin
+      description: Entries that only this ingester held are lost. Returns 400 if the ingester is alive and 404 if it is unknown.
+      parameters:
+        - {name: forget, in: query, description: Required. The name of the ingester., schema: {type: string}}
+      requestBody: {$ref: "#/components/requestBodies/Form"}
+      responses: {"302": {description: Redirects to the ring page.}, default: {$ref: "#/components/responses/Error"}}
+  /memberlist:
+    get: {operationId: listMembers, summary: List the cluster members, tags: [Cluster], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Members"}, default: {$ref: "#/components/responses/Error"}}}
+  /compactor/ring:
+    get: {operationId: getCompactorRing, summary: List the compactors, tags: [Cluster], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/Ring"}, default: {$ref: "#/components/responses/Error"}}}
+  /compactor/status:
+    get: {operationId: getCompactorStatus, summary: Get the status of the tables that this compactor owns, tags: [Cluster], x-access: admin,
+      responses: {"200": {$ref: "#/components/responses/CompactorStatus"}, default: {$ref: "#/components/responses/Error"}}}
+  # Web UI
+  /:
+    get: {operationId: getUi, summary: Get the web UI (404 unless `Accept` includes `text/html`), tags: [Web UI], x-access: authenticated,
+      responses: {"200": {description: The HTML document., content: {text/html: {}}}, "304": {description: The ETag matches.},
+        default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: postRoot, summary: Always returns 404 (as Loki does), tags: [Web UI], x-access: authenticated,
+      responses: {"404": {$ref: "#/components/responses/Error"}, default: {$ref: "#/components/responses/Error"}}}
+  /explore:
+    get: {operationId: openExploreLink, summary: Open a Grafana Explore link in the web UI, tags: [Web UI], x-access: authenticated,
+      parameters: [{name: left, in: query, description: "Explore state as JSON. Only `queries[0].expr` is used.", schema: {type: string}}],
+      responses: {"303": {description: Redirects to the web UI with the query.}, default: {$ref: "#/components/responses/Error"}}}
+  /ui/{name}:
+    parameters: [{$ref: "#/components/parameters/Name"}]
+    get: {operationId: getUiAsset, summary: Get a static asset of the web UI, tags: [Web UI], x-access: authenticated,
+      responses: {"200": {description: The file., content: {text/javascript: {}, text/css: {}, image/svg+xml: {}}},
+        "304": {description: The ETag matches.}, default: {$ref: "#/components/responses/Error"}}}
+  # Legacy routes. Use their /loki/api/v1 equivalents.
+  /api/prom/push:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Import"}]
+    post: {operationId: legacyPush, summary: Push entries, tags: [Ingestion], x-access: write, deprecated: true,
+      requestBody: {$ref: "#/components/requestBodies/LegacyPush"},
+      responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/query:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Interval"},
+      {$ref: "#/components/parameters/Limit"}, {$ref: "#/components/parameters/Direction"}, {$ref: "#/components/parameters/Regexp"}]
+    get: {operationId: legacyQuery, summary: Run a log query, tags: [Query], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/LegacyStreams"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: legacyQueryPost, summary: Run a log query (form), tags: [Query], x-access: read, deprecated: true,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/LegacyStreams"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/tail:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Limit"},
+      {$ref: "#/components/parameters/DelayFor"}, {$ref: "#/components/parameters/Regexp"}]
+    get: {operationId: legacyTail, summary: Tail a log query over WebSocket, tags: [Query], x-access: read, deprecated: true,
+      responses: {"101": {description: Switched to WebSocket. Messages hold `LegacyStream` objects.},
+        default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/label:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: legacyListLabels, summary: List label names, tags: [Metadata], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/LegacyLabels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: legacyListLabelsPost, summary: List label names (form), tags: [Metadata], x-access: read, deprecated: true,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/LegacyLabels"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/label/{name}/values:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Name"}, {$ref: "#/components/parameters/Filter"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: legacyListLabelValues, summary: List the values of a label, tags: [Metadata], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/LegacyLabels"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: legacyListLabelValuesPost, summary: List the values of a label (form), tags: [Metadata], x-access: read,
+      deprecated: true, requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/LegacyLabels"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/series:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Match"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: legacyListSeries, summary: List streams, tags: [Metadata], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/Series"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: legacyListSeriesPost, summary: List streams (form), tags: [Metadata], x-access: read, deprecated: true,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Series"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/rules:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/RuleLabels"}]
+    get: {operationId: legacyListRuleGroups, summary: List all rule groups, tags: [Rules], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/rules/{namespace}:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Namespace"}]
+    get: {operationId: legacyListNamespaceRuleGroups, summary: List the rule groups of a namespace, tags: [Rules], x-access: read,
+      deprecated: true, parameters: [{$ref: "#/components/parameters/RuleLabels"}],
+      responses: {"200": {$ref: "#/components/responses/RuleGroups"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: legacySetRuleGroup, summary: Create or replace a rule group, tags: [Rules], x-access: admin, deprecated: true,
+      requestBody: {$ref: "#/components/requestBodies/RuleGroup"},
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: legacyDeleteRuleNamespace, summary: Delete a namespace and its rule groups, tags: [Rules], x-access: admin,
+      deprecated: true,
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
+        default: {$ref: "#/components/responses/Error"}}}
+  /api/prom/rules/{namespace}/{group}:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Namespace"},
+      {$ref: "#/components/parameters/Group"}]
+    get: {operationId: legacyGetRuleGroup, summary: Get a rule group, tags: [Rules], x-access: read, deprecated: true,
+      responses: {"200": {$ref: "#/components/responses/RuleGroup"}, default: {$ref: "#/components/responses/Error"}}}
+    delete: {operationId: legacyDeleteRuleGroup, summary: Delete a rule group, tags: [Rules], x-access: admin, deprecated: true,
+      responses: {"202": {$ref: "#/components/responses/RulerStatus"}, "500": {$ref: "#/components/responses/RulerStatus"},
+        default: {$ref: "#/components/responses/Error"}}}
+
+components:
+  securitySchemes:
+    bearerAuth: {type: http, scheme: bearer, description: A token whose SHA-256 hash is listed in `auth.file`.}
+    basicAuth: {type: http, scheme: basic, description: A user name and password listed in `auth.file`.}
+
+  parameters:
+    Tenant:
+      name: X-Scope-OrgID
+      in: header
+      description: >-
+        The tenant ID: at most 150 bytes of `0-9A-Za-z!-_.*'()`. Required if `auth_enabled` or `auth.file` is set, unless the
+        account has exactly one tenant. Otherwise it is ignored and all data belongs to `no_auth_tenant`. With
+        `querier.multi_tenant_queries_enabled`, queries and metadata requests accept several IDs, as in `a|b`; tails do not.
+      schema: {type: string}
+    Query: {name: query, in: query, description: Required. A LogQL query., schema: {type: string}}
+    Selector: {name: query, in: query, description: Required. A stream selector., schema: {type: string}}
+    Filter: {name: query, in: query, description: A stream selector. Defaults to all streams., schema: {type: string}}
+    Match: {name: "match[]", in: query, description: "Stream selectors, combined with OR. Alias: `match`.",
+      schema: {$ref: "#/components/schemas/Strings"}}
+    Start: {name: start, in: query, description: "Defaults to `since` before `end` or now, whichever is earlier.",
+      schema: {$ref: "#/components/schemas/Time"}}
+    End: {name: end, in: query, description: Exclusive for log entries. Defaults to now., schema: {$ref: "#/components/schemas/Time"}}
+    Since: {name: since, in: query, description: A Prometheus duration. Ignored if `start` is set., schema: {type: string, default: 1h}}
+    Step: {name: step, in: query, description: "Defaults to 1/250 of the range in whole seconds, at least 1.",
+      schema: {$ref: "#/components/schemas/Duration"}}
+    Interval: {name: interval, in: query, description: The minimum time between the entries returned.,
+      schema: {$ref: "#/components/schemas/Duration"}}
+    Limit: {name: limit, in: query, description: The maximum number of log entries., schema: {type: integer, minimum: 1, default: 100}}
+    Direction: {name: direction, in: query, schema: {type: string, enum: [backward, forward], default: backward}}
+    Regexp: {name: regexp, in: query, description: Appended to the query as a `|~` line filter., schema: {type: string}}
+    DelayFor: {name: delay_for, in: query, description: Seconds to wait for late entries., schema: {type: integer, minimum: 0, maximum: 5}}
+    LineLimit: {name: line_limit, in: query, description: The number of entries to sample.,
+      schema: {type: integer, minimum: 1, default: 100}}
+    FieldLimit: {name: limit, in: query, description: "Maximum results. Alias: `field_limit`.",
+      schema: {type: integer, minimum: 1, default: 1000}}
+    VolumeLimit: {name: limit, in: query, description: Maximum series. Defaults to `volume_max_series`.,
+      schema: {type: integer, minimum: 0}}
+    TargetLabels: {name: targetLabels, in: query, description: Comma-separated labels to group by. Defaults to the selector's.,
+      schema: {type: string}}
+    AggregateBy: {name: aggregateBy, in: query, description: "`labels` groups by label name.",
+      schema: {enum: [series, labels], default: series}}
+    QueryTags: {name: X-Query-Tags, in: header, description: "`name=value,…`, shown in logs and active queries.", schema: {type: string}}
+    EncodingFlags:
+      name: X-Loki-Response-Encoding-Flags
+      in: header
+      description: "`categorize-labels` returns structured metadata and parsed labels with each entry instead of as stream labels."
+      schema: {type: string}
+    QueryLimits:
+      name: X-Loki-Query-Limits
+      in: header
+      description: >-
+        A JSON object that tightens the tenant's limits. Ignored unless `querier.per_request_limits_enabled` is set. Its keys are the
+        durations `maxQueryLength`, `maxQueryInterval`, `maxQueryLookback` and `maxQueryTime`, the integers `maxEntriesLimitPerQuery`
+        and `minimumLabelsNumber`, and the list `requiredLabels`.
+      schema: {type: string}
+    Import:
+      name: X-Skald-Import
+      in: header
+      description: Bypasses the tenant's age and rate limits. With `auth.file`, this requires the `import` permission.
+      schema: {type: string, const: "true"}
+    StaticLabels: {name: labels, in: query, description: 'Labels for every entry, such as `{app="api"}`.', schema: {type: string}}
+    LabelFields: {name: label_fields, in: query, description: "Comma-separated fields to use as labels. Alias: `_stream_fields`.",
+      schema: {type: string}}
+    TimeField:
+      name: time_field
+      in: query
+      description: >-
+        The dotted path of the timestamp field, which holds RFC 3339 or Unix time in s, ms, µs or ns. Documents without it get the
+        current time. Alias: `_time_field`.
+      schema: {type: string, default: "@timestamp"}
+    Name: {name: name, in: path, required: true, schema: {type: string}}
+    Namespace: {name: namespace, in: path, required: true, description: Encode a slash as `%2F` or `%252F`., schema: {type: string}}
+    Group: {name: group, in: path, required: true, description: Encoded like the namespace., schema: {type: string}}
+    RuleLabels: {name: labels, in: query, description: "Selects rules with any of these labels: `name:value,…`.", schema: {type: string}}
+    DeleteStart: {name: start, in: query, description: "Required. Inclusive, as RFC 3339 or 10-digit Unix seconds.", schema: {type: string}}
+    DeleteEnd: {name: end, in: query, description: Inclusive. Defaults to now and must not be in the future., schema: {type: string}}
+    MaxInterval: {name: max_interval, in: query, description: A Go duration. Validated as in Loki but has no effect.,
+      schema: {type: string}}
+    Wait: {name: wait, in: query, description: "If false, respond before the commit.", schema: {type: boolean, default: true}}
+
+  requestBodies:
+    Form:
+      description: The operation's query parameters as a form of at most 10 MiB.
+      content: {application/x-www-form-urlencoded: {schema: {type: object, additionalProperties: true}}}
+    LegacyPush:
+      required: true
+      content:
+        application/json: {schema: {type: object, properties: {streams: {type: array, items: {$ref: "#/components/schemas/LegacyStream"}}}}}
+        application/x-protobuf: {}
+    Documents:
+      required: true
+      description: Newline-delimited input, regardless of `Content-Type`. `Content-Encoding` may be `gzip`, `deflate` or `zstd`.
+      content: {application/x-ndjson: {schema: {type: string}}, text/plain: {schema: {type: string}}}
+    RuleGroup:
+      required: true
+      description: One rule group of at most 10 MiB, without an enclosing `groups` key.
+      content: {application/yaml: {schema: {$ref: "#/components/schemas/RuleGroup"}}}
+
+  responses:
+    Error:
+      description: >-
+        An error message. 400: invalid request or limit exceeded. 401: missing or invalid credentials, or missing tenant.
+        403: forbidden. 404: not found. 405: method not allowed. 413: body too large. 422: push without streams.
+        429: rate limit or backpressure. 499: query canceled. 500: internal error. 503: unavailable. 504: query timeout.
+      headers: {Retry-After: {description: Seconds to wait. Sent with 429 and 503., schema: {type: integer, minimum: 1}}}
+      content: {text/plain: {schema: {type: string}}}
+    Done: {description: Success.}
+    Text: {description: Plain text., content: {text/plain: {schema: {type: string}}}}
+    Yaml: {description: A YAML document., content: {text/yaml: {schema: {type: object}}}}
+    QueryResult:
+      description: The result as JSON, or as Parquet (`timestamp`, `labels`, and `line` or `value`) if `Accept` names that type.
+      content: {application/json: {schema: {$ref: "#/components/schemas/QueryResult"}}, application/vnd.apache.parquet: {}}
+    Volume: {description: "Bytes per series, largest first.",
+      content: {application/json: {schema: {$ref: "#/components/schemas/QueryResult"}}}}
+    Entries:
+      description: The entries. An error after the headers aborts the connection, so a response that ends normally is complete.
+      headers: {X-Next-Cursor: {description: The `cursor` of the next page. Sent if more entries may follow., schema: {type: string}}}
+      content:
+        application/x-ndjson: {schema: {$ref: "#/components/schemas/Entry"}}
+        text/plain: {schema: {type: string, description: The log lines only.}}
+        text/csv: {schema: {type: string, description: "The columns `timestamp`, `labels`, `metadata` and `line`."}}
+        application/vnd.apache.parquet: {}
+    Formatted:
+      description: The formatted query.
+      content: {application/json: {schema: {type: object, properties: {status: {const: success}, data: {type: string}}}}}
+    InvalidQuery:
+      description: The query does not parse (JSON), or the request is malformed (text).
+      content: {application/json: {schema: {type: object, properties: {status: {const: invalid-query}, error: {type: string}}}},
+        text/plain: {}}
+    Labels:
+      description: Label names or values. `data` is omitted if there are none.
+      content:
+        application/json: {schema: {type: object, properties: {status: {const: success}, data: {$ref: "#/components/schemas/Strings"}}}}
+    Series:
+      description: The label sets of the matching streams.
+      content:
+        application/json:
+          schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Labels"}}}}
+    Patterns:
+      description: Line patterns and their frequency.
+      content:
+        application/json:
+          schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Pattern"}}}}
+    IndexStats: {description: Totals for the matching streams.,
+      content: {application/json: {schema: {$ref: "#/components/schemas/IndexStats"}}}}
+    Shards:
+      description: A single shard that covers all streams.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {shards: {type: array, items: {$ref: "#/components/schemas/Shard"}}, statistics: {type: object}}
+    DetectedLabels:
+      description: The labels, or an empty object.
+      content:
+        application/json:
+          schema: {type: object, properties: {detectedLabels: {type: array, items: {$ref: "#/components/schemas/DetectedLabel"}}}}
+    DetectedFields:
+      description: The fields, or an empty object.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {fields: {type: array, items: {$ref: "#/components/schemas/DetectedField"}}, limit: {type: integer}}
+    FieldValues:
+      description: The values, or an empty object.
+      content:
+        application/json: {schema: {type: object, properties: {values: {$ref: "#/components/schemas/Strings"}, limit: {type: integer}}}}
+    FieldColumns:
+      description: For each field, the fraction of stored entries in blocks that have its column.
+      content:
+        application/json:
+          schema: {type: object, properties: {fields: {type: object, additionalProperties: {type: number, minimum: 0, maximum: 1}}}}
+    ActiveQueries:
+      description: The running queries, oldest first.
+      content:
+        application/json: {schema: {type: object, properties: {queries: {type: array, items: {$ref: "#/components/schemas/ActiveQuery"}}}}}
+    LegacyStreams:
+      description: The matching entries.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {streams: {type: array, items: {$ref: "#/components/schemas/LegacyStream"}},
+              stats: {$ref: "#/components/schemas/QueryStats"}}
+    LegacyLabels:
+      description: Label names or values, or an empty object.
+      content: {application/json: {schema: {type: object, properties: {values: {$ref: "#/components/schemas/Strings"}}}}}
+    Bulk:
+      description: One item per document. All items have the same status, which is 201 on success.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {took: {type: integer}, errors: {type: boolean},
+              items: {type: array, items: {type: object, additionalProperties: {$ref: "#/components/schemas/BulkItem"}}}}
+    ElasticsearchInfo:
+      description: A fixed Elasticsearch 8.9.0 banner.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties: {cluster_name: {type: string}, tagline: {type: string}, version: {$ref: "#/components/schemas/Labels"}}
+    DeleteAccepted:
+      description: The request is stored. Queries no longer return the matching entries.
+      headers: {X-Delete-Request-ID: {description: The ID of the new request., schema: {type: string}}}
+    RuleGroups:
+      description: Rule groups by namespace. The status is 404 if there are none.
+      content:
+        application/yaml: {schema: {type: object, additionalProperties: {type: array, items: {$ref: "#/components/schemas/RuleGroup"}}}}
+    RuleGroup: {description: The rule group., content: {application/yaml: {schema: {$ref: "#/components/schemas/RuleGroup"}}}}
+    RulerStatus: {description: A Prometheus API envelope.,
+      content: {application/json: {schema: {$ref: "#/components/schemas/RulerResponse"}}}}
+    LogLevel:
+      description: A message. `status` is set only for `POST`.
+      content: {application/json: {schema: {type: object, properties: {message: {type: string}, status: {enum: [success, failed]}}}}}
+    Ring:
+      description: The ring members as HTML, or as JSON if `Accept` names it.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Ring"}}, text/html: {}}
+    DeleteRequests:
+      description: The requests, oldest first.
+      content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/DeleteRequest"}}}}
+    Generation:
+      description: A counter that grows with every change.
+      content: {application/json: {schema: {type: string}}}
+    DrilldownLimits:
+      description: The limits listed in `tenant_limits_allow_publish`.
+      content: {application/json: {schema: {$ref: "#/components/schemas/DrilldownLimits"}}}
+    BuildInfo:
+      description: The build.
+      content: {application/json: {schema: {$ref: "#/components/schemas/BuildInfo"}}}
+    Members:
+      description: HTML, or JSON if `Accept` names it.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Members"}}, text/html: {}}
+    CompactorStatus:
+      description: HTML, or JSON if `Accept` names it.
+      content: {application/json: {schema: {$ref: "#/components/schemas/CompactorStatus"}}, text/html: {}}
+
+  schemas:
+    Time: {type: string, description: "RFC 3339, Unix seconds (up to 10 digits, or with a fraction), or Unix nanoseconds."}
+    Duration: {type: string, description: "Seconds, optionally with a fraction, or a Prometheus duration such as `1h30m`."}
+    DateTime: {type: string, format: date-time}
+    Nanoseconds: {type: string, pattern: "^-?[0-9]+$", description: Unix time in nanoseconds.}
+    Strings: {type: array, items: {type: string}}
+    Labels: {type: object, additionalProperties: {type: string}}
+    PushRequest:
+      type: object
+      properties:
+        streams:
+          type: array
+          items:
+            type: object
+            properties:
+              stream: {$ref: "#/components/schemas/Labels"}
+              values:
+                type: array
+                description: Each entry is a timestamp, a line and optional structured metadata.
+                items: {type: array, minItems: 2,
+                  prefixItems: [{$ref: "#/components/schemas/Nanoseconds"}, {type: string}, {$ref: "#/components/schemas/Labels"}]}
+    Stream:
+      type: object
+      required: [stream, values]
+      properties:
+        stream: {$ref: "#/components/schemas/Labels"}
+        values:
+          type: array
+          description: Each entry is a timestamp and a line. With `categorize-labels`, `structuredMetadata` and `parsed` follow in an object.
+          items:
+            type: array
+            prefixItems: [{$ref: "#/components/schemas/Nanoseconds"}, {type: string},
+              {type: object, additionalProperties: {$ref: "#/components/schemas/Labels"}}]
+    LegacyStream:
+      type: object
+      properties:
+        labels: {type: string, examples: ['{app="api"}']}
+        entries: {type: array, items: {type: object, properties: {ts: {$ref: "#/components/schemas/DateTime"}, line: {type: string}}}}
+    Sample: {type: array, description: Unix seconds and a value., prefixItems: [{type: number}, {type: string}], minItems: 2, maxItems: 2}
+    QueryResult:
+      type: object
+      required: [status, data]
+      properties:
+        status: {const: success}
+        warnings: {$ref: "#/components/schemas/Strings"}
+        data:
+          type: object
+          required: [resultType, result, stats]
+          properties: {encodingFlags: {$ref: "#/components/schemas/Strings"}, stats: {$ref: "#/components/schemas/QueryStats"}}
+          oneOf:
+            - properties: {resultType: {const: streams}, result: {type: array, items: {$ref: "#/components/schemas/Stream"}}}
+            - properties: {resultType: {const: matrix}, result: {type: array, items: {$ref: "#/components/schemas/MatrixSeries"}}}
+            - properties: {resultType: {const: vector}, result: {type: array, items: {$ref: "#/components/schemas/VectorSeries"}}}
+            - properties:
+                resultType: {const: scalar}
+                result: {type: array, description: Unix milliseconds and a value., prefixItems: [{type: integer}, {type: string}]}
+    MatrixSeries:
+      type: object
+      properties: {metric: {$ref: "#/components/schemas/Labels"}, values: {type: array, items: {$ref: "#/components/schemas/Sample"}}}
+    VectorSeries: {type: object, properties: {metric: {$ref: "#/components/schemas/Labels"}, value: {$ref: "#/components/schemas/Sample"}}}
+    QueryStats:
+      type: object
+      description: Execution statistics in Loki's layout. Counters that do not apply to Skald are 0.
+      properties: {summary: {type: object, additionalProperties: {type: number}}, querier: {type: object}, ingester: {type: object},
+        cache: {type: object}, index: {type: object}}
+    Entry:
+      type: object
+      description: One line of the response. `metadata` is structured metadata; `parsed` holds the labels that the query extracted.
+      required: [timestamp, labels, line]
+      properties: {timestamp: {$ref: "#/components/schemas/DateTime"}, labels: {$ref: "#/components/schemas/Labels"}, line: {type: string},
+        metadata: {$ref: "#/components/schemas/Labels"}, parsed: {$ref: "#/components/schemas/Labels"}}
+    TailFrame:
+      type: object
+      required: [streams]
+      properties:
+        streams: {type: array, items: {$ref: "#/components/schemas/Stream"}}
+        encodingFlags: {$ref: "#/components/schemas/Strings"}
+        dropped_entries:
+          type: array
+          items: {type: object,
+            properties: {timestamp: {$ref: "#/components/schemas/Nanoseconds"}, labels: {$ref: "#/components/schemas/Labels"}}}
+    Pattern:
+      type: object
+      properties:
+        pattern: {type: string}
+        level: {type: string}
+        samples: {type: array,
+          items: {type: array, description: Unix seconds and a count., prefixItems: [{type: integer}, {type: integer}]}}
+    IndexStats:
+      type: object
+      properties: {streams: {type: integer}, chunks: {type: integer}, bytes: {type: integer}, entries: {type: integer}}
+    Shard:
+      type: object
+      properties: {bounds: {type: object, properties: {min: {type: integer}, max: {type: integer}}},
+        stats: {$ref: "#/components/schemas/IndexStats"}}
+    DetectedLabel: {type: object, properties: {label: {type: string}, cardinality: {type: integer}}}
+    DetectedField:
+      type: object
+      properties:
+        label: {type: string}
+        type: {enum: [string, int, float, boolean, duration, bytes]}
+        cardinality: {type: integer}
+        parsers: {type: [array, "null"], items: {type: string}, description: Null for structured metadata.}
+        jsonPath: {$ref: "#/components/schemas/Strings"}
+    ActiveQuery:
+      type: object
+      properties:
+        id: {type: string}
+        route: {enum: [query, query_range, entries]}
+        tenant: {type: string}
+        query: {type: string, description: "Truncated to 2,000 characters."}
+        tags: {type: string}
+        start: {$ref: "#/components/schemas/DateTime"}
+        end: {$ref: "#/components/schemas/DateTime"}
+        began: {$ref: "#/components/schemas/DateTime"}
+        seconds: {type: number, description: The elapsed time.}
+        entries: {type: integer, description: The number of entries streamed so far.}
+    BulkItem:
+      type: object
+      properties: {_index: {type: string}, status: {type: integer},
+        error: {type: object, properties: {type: {const: rejected}, reason: {type: string}}}}
+    DeleteRequest:
+      type: object
+      description: Times are Unix seconds. `warning` is set if the archive may still hold matching entries.
+      required: [request_id, query, start_time, end_time, created_at, status]
+      properties: {request_id: {type: string}, query: {type: string}, start_time: {type: number}, end_time: {type: number},
+        created_at: {type: number}, status: {type: string, pattern: "^(received|[0-9]+% Complete|processed)$"}, warning: {type: string}}
+    RuleGroup:
+      type: object
+      required: [name, rules]
+      properties: {name: {type: string}, interval: {type: string}, query_offset: {type: string}, limit: {type: integer},
+        labels: {$ref: "#/components/schemas/Labels"}, rules: {type: array, items: {$ref: "#/components/schemas/Rule"}}}
+    Rule:
+      type: object
+      description: Exactly one of `alert` and `record` must be set. `expr` is a LogQL metric query.
+      required: [expr]
+      properties: {alert: {type: string}, record: {type: string}, expr: {type: string}, for: {type: string},
+        keep_firing_for: {type: string}, labels: {$ref: "#/components/schemas/Labels"}, annotations: {$ref: "#/components/schemas/Labels"}}
+    RulerResponse:
+      type: object
+      properties:
+        status: {enum: [success, error]}
+        errorType: {type: string}
+        error: {type: string}
+        data:
+          type: [object, "null"]
+          description: Holds `groups` when listing rules and `alerts` when listing alerts. Null otherwise.
+          properties: {groups: {type: array, items: {$ref: "#/components/schemas/RuleGroupState"}},
+            alerts: {type: array, items: {$ref: "#/components/schemas/Alert"}}}
+    RuleGroupState:
+      type: object
+      description: "`file` is the namespace. Durations are seconds."
+      properties: {name: {type: string}, file: {type: string}, interval: {type: number}, queryOffset: {type: number},
+        limit: {type: integer}, evaluationTime: {type: number}, lastEvaluation: {$ref: "#/components/schemas/DateTime"},
+        rules: {type: array, items: {$ref: "#/components/schemas/RuleState"}}}
+    RuleState:
+      type: object
+      description: Durations are seconds. Only alerting rules have `state`, `duration`, `keepFiringFor`, `annotations` and `alerts`.
+      properties: {type: {enum: [alerting, recording]}, name: {type: string}, query: {type: string},
+        labels: {$ref: "#/components/schemas/Labels"}, health: {enum: [ok, err, unknown]}, lastError: {type: string},
+        lastEvaluation: {$ref: "#/components/schemas/DateTime"}, evaluationTime: {type: number},
+        state: {enum: [unknown, inactive, pending, firing]}, duration: {type: number}, keepFiringFor: {type: number},
+        annotations: {$ref: "#/components/schemas/Labels"}, alerts: {type: array, items: {$ref: "#/components/schemas/Alert"}}}
+    Alert:
+      type: object
+      properties: {state: {enum: [pending, firing]}, value: {type: string}, labels: {$ref: "#/components/schemas/Labels"},
+        annotations: {$ref: "#/components/schemas/Labels"}, activeAt: {$ref: "#/components/schemas/DateTime"},
+        keepFiringSince: {$ref: "#/components/schemas/DateTime"}}
+    BuildInfo:
+      type: object
+      description: "`version` is the Loki API version, by which Grafana enables features. `skaldVersion` is Skald's own."
+      properties: {version: {type: string}, skaldVersion: {type: string}, revision: {type: string}, branch: {type: string},
+        buildUser: {type: string}, buildDate: {type: string}, goVersion: {type: string}}
+    DrilldownLimits:
+      type: object
+      properties: {limits: {type: object}, pattern_ingester_enabled: {type: boolean}, version: {type: string}}
+    Ring:
+      type: object
+      properties: {now: {$ref: "#/components/schemas/DateTime"}, shards: {type: array, items: {$ref: "#/components/schemas/RingMember"}}}
+    RingMember:
+      type: object
+      description: "`timestamp` is the last heartbeat. `ownership` is the fraction of streams for which the member is the first replica."
+      properties: {id: {type: string}, state: {type: string}, address: {type: string}, zone: {type: string}, read_only: {type: boolean},
+        ownership: {type: number}, tokens: {type: array, items: {type: integer}}, timestamp: {$ref: "#/components/schemas/DateTime"},
+        registered_timestamp: {$ref: "#/components/schemas/DateTime"}}
+    Members:
+      type: object
+      properties: {now: {$ref: "#/components/schemas/DateTime"}, members: {type: array, items: {$ref: "#/components/schemas/Member"}}}
+    Member:
+      type: object
+      properties: {name: {type: string}, state: {type: string}, alive: {type: boolean}, zone: {type: string}, grpc: {type: string},
+        http: {type: string}, roles: {$ref: "#/components/schemas/Strings"}, tokens: {type: integer}, ownership: {type: number},
+        last_heartbeat: {$ref: "#/components/schemas/DateTime"}}
+    CompactorStatus:
+      type: object
+      properties: {now: {$ref: "#/components/schemas/DateTime"}, tables: {type: array, items: {$ref: "#/components/schemas/TableStatus"}}}
+    TableStatus:
+      type: object
+      description: "`rewritten`, `rows_removed` and `files_removed` count from the start of the process."
+      properties:
+        tenant: {type: string}
+        version: {type: integer, description: The latest table version.}
+        blocks: {type: integer}
+        blocks_flushed: {type: integer, description: Blocks not yet compacted.}
+        bytes: {type: integer, description: The stored size of all blocks.}
+        raw_bytes: {type: integer, description: The uncompressed size of all lines.}
+        rows: {type: integer}
+        oldest_entry: {type: [string, "null"], format: date-time}
+        pending:
+          type: object
+          properties: {merges: {type: integer}, bytes: {type: integer}, removals: {type: integer}, delete_requests: {type: integer}}
+        last_run: {type: [string, "null"], format: date-time}
+        last_error: {type: [string, "null"]}
+        rewritten: {type: object, properties: {bytes_read: {type: integer}, bytes_written: {type: integer}}}
+        rows_removed: {type: integer}
+        files_removed: {type: integer, description: Files that vacuum deleted.}
+        files_waiting: {type: integer, description: Unreferenced files that vacuum will delete.}
+        files_waiting_since: {type: [string, "null"], format: date-time}
+        files_quarantined: {type: integer, description: Unreferenced blocks kept because they may hold entries missing from the table.}
