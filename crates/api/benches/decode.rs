@@ -143,7 +143,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
     let message = Bytes::from(request.encode_to_vec());
     let compressed = Bytes::from(snap::raw::Encoder::new().compress_vec(&message).expect("fits"));
     let json = Bytes::from(to_json(&request));
-    let allowance = DecodeBudget::default();
+    let default_budget = DecodeBudget::default();
 
     let mut group = c.benchmark_group("decode");
     group.throughput(Throughput::Bytes(line_bytes));
@@ -151,14 +151,16 @@ fn benches(c: &mut Criterion<CpuTime>) {
         b.iter(|| encoding::decompress_snappy(&compressed, MAX_DECOMPRESSED_BYTES).expect("valid"))
     });
     group.bench_function("protobuf", |b| {
-        b.iter(|| protobuf::decode(message.clone(), None, allowance).expect("valid"));
+        b.iter(|| protobuf::decode(message.clone(), None, default_budget).expect("valid"));
     });
     group.bench_function("snappy protobuf", |b| {
-        b.iter(|| protobuf::decode_snappy(&compressed, MAX_DECOMPRESSED_BYTES, allowance).expect("valid"));
+        b.iter(|| {
+            protobuf::decode_snappy(&compressed, MAX_DECOMPRESSED_BYTES, default_budget).expect("valid")
+        });
     });
     group.bench_function("prost", |b| b.iter(|| PushRequest::decode(&message[..]).expect("valid")));
     group.bench_function("json", |b| {
-        b.iter(|| json::decode(&json, json::ApiVersion::V1, allowance).expect("valid"))
+        b.iter(|| json::decode(&json, json::ApiVersion::V1, default_budget).expect("valid"))
     });
     group.bench_function("calibration: utf-8 check", |b| {
         b.iter(|| simdutf8::basic::from_utf8(&json).map(str::len).unwrap_or(0));

@@ -10,6 +10,7 @@ use axum::response::Response;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, TenantId, Timestamp};
 use skald_rpc::frontend::{InstantQuery, RangeQuery};
@@ -17,7 +18,6 @@ use skald_runtime::CancellationToken;
 
 use crate::error::{ApiError, HandlerResult};
 use crate::query::QueryState;
-use crate::rfc3339;
 use crate::status::json_response;
 use crate::tenant::query_tenant;
 

@@ -63,7 +63,7 @@ impl Default for AuthConfig {
     }
 }
 
-/// A permission of an account, listed under `rights` in the users file.
+/// A permission of an account, listed under `permissions` in the users file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Permission {

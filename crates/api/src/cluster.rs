@@ -9,12 +9,12 @@ use axum::extract::{Request, State};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::{HeaderMap, Method, StatusCode, header};
 use serde_json::{Value, json};
+use skald_model::rfc3339;
 use skald_model::{Result, Timestamp};
 use skald_runtime::Clock;
 
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
-use crate::rfc3339;
 use crate::status::json_response;
 
 /// The status of a cluster member, as reported by `/ring` and `/memberlist`.

@@ -8,13 +8,13 @@ use axum::response::{Html, IntoResponse as _, Response};
 use http::HeaderMap;
 use serde_json::{Value, json};
 use skald_model::Timestamp;
+use skald_model::rfc3339;
 use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 use skald_runtime::Clock;
 
 use crate::cluster::html::{HTML_HEAD, escape, format_age};
 use crate::cluster::{ClusterState, accepts_json, html, shard_json};
-use crate::rfc3339;
 use crate::status::json_response;
 
 /// State of the compaction status handler.

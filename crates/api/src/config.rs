@@ -38,7 +38,7 @@ pub struct Config {
     pub max_inflight_form_bytes: usize,
     /// How far a client may fall behind the minimum upload rate of 1 MB/s while sending a body.
     pub max_body_lag: Duration,
-    /// Allows importing entries from another store (see [`crate::push::IMPORT`]), which bypasses most tenant
+    /// Allows importing entries from another store (see [`crate::push::IMPORT_HEADER`]), which bypasses most tenant
     /// limits. With built-in authentication, the account also needs the `import` permission.
     pub imports_allowed: bool,
     /// Allows queries across several tenants, written as `a|b`.

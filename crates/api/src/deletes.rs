@@ -11,6 +11,7 @@ use skald_logql::units::{format_go_duration, parse_go_duration};
 use skald_logql::{Expr, ParseOptions, parse_with_budget};
 use skald_model::limits::DeletionMode;
 use skald_model::regex::RegexBudget;
+use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TenantLimits, Timestamp};
 use skald_rpc::DeleteRequests;
@@ -21,7 +22,6 @@ use crate::config::Config;
 use crate::error::{ApiError, HandlerResult};
 use crate::query::params::Params;
 use crate::query::{json, response, time};
-use crate::rfc3339;
 use crate::tenant::request_tenant;
 
 /// Dependencies of the deletion endpoints.
@@ -132,7 +132,7 @@ fn parse_request(
 /// Returns `true` if the query has pipeline stages after its selector.
 fn has_filter(query: &str) -> Result<bool, ApiError> {
     let invalid = |e: &str| ApiError::bad_request(format!("invalid query expression: {e}"));
-    match parse_with_budget(query, ParseOptions { loki_strict: false }, &mut RegexBudget::quick()) {
+    match parse_with_budget(query, ParseOptions { loki_strict: false }, &mut RegexBudget::for_inline()) {
         Ok(Expr::Log(log)) => Ok(!log.stages.is_empty()),
         Ok(Expr::Metric(_)) => Err(invalid("only log selector is supported")),
         Err(e) => Err(invalid(&e.to_string())),
@@ -141,7 +141,7 @@ fn has_filter(query: &str) -> Result<bool, ApiError> {
 
 /// Parses an RFC 3339 timestamp or a ten-digit Unix timestamp in seconds.
 fn parse_time(text: &str) -> Option<Timestamp> {
-    rfc3339::parse(text).or_else(|| match text.len() {
+    rfc3339::parse_saturating(text).or_else(|| match text.len() {
         10 => Some(time::parse_int(text, "ParseInt").ok()?.saturating_mul(SECOND)),
         _ => None,
     })

@@ -151,7 +151,7 @@ fn trailing_range(query: &str) -> Option<i64> {
     if !query.trim_end().ends_with(']') {
         return None;
     }
-    match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::quick()) {
+    match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()) {
         Ok(Expr::Log(log)) => log.range,
         // The frontend reports parse errors.
         _ => None,

@@ -34,7 +34,6 @@ pub mod error;
 mod metrics;
 pub mod push;
 pub mod query;
-pub mod rfc3339;
 pub mod router;
 pub mod routes;
 mod rules;

@@ -146,7 +146,7 @@ pub(crate) async fn format_query(State(state): State<StatusState>, request: Requ
     let tenant = request_tenant(request.headers(), &state.config)?;
     let (_, params) = Params::from_request(request).await?;
     let options = ParseOptions { loki_strict: state.limits.for_tenant(&tenant).loki_strict };
-    Ok(match skald_logql::parse_with_budget(params.first("query"), options, &mut RegexBudget::quick()) {
+    Ok(match skald_logql::parse_with_budget(params.first("query"), options, &mut RegexBudget::for_inline()) {
         Ok(query) => {
             json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
         }

@@ -105,7 +105,7 @@ fn parse_query(params: &Params, options: ParseOptions) -> Result<String, ApiErro
     if !regexp.is_empty() {
         query = format!("{query} |~ {}", time::go_quote(regexp));
     }
-    let mut regex_budget = RegexBudget::quick();
+    let mut regex_budget = RegexBudget::for_inline();
     match parse_with_budget(&query, options, &mut regex_budget) {
         // The regexes are too expensive to compile here. The frontend parses the query on a worker thread.
         Err(_) if regex_budget.is_exceeded() => Ok(query),

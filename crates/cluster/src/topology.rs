@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use skald_model::rendezvous::{choose, rank};
-use skald_model::ring::{Ring, RingMember, Subset};
+use skald_model::ring::{Ring, RingMember, ShuffleShard};
 use skald_model::{StreamId, TenantId};
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
@@ -181,21 +181,21 @@ impl View {
 
     /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
     /// factor. Returns `None` if the tenant uses all ingesters, as with a `size` of 0.
-    pub fn subset(&self, tenant: &TenantId, size: usize) -> Option<Subset> {
+    pub fn shuffle_shard(&self, tenant: &TenantId, size: usize) -> Option<ShuffleShard> {
         let size = if size == 0 { 0 } else { size.max(self.replication_factor) };
-        self.ring.subset(tenant, size)
+        self.ring.shuffle_shard(tenant, size)
     }
 
     /// Returns the replicas of `stream` as indexes into [`View::ingesters`], in ring order.
     ///
-    /// With a `subset`, only its members are eligible. An ingester without tokens is never eligible, because
+    /// With a `shuffle_shard`, only its members are eligible. An ingester without tokens is never eligible, because
     /// query frontends may not have discovered it yet.
-    pub fn replicas(&self, stream: StreamId, subset: Option<&Subset>) -> Vec<usize> {
+    pub fn replicas(&self, stream: StreamId, shuffle_shard: Option<&ShuffleShard>) -> Vec<usize> {
         if let [only] = self.ring.members() {
             return if only.tokens.is_empty() { Vec::new() } else { vec![0] };
         }
         // Ring members and `ingesters` have the same order.
-        self.ring.replica_indices(stream, self.replication_factor, subset)
+        self.ring.replica_indices(stream, self.replication_factor, shuffle_shard)
     }
 
     /// Returns the ingesters that can serve as fallback replicas of `stream`, as indexes into

@@ -27,7 +27,6 @@ pub(crate) use entry::{BufferedEntry, Buffers, Entry, LabelSet, NameInterner, Or
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
 pub(crate) use stage::Context;
-pub(crate) use timestamp::parse_rfc3339;
 
 use crate::metrics::Metrics;
 use inspect::InspectedStage;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
-use skald_compactor::{Compactor, Config, Dependencies, KeepEverything, RemovalPlan, RemovalPolicy};
+use skald_compactor::{Compactor, Config, Dependencies, KeepAllPolicy, RemovalPlan, RemovalPolicy};
 use skald_model::time::{DAY, SECOND, epoch_day};
 use skald_model::{Labels, LabelsRef, StreamId, TenantId, Timestamp, Verdict};
 use skald_rpc::Compaction as _;
@@ -66,7 +66,7 @@ async fn measure() -> BenchResult<()> {
     println!("{:.0} MB of lines; removing one of {STREAMS} streams from a flushed block", mb(raw_bytes));
     rewrite_single_block(&config, &catalog, &tenant).await?;
     println!("merging");
-    let after = run_round(&config, &catalog, &tenant, Arc::new(KeepEverything)).await?;
+    let after = run_round(&config, &catalog, &tenant, Arc::new(KeepAllPolicy)).await?;
     if after.blocks.iter().any(|b| b.origin.level == 0) {
         return Err("some flushed blocks were not merged".into());
     }
@@ -162,7 +162,7 @@ struct DropOneStream;
 #[async_trait]
 impl RemovalPolicy for DropOneStream {
     async fn plan(&self, _: &TenantId, snapshot: &Snapshot) -> skald_model::Result<RemovalPlan> {
-        let due = snapshot.blocks.iter().filter(|b| b.origin.deletes == 0);
+        let due = snapshot.blocks.iter().filter(|b| b.origin.delete_generation == 0);
         let rewrite = due.map(|b| b.path.clone()).collect();
         Ok(RemovalPlan { removal: Arc::new(Self), rewrite, ..RemovalPlan::default() })
     }
@@ -236,8 +236,8 @@ async fn flush(catalog: &Catalog, tenant: &TenantId, block_index: i64, bytes: u6
     upload.write(finished.output).await?;
     upload.finish().await?;
     let origin = BlockOrigin {
-        received_min: block_index,
-        received_max: block_index,
+        min_received: block_index,
+        max_received: block_index,
         writer: "i".into(),
         ..Default::default()
     };

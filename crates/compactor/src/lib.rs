@@ -64,7 +64,7 @@ use day_indexes::DayIndexRegistry;
 use metrics::Metrics;
 pub use policy::RetentionAndDeletes;
 use queried_fields::QueriedFieldsCache;
-pub use removal::{KeepEverything, RemovalPlan, RemovalPolicy};
+pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
 pub use restore::{RestoreOutcome, restore};
 use status::StatusRegistry;
 

@@ -122,10 +122,24 @@ struct DayPlanner<'a> {
     slice_nanos: i64,
     /// The flushed blocks that may be merged, in arrival order.
     flushed: Vec<Arc<BlockEntry>>,
-    /// Per slice: the number of flushed blocks that overlap it, and whether any of them is recent.
-    flushed_by_slice: BTreeMap<i64, (usize, bool)>,
-    /// Per slice: the level 1 runs and the final runs, each in arrival order.
-    slices: BTreeMap<i64, (Vec<Run>, Vec<Run>)>,
+    flushed_by_slice: BTreeMap<i64, FlushedBlocks>,
+    slices: BTreeMap<i64, SliceRuns>,
+}
+
+/// Summarizes the flushed blocks that overlap a slice.
+#[derive(Default)]
+struct FlushedBlocks {
+    count: usize,
+    has_recent_entries: bool,
+}
+
+/// The compacted runs of a slice, in arrival order.
+#[derive(Default)]
+struct SliceRuns {
+    /// The level 1 runs.
+    gathered: Vec<Run>,
+    /// The runs at [`FINAL_LEVEL`] or above.
+    finals: Vec<Run>,
 }
 
 impl<'a> DayPlanner<'a> {
@@ -133,17 +147,18 @@ impl<'a> DayPlanner<'a> {
         let date = blocks.first().map_or(0, |b| b.date);
         let slice_nanos = choose_slice_length(blocks, date, now, settings);
         let mut flushed = Vec::new();
-        let mut flushed_by_slice = BTreeMap::<i64, (usize, bool)>::new();
+        let mut flushed_by_slice = BTreeMap::<i64, FlushedBlocks>::new();
         let mut runs: BTreeMap<(i64, u64, &str), Run> = BTreeMap::new();
         for block in blocks {
             let origin = &block.origin;
             if origin.level == 0 {
                 // A merge drops the push list, so it must wait until no replica needs it.
                 let is_mergeable =
-                    origin.pushes.is_none() || origin.received_max + settings.push_list_retention <= now;
-                let is_recent = !is_mergeable || origin.received_max + settings.close_after > now;
+                    origin.pushes.is_none() || origin.max_received + settings.push_list_retention <= now;
+                let is_recent = !is_mergeable || origin.max_received + settings.close_after > now;
                 for index in slice_range(block, slice_nanos) {
-                    let (count, has_recent_entries) = flushed_by_slice.entry(index).or_default();
+                    let FlushedBlocks { count, has_recent_entries } =
+                        flushed_by_slice.entry(index).or_default();
                     *count += 1;
                     *has_recent_entries |= is_recent;
                 }
@@ -157,14 +172,14 @@ impl<'a> DayPlanner<'a> {
             let index = slice_index(block.summary.min_ts, slice_nanos);
             runs.entry((index, origin.run, name)).or_default().push(block.clone());
         }
-        let mut slices: BTreeMap<i64, (Vec<Run>, Vec<Run>)> = BTreeMap::new();
+        let mut slices: BTreeMap<i64, SliceRuns> = BTreeMap::new();
         for ((slice, ..), mut run) in runs {
             run.sort_by(|a, b| (a.origin.part, &a.path).cmp(&(b.origin.part, &b.path)));
-            let (gathered, finals) = slices.entry(slice).or_default();
+            let SliceRuns { gathered, finals } = slices.entry(slice).or_default();
             if run.iter().all(|b| b.origin.level >= FINAL_LEVEL) { finals } else { gathered }.push(run);
         }
         flushed.sort_by(|a, b| arrival_key(a).cmp(&arrival_key(b)));
-        for (gathered, finals) in slices.values_mut() {
+        for SliceRuns { gathered, finals } in slices.values_mut() {
             gathered.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
             finals.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
         }
@@ -176,7 +191,7 @@ impl<'a> DayPlanner<'a> {
         let gathering: BTreeSet<i64> =
             jobs.iter().flat_map(Job::inputs).flat_map(|b| slice_range(b, self.slice_nanos)).collect();
         let slices = std::mem::take(&mut self.slices);
-        for (slice, (gathered, finals)) in slices {
+        for (slice, SliceRuns { gathered, finals }) in slices {
             // Flushed blocks of the slice are gathered first.
             if !gathering.contains(&slice) {
                 jobs.extend(self.plan_slice(slice, gathered, finals));
@@ -227,7 +242,7 @@ impl<'a> DayPlanner<'a> {
     /// needs no rewrite if it already has the count index that compaction adds.
     fn is_in_closing_slice(&self, block: &Arc<BlockEntry>) -> bool {
         let slices = slice_range(block, self.slice_nanos);
-        let is_complete = slices.start() == slices.end() && block.summary.counts_bytes > 0;
+        let is_complete = slices.start() == slices.end() && block.summary.count_index_bytes > 0;
         slices.into_iter().any(|slice| {
             self.seconds_since_end(slice) >= self.settings.close_after
                 && !self.has_recent_entries(slice)
@@ -281,13 +296,13 @@ impl<'a> DayPlanner<'a> {
 
     /// Returns whether a recently flushed block overlaps the slice.
     fn has_recent_entries(&self, slice: i64) -> bool {
-        self.flushed_by_slice.get(&slice).is_some_and(|(_, has_recent_entries)| *has_recent_entries)
+        self.flushed_by_slice.get(&slice).is_some_and(|flushed| flushed.has_recent_entries)
     }
 
     /// Returns whether the slice has no compacted blocks and at most one flushed block.
     fn has_single_block(&self, slice: i64) -> bool {
         !self.slices.contains_key(&slice)
-            && self.flushed_by_slice.get(&slice).is_none_or(|(count, _)| *count <= 1)
+            && self.flushed_by_slice.get(&slice).is_none_or(|flushed| flushed.count <= 1)
     }
 }
 
@@ -369,7 +384,7 @@ fn sorted_if_enough(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
 
 /// Returns a sort key that orders blocks by arrival, oldest first.
 fn arrival_key(block: &BlockEntry) -> (i64, i64, &str) {
-    (block.origin.received_min, block.origin.received_max, &block.path)
+    (block.origin.min_received, block.origin.max_received, &block.path)
 }
 
 fn run_bytes(run: &[Arc<BlockEntry>]) -> u64 {
@@ -377,5 +392,5 @@ fn run_bytes(run: &[Arc<BlockEntry>]) -> u64 {
 }
 
 fn max_received(runs: &[Run]) -> i64 {
-    runs.iter().flatten().map(|b| b.origin.received_max).max().unwrap_or(i64::MIN)
+    runs.iter().flatten().map(|b| b.origin.max_received).max().unwrap_or(i64::MIN)
 }

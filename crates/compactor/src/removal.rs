@@ -74,10 +74,10 @@ pub trait RemovalPolicy: Send + Sync + 'static {
 
 /// A policy that removes nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct KeepEverything;
+pub struct KeepAllPolicy;
 
 #[async_trait]
-impl RemovalPolicy for KeepEverything {
+impl RemovalPolicy for KeepAllPolicy {
     async fn plan(&self, _: &TenantId, _: &Snapshot) -> Result<RemovalPlan> {
         Ok(RemovalPlan::default())
     }

@@ -20,7 +20,7 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
 use skald_compactor::{
-    Compactor, Config, Dependencies, KeepEverything, RemovalPolicy, RetentionAndDeletes, restore,
+    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPolicy, RetentionAndDeletes, restore,
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, epoch_day};
@@ -124,7 +124,7 @@ impl Simulation {
     }
 
     fn compactor(&self, catalog: Catalog) -> Arc<Compactor> {
-        self.compactor_with(catalog, Arc::new(KeepEverything), None)
+        self.compactor_with(catalog, Arc::new(KeepAllPolicy), None)
     }
 
     fn compactor_with(
@@ -201,8 +201,8 @@ impl Simulation {
         let received = self.now();
         catalog.put_block(&self.tenant, &path, finished.output.into()).await.unwrap();
         let origin = BlockOrigin {
-            received_min: received,
-            received_max: received,
+            min_received: received,
+            max_received: received,
             writer: "i".into(),
             ..BlockOrigin::default()
         };
@@ -592,7 +592,7 @@ fn exports_time_range_and_rebuilds_lost_delta_log() {
             sim.store.delete(&file.unwrap().location).await.unwrap();
         }
         let catalog = sim.catalog();
-        assert!(!catalog.has_log(&sim.tenant).await.unwrap());
+        assert!(!catalog.has_delta_log(&sim.tenant).await.unwrap());
         repair(&catalog, &sim.tenant).await;
         let rebuilt = catalog.snapshot(&sim.tenant).await.unwrap();
         assert_eq!(sim.rows(&rebuilt).await, rows);

@@ -254,7 +254,7 @@ fn blocked_response(tenant: &TenantId, limits: &Limits) -> Result<()> {
     if status == 200 {
         return Ok(());
     }
-    let until = validate::rfc3339(limits.block_ingestion_until);
+    let until = skald_model::rfc3339::format_seconds(limits.block_ingestion_until);
     Err(Error::new(
         Kind::Blocked(status),
         format!("ingestion blocked for user {tenant} until '{until}' with status code '{status}'"),

@@ -91,8 +91,8 @@ impl Replicator {
             let push = IngesterPush { tenant: tenant.clone(), stamp, batch, write_through: false };
             return only.service.push(push).await;
         }
-        let subset = view.subset(tenant, shard_size);
-        let replicas = batch.streams.iter().map(|s| view.replicas(s.id, subset.as_ref())).collect();
+        let shuffle_shard = view.shuffle_shard(tenant, shard_size);
+        let replicas = batch.streams.iter().map(|s| view.replicas(s.id, shuffle_shard.as_ref())).collect();
         let streams = batch.streams.iter().map(|s| s.id).collect();
         let task = ReplicationTask {
             quorum: Quorum::new(view.clone(), streams, replicas, self.write_through),

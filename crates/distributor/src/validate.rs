@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chrono::DateTime;
+use skald_model::rfc3339;
 use skald_model::{Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp};
 
 use crate::level::{Level, add_detected_levels};
@@ -109,7 +109,7 @@ fn blocked_message(stream: &Stream, tenant: &TenantId, limits: &Limits, until: T
     format!(
         "ingestion blocked for user {tenant} (policy: {}) until '{}' with status code '{}'",
         stream.policy.as_deref().unwrap_or_default(),
-        rfc3339(until),
+        rfc3339::format_seconds(until),
         limits.block_ingestion_status_code
     )
 }
@@ -260,11 +260,14 @@ fn rejection_message(
         ),
         DiscardReason::GreaterThanMaxSampleAge => format!(
             "entry for stream '{labels}' has timestamp too old: {}, oldest acceptable timestamp is: {}",
-            rfc3339(e.timestamp),
-            rfc3339(window.oldest)
+            rfc3339::format_seconds(e.timestamp),
+            rfc3339::format_seconds(window.oldest)
         ),
         DiscardReason::TooFarInFuture => {
-            format!("entry for stream '{labels}' has timestamp too new: {}", rfc3339(e.timestamp))
+            format!(
+                "entry for stream '{labels}' has timestamp too new: {}",
+                rfc3339::format_seconds(e.timestamp)
+            )
         }
         DiscardReason::DisallowedStructuredMetadata => format!(
             "stream '{labels}' includes structured metadata, but this feature is disallowed. {}",
@@ -291,11 +294,6 @@ fn rejection_message(
             format!("stream '{labels}' rejected: {}", reason.as_str())
         }
     }
-}
-
-/// Formats a timestamp as in Loki's error messages: RFC 3339 without fractional seconds.
-pub(crate) fn rfc3339(t: Timestamp) -> String {
-    DateTime::from_timestamp_nanos(t).format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 #[cfg(test)]

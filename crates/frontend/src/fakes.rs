@@ -21,7 +21,7 @@ use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier};
@@ -57,7 +57,7 @@ impl FakeEntry {
         EntryHash::new(self.timestamp, self.line().as_bytes(), LabelsRef::EMPTY)
     }
 
-    fn to_log_entry(&self) -> LogEntry {
+    fn to_log_entry(self) -> LogEntry {
         let labels = EntryLabels {
             stream: self.labels(),
             structured_metadata: Labels::empty(),
@@ -371,11 +371,14 @@ impl Querier for FakeQuerier {
         self.handle_call("volumes").await?;
         Ok(VolumeCollector::new(task.spec, task.streams.range).finish())
     }
-    async fn field_columns(&self, _: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
+    async fn field_columns(&self, _: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         self.handle_call("columns").await?;
         // Only the first block has a field column.
         let with_column = blocks.iter().filter(|block| *block.path == *self.blocks[0].0).count() as u64;
-        Ok(FieldColumns { entries: blocks.len() as u64, fields: [("status".to_owned(), with_column)].into() })
+        Ok(FieldColumnStats {
+            entries: blocks.len() as u64,
+            fields: [("status".to_owned(), with_column)].into(),
+        })
     }
 }
 

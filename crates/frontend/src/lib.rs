@@ -67,7 +67,7 @@ use skald_rpc::frontend::{
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::patterns::{PatternSeries, PatternsQuery};
 use skald_rpc::tail::{TailQuery, TailStream};
-use skald_rpc::tasks::{FieldColumns, StreamStats};
+use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, FairQueue};
 use skald_storage::table::{Catalog, ObjectKind, Snapshot};
@@ -361,7 +361,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         fields::detected_field_values(self, query, name).await
     }
 
-    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns> {
+    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumnStats> {
         metadata::field_columns(self, request).await
     }
 }

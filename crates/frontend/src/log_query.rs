@@ -331,12 +331,12 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
     BlockRef {
         path: block.path.as_str().into(),
         size: block.summary.file_size,
-        footer_offset: block.summary.tail_offset,
-        count_index_bytes: block.summary.counts_bytes,
-        id_filter_header_bytes: block.summary.id_head_bytes,
-        id_filter_slices_bytes: block.summary.id_slices_bytes,
-        min_received: block.origin.received_min,
-        delete_generation: block.origin.deletes,
+        tail_offset: block.summary.tail_offset,
+        count_index_bytes: block.summary.count_index_bytes,
+        id_filter_header_bytes: block.summary.id_filter_header_bytes,
+        id_filter_slices_bytes: block.summary.id_filter_slices_bytes,
+        min_received: block.origin.min_received,
+        delete_generation: block.origin.delete_generation,
         min_ts: block.summary.min_ts,
         max_ts: block.summary.max_ts,
     }

@@ -17,7 +17,7 @@ use skald_removal::RemovalRules;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{FieldColumns, StreamStats, StreamsTask};
+use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask};
 use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, Snapshot};
 
@@ -127,7 +127,7 @@ pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Res
 }
 
 /// Returns the field columns in a sample of the blocks that may contain the requested streams.
-pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumns> {
+pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest) -> Result<FieldColumnStats> {
     let (task, _reservation) = streams_task(frontend, request).await?;
     let (view, snapshot) = (frontend.topology.view(), frontend.snapshot(&task.tenant, false).await?);
     let blocks: Vec<_> = snapshot.select(task.range, &task.selectors).collect();
@@ -141,7 +141,7 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
     let responses = frontend
         .with_query_timeout(&limits, fan_out_to_queriers(frontend, &view, &task.tenant, sample, send))
         .await?;
-    let mut all = FieldColumns::default();
+    let mut all = FieldColumnStats::default();
     responses.into_iter().for_each(|columns| all.merge(columns));
     Ok(all)
 }

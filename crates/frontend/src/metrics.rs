@@ -29,22 +29,22 @@ impl Metrics {
             )?,
             snapshot_too_old: factory.counter(
                 "skald_query_frontend_snapshot_too_old_total",
-"Query restarts because an ingester had already released entries that were flushed to a newer table version.",
+                "Query restarts because an ingester had already released entries that were flushed to a newer table version.",
             )?,
             ingester_request_failures: factory.counter(
                 "skald_query_frontend_ingester_request_failures_total",
-"Query requests to ingesters that timed out or found the ingester unavailable.",
+                "Query requests to ingesters that timed out or found the ingester unavailable.",
             )?,
-queue_length: factory.gauge("skald_query_frontend_queue_length", "Tasks waiting in the fair queue.")?,
+            queue_length: factory.gauge("skald_query_frontend_queue_length", "Tasks waiting in the fair queue.")?,
             blocked_queries: factory.counter_vec(
                 "loki_blocked_queries",
-"Queries rejected by blocked_queries, per tenant.",
+                "Queries rejected by blocked_queries, per tenant.",
                 &["user"],
             )?,
-active_tails: factory.gauge("loki_querier_tail_active", "Active live tails.")?,
+            active_tails: factory.gauge("loki_querier_tail_active", "Active live tails.")?,
             tail_bytes: factory.counter(
                 "loki_querier_tail_bytes_total",
-"Bytes of log lines sent by live tails.",
+                "Bytes of log lines sent by live tails.",
             )?,
         })
     }

@@ -52,7 +52,7 @@ impl Frontend {
         parse: impl Fn(&mut RegexBudget) -> std::result::Result<T, ParseError> + Send + 'static,
     ) -> Result<(T, QueryReservation)> {
         let mut memory = self.memory.new_tenant_reservation(tenant);
-        let mut budget = RegexBudget::quick();
+        let mut budget = RegexBudget::for_inline();
         let parsed = parse(&mut budget);
         if !budget.is_exceeded() {
             return Ok((parsed?, memory));

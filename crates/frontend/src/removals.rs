@@ -44,7 +44,7 @@ impl<'a> RemainingBlocks<'a> {
     /// Hashes the path and the applied delete generation of each block, for use in cache keys.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.blocks.iter().for_each(|b| (&b.path, b.origin.deletes).hash(&mut hasher));
+        self.blocks.iter().for_each(|b| (&b.path, b.origin.delete_generation).hash(&mut hasher));
         hasher.finish()
     }
 }

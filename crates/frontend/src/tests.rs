@@ -18,7 +18,7 @@ use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend};
@@ -173,7 +173,7 @@ impl Querier for FakeQuerier {
         }
         Ok(collector.finish())
     }
-    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumns> {
+    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumnStats> {
         Err(Error::internal("unexpected call"))
     }
 }

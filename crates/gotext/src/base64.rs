@@ -1,50 +1,27 @@
-//! Base64 with the standard alphabet and padding.
+//! Base64 with the behavior and error message of Go's `base64.StdEncoding`.
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
+use base64::{DecodeError, Engine as _, alphabet};
+
+const ENGINE: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 pub(crate) fn encode(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = chunk.iter().enumerate().fold(0u32, |w, (i, b)| w | u32::from(*b) << (16 - 8 * i));
-        for i in 0..4 {
-            if i <= chunk.len() {
-                out.push(ALPHABET[(word >> (18 - 6 * i)) as usize & 63] as char);
-            } else {
-                out.push('=');
-            }
-        }
-    }
-    out
+    ENGINE.encode(bytes)
 }
 
-/// Decodes Base64. The error message matches Go's `encoding/base64`.
 pub(crate) fn decode(text: &[u8]) -> Result<Vec<u8>, String> {
-    let invalid_at = |offset: usize| format!("illegal base64 data at input byte {offset}");
-    // Go ignores newlines.
-    let symbols: Vec<(usize, u8)> =
-        text.iter().copied().enumerate().filter(|(_, b)| !matches!(b, b'\r' | b'\n')).collect();
-    let mut out = Vec::with_capacity(symbols.len() / 4 * 3);
-    let mut chunks = symbols.chunks(4).peekable();
-    while let Some(chunk) = chunks.next() {
-        let is_last = chunks.peek().is_none();
-        let mut word = 0u32;
-        let mut digits = 0;
-        for (offset, b) in chunk {
-            match ALPHABET.iter().position(|a| a == b) {
-                Some(v) if digits < 4 => {
-                    word |= (v as u32) << (18 - 6 * digits);
-                    digits += 1;
-                }
-                _ if *b == b'=' && is_last && digits >= 2 => {}
-                _ => return Err(invalid_at(*offset)),
-            }
-        }
-        if chunk.len() < 4 {
-            return Err(invalid_at(text.len()));
-        }
-        out.extend_from_slice(&word.to_be_bytes()[1..digits]);
-    }
-    Ok(out)
+    // Go ignores newlines, but counts them in the offset of an error.
+    let symbols = || text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
+    ENGINE.decode(symbols().map(|(_, byte)| *byte).collect::<Vec<_>>()).map_err(|error| {
+        let is_symbol = |byte: u8| byte == b'=' || alphabet::STANDARD.as_str().contains(char::from(byte));
+        // The engine may report a trailing invalid byte first. Go reports the earliest.
+        let invalid = symbols().find(|(_, byte)| !is_symbol(**byte)).or_else(|| match error {
+            DecodeError::InvalidByte(index, _) => symbols().nth(index),
+            _ => None,
+        });
+        format!("illegal base64 data at input byte {}", invalid.map_or(text.len(), |(offset, _)| offset))
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Encodes request bodies for Loki's push API, as JSON or protobuf.
 
 use anyhow::{Context, Result};
+use prost::encoding::encode_varint;
 use serde_json::{Value, json};
 
 /// Name-value pairs: labels or structured metadata.
@@ -98,22 +99,14 @@ fn encode_entry(entry: &Entry) -> Vec<u8> {
 }
 
 fn put_bytes_field(out: &mut Vec<u8>, tag: u64, bytes: &[u8]) {
-    put_varint(out, tag << 3 | 2);
-    put_varint(out, bytes.len() as u64);
+    encode_varint(tag << 3 | 2, out);
+    encode_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
 }
 
 fn put_varint_field(out: &mut Vec<u8>, tag: u64, value: u64) {
-    put_varint(out, tag << 3);
-    put_varint(out, value);
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+    encode_varint(tag << 3, out);
+    encode_varint(value, out);
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) struct Core {
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) metrics: Metrics,
     pub(crate) memory: MemoryBudget,
-    pub(crate) log: OptionalWal,
+    pub(crate) wal: OptionalWal,
     pub(crate) table: Arc<dyn Table>,
     pub(crate) shutting_down: AtomicBool,
     /// Set until every query frontend is known to have this ingester in its cluster view.
@@ -81,7 +81,7 @@ impl Core {
         clock: Arc<dyn Clock>,
         limits: Arc<dyn TenantLimits>,
         metrics: Metrics,
-        log: OptionalWal,
+        wal: OptionalWal,
         table: Arc<dyn Table>,
         patterns: Option<Arc<Patterns>>,
         ranker: Option<Arc<dyn ReplicaRanker>>,
@@ -99,7 +99,7 @@ impl Core {
             limits,
             metrics,
             memory,
-            log,
+            wal,
             table,
             shutting_down: AtomicBool::new(false),
             joining: AtomicBool::new(false),
@@ -227,7 +227,7 @@ impl Core {
                 *record = EncodedRecord::new(id, &stamp, &batch)?;
             }
         }
-        let (lsn, outcome, ack) = self.log.append(id, record)?;
+        let (lsn, outcome, ack) = self.wal.append(id, record)?;
         state.in_flight.push(Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation)), outcome);
         Ok(PushOutcome { lsn: Some(lsn), ack, rejection })
     }
@@ -324,7 +324,7 @@ impl Core {
         }
         drop(segments);
         if let Some(flushed_lsn) = flushed_lsn {
-            self.log.mark_flushed(&tenant.id, WalWatermark { lsn: flushed_lsn, version });
+            self.wal.mark_flushed(&tenant.id, WalWatermark { lsn: flushed_lsn, version });
             tenant.report_flushed(flushed_lsn);
         }
     }
@@ -464,7 +464,7 @@ impl Core {
         if self.is_shutting_down() {
             return Some(Error::unavailable("ingester is shutting down"));
         }
-        self.log.failure().map(|reason| {
+        self.wal.failure().map(|reason| {
             Error::new(Kind::Internal, format!("write-ahead log rejects writes after a failure: {reason}"))
         })
     }

@@ -162,7 +162,7 @@ impl Table for DeltaTable {
     ) -> Result<TableWatermark> {
         let snapshot = self.catalog.snapshot(tenant).await?;
         let is_unread = |b: &&Arc<BlockEntry>| {
-            b.origin.pushes.is_some() && b.origin.received_max >= since && !lists.contains(&b.path)
+            b.origin.pushes.is_some() && b.origin.max_received >= since && !lists.contains(&b.path)
         };
         let unread: Vec<_> = snapshot.blocks.iter().filter(is_unread).cloned().collect();
         let reads = unread.into_iter().map(|block| async move {
@@ -176,7 +176,7 @@ impl Table for DeltaTable {
                 Err(table::Error::Unreadable { .. }) => PushList::default(),
                 list => list?,
             };
-            lists.insert(&block.path, block.origin.received_max, list);
+            lists.insert(&block.path, block.origin.max_received, list);
         }
         Ok(self.watermark_at(&snapshot))
     }
@@ -244,12 +244,12 @@ fn encode_blocks(
             let (min_received, max_received) = segment.received_range().unwrap_or_default();
             let origin = BlockOrigin {
                 level: 0,
-                received_min: min_received,
-                received_max: max_received,
+                min_received,
+                max_received,
                 part: part.attempt,
                 writer: writer.to_owned(),
                 pushes,
-                deletes: rules.map_or(0, |rules| rules.applied.generation()),
+                delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
                 run: 0,
             };
             let ids = streams.iter().map(|s| segment.streams()[s.stream].id.0 as i64);

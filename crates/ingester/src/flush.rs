@@ -153,7 +153,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
 /// Deletes WAL segment files whose records are all flushed.
 pub(crate) async fn truncate_wal(core: &Arc<Core>) {
     let core = core.clone();
-    let truncation = skald_runtime::blocking(move || core.log.wal().map(|wal| wal.remove_flushed()));
+    let truncation = skald_runtime::blocking(move || core.wal.get().map(|wal| wal.remove_flushed()));
     match truncation.await {
         Ok(Some(Err(error))) => tracing::warn!(%error, "failed to delete flushed WAL files"),
         Ok(_) => {}

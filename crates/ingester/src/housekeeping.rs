@@ -24,8 +24,8 @@ pub(crate) async fn tick(core: Arc<Core>) {
     let now = core.clock.now();
     let idle_cutoff = now.saturating_sub(nanos(core.config.chunk_idle_period));
     let pinning_tenants = core
-        .log
-        .wal()
+        .wal
+        .get()
         .map(|w| w.tenants_pinning_excess(core.config.wal.size_target_bytes))
         .unwrap_or_default();
     let mut streams = 0;

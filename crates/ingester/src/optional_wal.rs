@@ -67,7 +67,7 @@ impl OptionalWal {
     }
 
     /// Returns the WAL, or `None` if it is disabled.
-    pub(crate) fn wal(&self) -> Option<&Wal> {
+    pub(crate) fn get(&self) -> Option<&Wal> {
         match self {
             OptionalWal::Enabled(wal) => Some(wal),
             OptionalWal::Disabled(_) => None,

@@ -109,7 +109,7 @@ async fn retry_tenant(core: &Arc<Core>, tenant: &TenantId) -> Result<()> {
     if core.table.watermark(tenant).await.is_err() || core.table.delete_horizon(tenant).await.is_err() {
         return Ok(());
     }
-    let Some(wal) = core.log.wal() else { return Ok(()) };
+    let Some(wal) = core.wal.get() else { return Ok(()) };
     let stats = replay_records(core, wal.restart_replay()?, Some(tenant)).await?;
     if stats.deferred == 0 {
         core.unusable_tables.mark_replayed(tenant);
@@ -246,8 +246,8 @@ async fn load_bounds(core: &Arc<Core>, id: &TenantId) -> Result<ReplayBounds> {
     let mut table = core.table.watermark(id).await?;
     // A persisted watermark is valid only if the table has not been rolled back below its version.
     let watermark = core
-        .log
-        .wal()
+        .wal
+        .get()
         .and_then(|wal| wal.recovered_watermark(id))
         .filter(|watermark| watermark.version <= table.version);
     if let Some(watermark) = watermark.filter(|_| core.is_replicated()) {
@@ -256,7 +256,7 @@ async fn load_bounds(core: &Arc<Core>, id: &TenantId) -> Result<ReplayBounds> {
     }
     let delete_horizon = core.table.delete_horizon(id).await?;
     if let Some(lsn) = table.flushed_lsn {
-        core.log.mark_flushed(id, WalWatermark { lsn, version: table.version });
+        core.wal.mark_flushed(id, WalWatermark { lsn, version: table.version });
     }
     Ok(ReplayBounds { table, delete_horizon })
 }

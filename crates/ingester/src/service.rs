@@ -93,13 +93,13 @@ impl Ingester {
         make_ranker: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaRanker>>,
     ) -> std::result::Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry)?;
-        let (instance, log, replay) = open_wal(&config, &metrics)?;
+        let (instance, wal, replay) = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
         let dir = config.wal.enabled.then_some(config.wal.dir.as_path());
         let (patterns, mining_queue) =
             config.patterns.enabled.then(|| Patterns::open(&config.patterns, dir, &metrics.patterns)).unzip();
         let (core, flush_rx) =
-            Core::new(config, clock, limits, metrics, log, table, patterns, make_ranker(&instance));
+            Core::new(config, clock, limits, metrics, wal, table, patterns, make_ranker(&instance));
         let tasks = Tasks::new();
         if let (Some(patterns), Some(queue)) = (core.patterns.clone(), mining_queue) {
             let clock = core.clock.clone();
@@ -130,7 +130,9 @@ impl Ingester {
         }
         if !ingester.core.unusable_tables.unreplayed_tenants().is_empty() {
             let core = ingester.core.clone();
-            ingester.tasks.spawn("ingester-held-back", move |token| replay::retry_deferred(core, token));
+            ingester
+                .tasks
+                .spawn("ingester-deferred-replay", move |token| replay::retry_deferred(core, token));
         }
         let core = ingester.core.clone();
         ingester.tasks.spawn_every("ingester-housekeeping", housekeeping::period(&core.config), move || {
@@ -138,7 +140,7 @@ impl Ingester {
         });
         let core = ingester.core.clone();
         ingester.tasks.spawn_every("ingester-wal-rotation", core.config.flush_interval, move || {
-            core.log.wal().into_iter().for_each(Wal::rotate);
+            core.wal.get().into_iter().for_each(Wal::rotate);
             std::future::ready(())
         });
         Ok(ingester)
@@ -223,7 +225,7 @@ impl Ingester {
     pub(crate) async fn stop(&self) {
         self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
         let core = self.core.clone();
-        let closed = skald_runtime::blocking(move || core.log.wal().map(Wal::close)).await;
+        let closed = skald_runtime::blocking(move || core.wal.get().map(Wal::close)).await;
         if let Err(error) = closed {
             tracing::error!(%error, "task panicked while closing the WAL");
         }
@@ -280,7 +282,7 @@ impl skald_rpc::Ingester for Ingester {
             return Ok(());
         }
         let reservation = self.core.reserve_memory(&batch).await?;
-        let record = self.core.log.admit(&tenant, &stamp, &batch).await?;
+        let record = self.core.wal.admit(&tenant, &stamp, &batch).await?;
         let batch = Arc::try_unwrap(batch).unwrap_or_else(|shared| (*shared).clone());
         let (tenant_state, outcome) =
             self.core.append(&tenant, AdmittedPush { batch, stamp, reservation, record })?;

@@ -37,10 +37,11 @@ pub struct RingRanker {
 impl ReplicaRanker for RingRanker {
     fn rank_fn(&self, tenant: &TenantId) -> RankFn {
         let view = self.topology.view();
-        let subset = view.subset(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
+        let shuffle_shard =
+            view.shuffle_shard(tenant, self.limits.for_tenant(tenant).ingestion_tenant_shard_size);
         let own_index = view.ingesters().iter().position(|m| m.name == self.name);
         Box::new(move |stream| {
-            let replicas = view.replicas(stream, subset.as_ref());
+            let replicas = view.replicas(stream, shuffle_shard.as_ref());
             replicas.iter().position(|r| Some(*r) == own_index).unwrap_or(replicas.len())
         })
     }

@@ -482,7 +482,7 @@ async fn replay_flushes_when_wal_exceeds_memory_budget() {
     assert!(table.version(&tenant("t")) >= 0, "replay should have flushed");
     node.ingester.flush(None).await.unwrap();
     assert_eq!((node.visible("t").await.len(), node.visible("u").await.len()), (50, 50));
-    let wal = node.ingester.core.log.wal().unwrap();
+    let wal = node.ingester.core.wal.get().unwrap();
     assert!(wal.bytes() < 1000, "WAL was not truncated: {} bytes", wal.bytes());
     node.crash().await;
 }

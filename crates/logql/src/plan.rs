@@ -38,13 +38,13 @@ impl LogQuery {
         Self::compile_with(expr, &[], &None)
     }
 
-    /// Compiles a log query whose output is projected to the labels in `needs`. The pipeline interns `names`
+    /// Compiles a log query whose output is projected to the labels in `required`. The pipeline interns `names`
     /// first, in order.
-    pub(crate) fn compile_with(expr: &LogExpr, names: &[&str], needs: &RequiredLabels) -> Self {
+    pub(crate) fn compile_with(expr: &LogExpr, names: &[&str], required: &RequiredLabels) -> Self {
         let (mut filters, stages, mut deferred_error) = PushdownFilters::split(&expr.stages);
         let mut pipeline = None;
         if !stages.is_empty() || !names.is_empty() {
-            match Pipeline::compile_with(&stages, names, needs) {
+            match Pipeline::compile_with(&stages, names, required) {
                 Ok(compiled) => pipeline = Some(compiled),
                 Err(e) => {
                     deferred_error.get_or_insert(e);

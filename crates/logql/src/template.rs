@@ -24,12 +24,12 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<Template, String> {
 /// Renders the template for an entry and appends the output to `out`.
 pub(crate) fn execute(
     template: &Template,
-    labels: &EntryState,
+    state: &EntryState,
     entry: TemplateEntry<'_>,
     meter: &mut Meter,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    template.execute(&Value::Record(labels), &entry, meter, out)
+    template.execute(&Value::Record(state), &entry, meter, out)
 }
 
 /// The per-entry context available to template functions.

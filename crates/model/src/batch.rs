@@ -22,8 +22,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::labels::{Labels, LabelsRef, StreamId, get_varint, put_varint};
+use crate::labels::{Labels, LabelsRef, StreamId};
 use crate::time::Timestamp;
+use crate::varint::{get_varint, put_varint};
 
 /// An entry's timestamp, and the byte ranges of its line and structured metadata in [`Entries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,6 +12,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::tenant::TenantId;
 
+use crate::varint::{get_varint, put_varint};
+
 /// A stream's 64-bit ID: the XXH3 hash of its tenant and labels.
 ///
 /// IDs can collide, so indexes also compare the labels.
@@ -163,27 +165,6 @@ fn split_str(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = get_varint(bytes)?;
     let len = usize::try_from(len).ok()?;
     (len <= rest.len()).then(|| rest.split_at(len))
-}
-
-/// Appends an LEB128 varint.
-pub fn put_varint(out: &mut Vec<u8>, mut v: u64) {
-    while v >= 0x80 {
-        out.push(v as u8 | 0x80);
-        v >>= 7;
-    }
-    out.push(v as u8);
-}
-
-/// Decodes an LEB128 varint. Returns the value and the remaining bytes, or `None` if it is unterminated.
-pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut v = 0u64;
-    for (i, b) in bytes.iter().enumerate().take(10) {
-        v |= u64::from(b & 0x7f).checked_shl(7 * i as u32)?;
-        if b & 0x80 == 0 {
-            return Some((v, &bytes[i + 1..]));
-        }
-    }
-    None
 }
 
 /// Appends one pair in packed form. The caller must keep names sorted and unique.

@@ -41,10 +41,12 @@ pub mod removal;
 pub mod rendezvous;
 pub mod result;
 pub mod retention;
+pub mod rfc3339;
 pub mod ring;
 pub mod stamp;
 pub mod tenant;
 pub mod time;
+pub mod varint;
 pub mod volume;
 
 pub use batch::{Batch, BatchStream, EntryRef, Push, PushLabels, PushStream};

@@ -161,7 +161,7 @@ pub struct FieldColumns<'a> {
     /// Each row's set ID.
     pub ids: &'a [u16],
     /// The set ID assigned to all rows that fail a field's [condition](ProjectedField::condition).
-    pub dropped: Option<u16>,
+    pub rejected_set: Option<u16>,
     /// The column of [`FieldProjection::sample`], if any row has that field.
     pub sample: Option<SampleColumn<'a>>,
     /// Dictionary version. Changes whenever the sets or values change.

@@ -67,9 +67,14 @@ impl Ring {
     }
 
     /// Like [`Ring::replicas`], but returns indices into [`Ring::members`] and considers only members of
-    /// `subset`, if given.
-    pub fn replica_indices(&self, stream: StreamId, factor: usize, subset: Option<&Subset>) -> Vec<usize> {
-        let walk = || self.walk(stream).filter(|m| subset.is_none_or(|s| s.0[*m]));
+    /// `shuffle_shard`, if given.
+    pub fn replica_indices(
+        &self,
+        stream: StreamId,
+        factor: usize,
+        shuffle_shard: Option<&ShuffleShard>,
+    ) -> Vec<usize> {
+        let walk = || self.walk(stream).filter(|m| shuffle_shard.is_none_or(|s| s.0[*m]));
         let mut chosen: Vec<usize> = Vec::with_capacity(factor);
         for m in walk() {
             if chosen.len() == factor {
@@ -117,7 +122,7 @@ impl Ring {
     ///
     /// Each zone contributes equally, so the size is rounded up to a multiple of the zone count. Members are
     /// chosen by rendezvous hashing, so a join or leave replaces at most one of them.
-    pub fn subset(&self, tenant: &TenantId, size: usize) -> Option<Subset> {
+    pub fn shuffle_shard(&self, tenant: &TenantId, size: usize) -> Option<ShuffleShard> {
         let candidates: Vec<usize> =
             (0..self.members.len()).filter(|m| !self.members[*m].tokens.is_empty()).collect();
         if size == 0 || size >= candidates.len() {
@@ -134,15 +139,15 @@ impl Ring {
                 chosen[zone_members[index]] = true;
             }
         }
-        Some(Subset(chosen))
+        Some(ShuffleShard(chosen))
     }
 }
 
-/// A subset of the ring's members: a tenant's shuffle shard.
+/// The ring members that may store a tenant's streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subset(Vec<bool>);
+pub struct ShuffleShard(Vec<bool>);
 
-impl Subset {
+impl ShuffleShard {
     /// Returns the members' indices into [`Ring::members`].
     pub fn indices(&self) -> impl Iterator<Item = usize> {
         self.0.iter().enumerate().filter(|(_, chosen)| **chosen).map(|(m, _)| m)
@@ -201,14 +206,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn subset_is_zone_balanced_and_stable(
+        fn shuffle_shard_is_zone_balanced_and_stable(
             tenant in "[a-z]{1,9}", nodes in 1usize..12, zones in 0usize..4, size in 0usize..14,
         ) {
             let tenant = TenantId::new(&tenant).unwrap();
             let all = ring(nodes, zones);
             let names = |ring: &Ring| -> Option<BTreeSet<String>> {
-                let subset = ring.subset(&tenant, size)?;
-                Some(subset.indices().map(|m| ring.members()[m].name.clone()).collect())
+                let shuffle_shard = ring.shuffle_shard(&tenant, size)?;
+                Some(shuffle_shard.indices().map(|m| ring.members()[m].name.clone()).collect())
             };
             let Some(chosen) = names(&all) else {
                 prop_assert!(size == 0 || size >= nodes);
@@ -227,11 +232,11 @@ mod tests {
             if zones < 2 && let Some(after) = names(&shrunk) {
                 prop_assert!(chosen.difference(&after).count() <= 1);
             }
-            let subset = all.subset(&tenant, size).unwrap();
-            let subset_members: Vec<_> = subset.indices().collect();
-            let placed = all.replica_indices(StreamId(7 << 60), 2, Some(&subset));
-            prop_assert_eq!(placed.len(), 2.min(subset_members.len()));
-            prop_assert!(placed.iter().all(|p| subset_members.contains(p)));
+            let shuffle_shard = all.shuffle_shard(&tenant, size).unwrap();
+            let shard_members: Vec<_> = shuffle_shard.indices().collect();
+            let placed = all.replica_indices(StreamId(7 << 60), 2, Some(&shuffle_shard));
+            prop_assert_eq!(placed.len(), 2.min(shard_members.len()));
+            prop_assert!(placed.iter().all(|p| shard_members.contains(p)));
         }
 
         #[test]

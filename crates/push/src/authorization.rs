@@ -183,7 +183,7 @@ impl OAuth2Settings {
         let lifetime = response
             .get("expires_in")
             .and_then(serde_json::Value::as_u64)
-            .map_or(DEFAULT_TOKEN_LIFETIME, Duration::from_secs);
+            .map_or(DEFAULT_TOKEN_LIFETIME, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
         let header = sensitive_header(&format!("{scheme} {token}"))?;
         Ok(CachedToken { header, expires_at: Instant::now() + lifetime.saturating_sub(TOKEN_EXPIRY_MARGIN) })
     }

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use skald_model::labels::put_varint;
 use skald_model::time::SECOND;
+use skald_model::varint::{put_varint, varint_len};
 use skald_model::{Labels, Timestamp};
 use tokio::time::Instant;
 
@@ -223,10 +223,6 @@ fn put_field_header(out: &mut Vec<u8>, tag: u64, length: usize) {
 /// Returns the encoded size of a field with `length` bytes of payload. All tags used here fit in one byte.
 fn field_len(length: usize) -> usize {
     1 + varint_len(length as u64) + length
-}
-
-fn varint_len(value: u64) -> usize {
-    (u64::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use futures::stream::{self, Stream, StreamExt};
 use skald_model::{Chunk, Error, Result, Selector, TenantId, TimeRange, VolumeCollector};
 use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
-use skald_rpc::tasks::{FieldColumns, StreamStats};
+use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 use skald_storage::block::{
@@ -43,7 +43,7 @@ pub(crate) struct BlockLoader {
     memory: MemoryBudget,
 }
 
-/// A block whose footer has been read.
+/// A block whose tail (indexes and Parquet footer) has been read.
 pub(crate) struct Block {
     name: Arc<str>,
     tenant: TenantId,
@@ -75,7 +75,7 @@ impl BlockLoader {
         }
     }
 
-    /// Opens a block, reading its footer on a cache miss.
+    /// Opens a block, reading its tail on a cache miss.
     pub(crate) async fn open(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<Block>> {
         let (catalog, owned_tenant, owned_block) = (self.catalog.clone(), tenant.clone(), block.clone());
         // The future is large and unused on a cache hit, so box it only when first polled.
@@ -89,7 +89,7 @@ impl BlockLoader {
     /// Returns the count index of `block`, reading it on a cache miss. The block must have one.
     pub(crate) async fn count_index(&self, tenant: &TenantId, block: &BlockRef) -> Result<Arc<CountIndex>> {
         let load = async {
-            let range = block.footer_offset.saturating_sub(block.count_index_bytes)..block.footer_offset;
+            let range = block.tail_offset.saturating_sub(block.count_index_bytes)..block.tail_offset;
             let pages = self.read(tenant, &block.path, vec![range.clone()]).await?;
             let index = pages.fetched.get(range).and_then(CountIndex::read);
             index.map(Arc::new).map_err(|e| block_error(&block.path, &e))
@@ -99,7 +99,7 @@ impl BlockLoader {
     }
 
     /// Returns the block's ID filter with the slices needed to probe `keys`, reading only the uncached parts.
-    /// Returns `None` if `keys` is empty or the block has no ID filter outside its footer.
+    /// Returns `None` if `keys` is empty or the block has no ID filter outside its tail.
     pub(crate) async fn id_filter(
         &self,
         tenant: &TenantId,
@@ -131,14 +131,14 @@ impl BlockLoader {
     }
 
     /// Opens blocks concurrently and yields them in order, each with its [`EntrySource`] for removal rules.
-    /// Prefetches as many footers as fit in a quarter of the fetch budget.
+    /// Prefetches as many block tails as fit in a quarter of the fetch budget.
     pub(crate) fn open_all<'a>(
         &'a self,
         tenant: &'a TenantId,
         blocks: impl IntoIterator<Item = &'a BlockRef>,
     ) -> impl Stream<Item = Result<(Arc<Block>, EntrySource)>> + Send + Unpin + 'a {
         let blocks: Vec<&BlockRef> = blocks.into_iter().collect();
-        let largest = blocks.iter().map(|b| footer_bytes(b)).max().unwrap_or(0).max(1);
+        let largest = blocks.iter().map(|b| block_tail_bytes(b)).max().unwrap_or(0).max(1);
         let concurrency = (self.memory.total() as u64 / 4 / largest).clamp(1, MAX_CONCURRENT_OPENS) as usize;
         let open =
             async |block: &'a BlockRef| Ok((self.open(tenant, block).await?, removals::entry_source(block)));
@@ -169,20 +169,20 @@ impl BlockLoader {
     }
 }
 
-/// Returns the location of the block's ID filter, if it is stored outside the footer.
+/// Returns the location of the block's ID filter, if it is stored outside the tail.
 fn id_filter_location(block: &BlockRef) -> Option<IdFilterLocation> {
-    let end = block.footer_offset.checked_sub(block.count_index_bytes)?;
+    let end = block.tail_offset.checked_sub(block.count_index_bytes)?;
     IdFilterLocation::new(end, block.id_filter_header_bytes, block.id_filter_slices_bytes)
 }
 
-/// Returns the size of the block's footer, including its indexes.
-pub(crate) fn footer_bytes(block: &BlockRef) -> u64 {
-    block.size.saturating_sub(block.footer_offset)
+/// Returns the size of the block's tail: its indexes and the Parquet footer.
+pub(crate) fn block_tail_bytes(block: &BlockRef) -> u64 {
+    block.size.saturating_sub(block.tail_offset)
 }
 
 async fn load(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
-    let footer = catalog.read_block_meta(&tenant, &block.path, block.size, block.footer_offset).await?;
-    let (meta, converted) = match footer {
+    let parsed = catalog.read_block_meta(&tenant, &block.path, block.size, block.tail_offset).await?;
+    let (meta, converted) = match parsed {
         Ok(meta) => (meta, None),
         Err(block::Error::Foreign(_)) => {
             let file = catalog.read_range(&tenant, &block.path, 0..block.size).await?;
@@ -266,11 +266,11 @@ impl Block {
     }
 
     /// Returns the block's field columns.
-    pub(crate) fn field_columns(&self) -> Result<FieldColumns> {
+    pub(crate) fn field_columns(&self) -> Result<FieldColumnStats> {
         let entries = u64::from(self.meta.rows());
         let columns = self.meta.field_columns().map_err(|e| self.read_error(&e))?;
         let fields = columns.into_iter().map(|(name, _)| (name.to_owned(), entries)).collect();
-        Ok(FieldColumns { entries, fields })
+        Ok(FieldColumnStats { entries, fields })
     }
 
     /// Returns the ordinals of the streams that match any selector and have entries in `range`. An empty

@@ -22,7 +22,7 @@ pub(crate) async fn run(
 ) -> Result<Vec<(StreamId, EntryHash)>> {
     let IdentitiesTask { tenant, range, streams, removals } = task;
     let rules = querier.rules.compile(&querier.pool, &tenant, removals.as_ref()).await?;
-    let wanted: HashSet<StreamId> = streams.into_iter().collect();
+    let requested: HashSet<StreamId> = streams.into_iter().collect();
     let match_all = PreparedPredicate::all();
     let mut identities = HashSet::new();
     let mut opened = querier.blocks.open_all(&tenant, blocks);
@@ -32,7 +32,7 @@ pub(crate) async fn run(
         let index = block.meta.streams();
         let mut ordinals = Vec::new();
         for ordinal in index.select(&Selector::default(), range).map_err(read_error)? {
-            if wanted.contains(&index.id(ordinal).map_err(read_error)?) {
+            if requested.contains(&index.id(ordinal).map_err(read_error)?) {
                 ordinals.push(ordinal);
             }
         }

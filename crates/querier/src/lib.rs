@@ -51,7 +51,7 @@ use skald_model::{EntryHash, Error, GroupVolume, Result, StreamId, TenantId, Vol
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_runtime::pool::{Cancellation, WorkPool};
@@ -197,8 +197,8 @@ impl skald_rpc::Querier for Querier {
         Ok(collector.finish())
     }
 
-    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
-        let mut columns = FieldColumns::default();
+    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
+        let mut columns = FieldColumnStats::default();
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some((block, _)) = opened.try_next().await? {
             let merge = move |_: &Cancellation| {

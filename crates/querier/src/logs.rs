@@ -25,7 +25,7 @@ use skald_runtime::pool::Cancellation;
 use skald_storage::block::{IdFilter, Row, ScanBuffers, ScanRequest, TopRow, TopRows, TopStep, plan_scan};
 
 use crate::Querier;
-use crate::blocks::{Block, Pages, footer_bytes};
+use crate::blocks::{Block, Pages, block_tail_bytes};
 use crate::empty_blocks::EmptyBlocks;
 use crate::field_pruning;
 use crate::id_search::ProbedBlock;
@@ -68,8 +68,8 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
     let mut merger = LogMerger::new(task.direction, task.limit);
     let mut stats = QueryStats::default();
     let mut reservation = querier.memory.new_tenant_reservation(&task.tenant);
-    // These reserve memory for ID filters, footers and scan plans, which the task may hold after the caches
-    // evict them.
+    // These reserve memory for ID filters, block tails and scan plans, which the task may hold after the
+    // caches evict them.
     let [mut probe_reservation, mut open_reservation] =
         [(); 2].map(|()| querier.memory.new_tenant_reservation(&task.tenant));
     let (mut unprobed, mut unopened, mut unplanned) = (blocks, Vec::new(), VecDeque::new());
@@ -95,7 +95,7 @@ pub(crate) async fn run(querier: &Querier, task: LogTask, blocks: Vec<BlockRef>)
                 stats.blocks_pruned += pruned.len() as u64;
                 pruned.iter().for_each(|block| empty.insert(block));
             }
-            let (batch, bytes) = take_batch(&mut unopened, |(block, _)| footer_bytes(block));
+            let (batch, bytes) = take_batch(&mut unopened, |(block, _)| block_tail_bytes(block));
             open_reservation.resize(if batch.len() > 1 { bytes + MAX_PLANNED_BYTES } else { 0 }).await?;
             let opened = querier.blocks.open_all(&task.tenant, batch.iter().map(|(block, _)| block));
             let opened: Vec<_> = opened.try_collect().await?;

@@ -13,7 +13,7 @@ use crate::results::hash128;
 
 /// Describes a block as an entry source for removal rules.
 pub(crate) fn entry_source(block: &BlockRef) -> EntrySource {
-    EntrySource::Block { deletes: block.delete_generation, min_received: block.min_received }
+    EntrySource::Block { delete_generation: block.delete_generation, min_received: block.min_received }
 }
 
 /// Hashes a block together with the removal rules that apply to it.

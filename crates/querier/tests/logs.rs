@@ -109,7 +109,7 @@ async fn negative_cache_skips_blocks_without_matches() {
     let block = |times: std::ops::Range<i64>, min_received| Block {
         rows: times.map(|time| Row { app: 0, time, line: 0 }).collect(),
         min_received,
-        deletes: 0,
+        delete_generation: 0,
     };
     let (querier, refs, _) = querier(&Config::default(), &[block(1..10, 1), block(10..20, 2)]).await;
     let rules = Rules { deletes: Vec::new(), app_b_cutoff: 0, cutoff: 0 };
@@ -135,13 +135,13 @@ async fn negative_cache_skips_blocks_without_matches() {
 #[tokio::test]
 async fn skips_older_blocks_once_limit_is_reached() {
     let rows = (10..20).map(|time| Row { app: 0, time, line: 0 }).collect();
-    let newest = Block { rows, min_received: 1, deletes: 0 };
+    let newest = Block { rows, min_received: 1, delete_generation: 0 };
     let (querier, mut blocks, _) = querier(&Config::default(), &[newest]).await;
-    // Its footer is so large that it is opened in a batch of its own.
+    // Its tail is so large that it is opened in a batch of its own.
     let missing = BlockRef {
         path: "date=1970-01-01/missing.parquet".into(),
         size: 1 << 30,
-        footer_offset: 0,
+        tail_offset: 0,
         min_ts: 0,
         max_ts: 9 * STEP,
         ..blocks[0].clone()

@@ -157,7 +157,7 @@ proptest! {
 /// Returns a block with one row per second.
 fn block(times: std::ops::Range<i64>, min_received: i64) -> Block {
     let rows = times.map(|time| Row { app: 0, time, line: 0 }).collect();
-    Block { rows, min_received, deletes: 0 }
+    Block { rows, min_received, delete_generation: 0 }
 }
 
 const RANGE: TestQuery = TestQuery { line: Some(0), start: 0, steps: 12, step: 4, interval: 4, offset: 0 };

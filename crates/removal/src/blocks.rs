@@ -87,13 +87,13 @@ fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, max_bytes: u64)
 impl CompiledDelete {
     /// Returns whether the request may match entries of the block and has not been applied to it yet.
     pub fn is_due(&self, block: &BlockEntry) -> bool {
-        block.origin.deletes < self.rule.generation && self.may_match_block(block)
+        block.origin.delete_generation < self.rule.generation && self.may_match_block(block)
     }
 
     /// Returns whether the request may match entries of the block, regardless of whether it has been applied.
     pub fn may_match_block(&self, block: &BlockEntry) -> bool {
         !self.is_quarantined
-            && block.origin.received_min <= self.rule.accepted
+            && block.origin.min_received <= self.rule.accepted
             && block.summary.may_contain(&self.compiled.query.selector, self.rule.range)
     }
 }

@@ -101,7 +101,7 @@ async fn last_flush_time(catalog: &Catalog) -> Option<Timestamp> {
     let mut newest = 0;
     for tenant in catalog.tenants().await.ok()? {
         let Ok(snapshot) = catalog.snapshot(&tenant).await else { continue };
-        newest = snapshot.blocks.iter().map(|block| block.origin.received_max).fold(newest, i64::max);
+        newest = snapshot.blocks.iter().map(|block| block.origin.max_received).fold(newest, i64::max);
     }
     (newest > 0).then(|| newest.saturating_mul(skald_model::time::SECOND))
 }

@@ -54,8 +54,8 @@ impl CompiledDelete {
             return false;
         }
         match *source {
-            EntrySource::Block { deletes, min_received } => {
-                self.rule.generation > deletes && min_received <= self.rule.accepted
+            EntrySource::Block { delete_generation, min_received } => {
+                self.rule.generation > delete_generation && min_received <= self.rule.accepted
             }
             EntrySource::Memory { min_received, .. } => min_received <= self.rule.accepted,
         }

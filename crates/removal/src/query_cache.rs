@@ -78,9 +78,9 @@ impl CompiledQueryCache {
             });
             Arc::new(delete.unwrap_or_else(|error| {
                 self.quarantined.with_label_values(&[tenant.as_str()]).inc();
-let generation = rule.generation;
-let query = &*rule.query;
-tracing::error!(%tenant, generation, query, %error, "failed to compile delete request, not applying it");
+                let generation = rule.generation;
+                let query = &*rule.query;
+                tracing::error!(%tenant, generation, query, %error, "failed to compile delete request, not applying it");
                 CompiledDelete::quarantined(rule)
             }))
         };

@@ -76,15 +76,15 @@ impl RewriteRules {
     /// Returns the merge key of a block. Only blocks of the same day with equal keys may be merged.
     ///
     /// For each pending request, the key records whether the block has it applied (0), was received before it
-    /// (1), or after it (2). Queries apply a request to a whole block by `received_min`, so merging blocks
+    /// (1), or after it (2). Queries apply a request to a whole block by `min_received`, so merging blocks
     /// from before and after a request would hide the later entries too.
     pub fn merge_key(&self, block: &BlockEntry) -> Vec<u64> {
         let day = i64::from(block.date).saturating_mul(DAY);
         let overlaps_day =
             |d: &&Arc<CompiledDelete>| d.rule().range.overlaps(day, day.saturating_add(DAY - 1));
         let classify = |d: &Arc<CompiledDelete>| match d.rule() {
-            rule if block.origin.deletes >= rule.generation => 0,
-            rule if block.origin.received_min <= rule.accepted => 1,
+            rule if block.origin.delete_generation >= rule.generation => 0,
+            rule if block.origin.min_received <= rule.accepted => 1,
             _ => 2,
         };
         self.pending.iter().filter(overlaps_day).map(classify).collect()
@@ -190,8 +190,8 @@ mod tests {
 
     use super::*;
 
-    fn block(min_received: i64, deletes: u64) -> BlockEntry {
-        let origin = BlockOrigin { received_min: min_received, deletes, ..BlockOrigin::default() };
+    fn block(min_received: i64, delete_generation: u64) -> BlockEntry {
+        let origin = BlockOrigin { min_received, delete_generation, ..BlockOrigin::default() };
         BlockEntry {
             path: String::new(),
             date: 1,
@@ -208,7 +208,8 @@ mod tests {
         };
         let pending = vec![delete(3, 100, TimeRange::ALL), delete(4, 200, TimeRange::new(0, DAY))];
         let rules = RewriteRules { pending, ..RewriteRules::default() };
-        let merge_key = |min_received, deletes| rules.merge_key(&block(min_received, deletes));
+        let merge_key =
+            |min_received, delete_generation| rules.merge_key(&block(min_received, delete_generation));
         // The second request covers a different day.
         assert_eq!(merge_key(50, 0), merge_key(100, 2));
         assert_eq!(merge_key(101, 0), merge_key(300, 0));

@@ -9,7 +9,7 @@ pub enum EntrySource {
     /// A block. Receive time is checked for the block as a whole.
     Block {
         /// The generation up to which all requests have been applied to the block.
-        deletes: u64,
+        delete_generation: u64,
         /// The Unix second at which the first entry was received; 0 if unknown.
         min_received: i64,
     },
@@ -24,6 +24,6 @@ pub enum EntrySource {
 
 impl From<&BlockOrigin> for EntrySource {
     fn from(origin: &BlockOrigin) -> Self {
-        Self::Block { deletes: origin.deletes, min_received: origin.received_min }
+        Self::Block { delete_generation: origin.delete_generation, min_received: origin.min_received }
     }
 }

@@ -8,7 +8,7 @@ use skald_model::{Direction, Labels, LogEntry, QueryStats, Result, TenantId, Tim
 use crate::memory::QueryReservation;
 use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
-use crate::tasks::{FieldColumns, StreamStats};
+use crate::tasks::{FieldColumnStats, StreamStats};
 
 /// The prefix of the warning on a partial result that `query_partial_data` allowed.
 pub const PARTIAL_RESULT_WARNING: &str = "the result may be incomplete";
@@ -251,7 +251,7 @@ pub trait QueryFrontend: Send + Sync + 'static {
 
     /// Returns the field columns of the blocks that may contain the requested streams. Samples the blocks if
     /// there are many.
-    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns>;
+    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumnStats>;
 
     /// Returns the values of one detected field, sorted.
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>>;

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use skald_model::{EntryHash, GroupVolume, Result, StreamId, TenantId, Timestamp};
 
 use crate::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 
@@ -17,9 +17,10 @@ pub struct BlockRef {
     pub path: Arc<str>,
     /// Size of the file in bytes.
     pub size: u64,
-    /// The file offset of the footer. One read from here to the end of the file is enough to open the block.
-    pub footer_offset: u64,
-    /// Length of the count index, which ends at `footer_offset`; 0 if the block has none.
+    /// The file offset of the block's tail (indexes and Parquet footer). One read from here to the end of the
+    /// file is enough to open the block.
+    pub tail_offset: u64,
+    /// Length of the count index, which ends at `tail_offset`; 0 if the block has none.
     pub count_index_bytes: u64,
     /// Length of the ID filter's header, which directly precedes the count index; 0 if it is not stored
     /// there.
@@ -90,5 +91,5 @@ pub trait Querier: Send + Sync + 'static {
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>>;
 
     /// Returns the field columns of the blocks.
-    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns>;
+    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats>;
 }

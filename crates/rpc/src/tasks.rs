@@ -43,14 +43,14 @@ pub struct LogResult {
 
 /// The fields that have field columns in a set of blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FieldColumns {
+pub struct FieldColumnStats {
     /// The number of entries in the blocks.
     pub entries: u64,
     /// For each field, the total number of entries in the blocks that have a column for it.
     pub fields: BTreeMap<String, u64>,
 }
 
-impl FieldColumns {
+impl FieldColumnStats {
     /// Merges in the field columns of other blocks.
     pub fn merge(&mut self, other: Self) {
         self.entries += other.entries;

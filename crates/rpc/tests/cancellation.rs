@@ -13,7 +13,7 @@ use skald_rpc::Querier;
 use skald_rpc::grpc::{ClientConfig, Connection, QuerierClient, Services};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_runtime::CancellationToken;
@@ -57,7 +57,7 @@ impl Querier for HangingQuerier {
     async fn volumes(&self, _: VolumesTask, _: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         self.hang().await
     }
-    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumns> {
+    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumnStats> {
         self.hang().await
     }
 }

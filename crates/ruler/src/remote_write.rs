@@ -76,7 +76,7 @@ impl RemoteWriter {
             self.tenant_writer(&tenant);
         }
         let writer = self.clone();
-        self.tasks.spawn_every("ruler-log-clean", TRUNCATE_INTERVAL, move || {
+        self.tasks.spawn_every("ruler-wal-truncate", TRUNCATE_INTERVAL, move || {
             let writer = writer.clone();
             async move { drop(skald_runtime::blocking(move || writer.truncate_wals()).await) }
         });

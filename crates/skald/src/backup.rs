@@ -243,7 +243,8 @@ async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &
         let tenant = TenantId::new(name)?;
         let is_resumed = manifest.tables.insert(name.clone(), 0).is_some();
         ensure!(
-            is_resumed || !target.has_log(&tenant).await? && target.data_files(&tenant).await?.is_empty(),
+            is_resumed
+                || !target.has_delta_log(&tenant).await? && target.data_files(&tenant).await?.is_empty(),
             "{location} already has data for tenant {tenant}; move the tenant's directory out of the store or restore to another location"
         );
     }
@@ -338,7 +339,7 @@ fn flush_local_server(config: &Config) {
 /// if the directory to read does not exist.
 async fn open_rule_store(
     config: &Config,
-    tables: &Catalog,
+    catalog: &Catalog,
     access: Access,
 ) -> Result<Option<Arc<dyn ObjectStore>>> {
     if let Some(directory) = config.ruler_storage.local_directory() {
@@ -352,7 +353,7 @@ async fn open_rule_store(
         Some(storage) => {
             stores::open(config, storage, access).await.context("ruler_storage")?.store().clone()
         }
-        None => default_rule_store(tables),
+        None => default_rule_store(catalog),
     }))
 }
 
@@ -408,8 +409,8 @@ pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> 
 }
 
 /// Prints and counts the corrupt rule groups of `tenants` (all if empty).
-pub(crate) async fn check_rules(config: &Config, tables: &Catalog, tenants: &[String]) -> Result<usize> {
-    let Some(store) = open_rule_store(config, tables, Access::Read).await? else { return Ok(0) };
+pub(crate) async fn check_rules(config: &Config, catalog: &Catalog, tenants: &[String]) -> Result<usize> {
+    let Some(store) = open_rule_store(config, catalog, Access::Read).await? else { return Ok(0) };
     Ok(discard_corrupt_rules(&mut read_rules(&store, tenants).await?))
 }
 

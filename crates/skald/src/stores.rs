@@ -56,8 +56,8 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
 
 /// Returns the rule store to use if `ruler_storage` is not set. Its prefix, `_skald`, is not a valid tenant
 /// ID.
-pub(crate) fn default_rule_store(tables: &Catalog) -> Arc<dyn ObjectStore> {
-    Arc::new(PrefixStore::new(tables.store().clone(), "_skald"))
+pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
+    Arc::new(PrefixStore::new(catalog.store().clone(), "_skald"))
 }
 
 /// Lists Skald's tables in a store, skipping foreign ones.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use prometheus::Registry;
-use skald_api::rfc3339;
+use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{TenantId, TimeRange, Timestamp};
 use skald_removal::Resolver;
@@ -56,7 +56,7 @@ impl TableContext {
         let catalog = stores::open(&config, &config.common.storage, access).await?;
         let tenant = args.tenant.as_deref().unwrap_or(&config.no_auth_tenant);
         let tenant = TenantId::new(tenant).map_err(|e| anyhow::anyhow!("--tenant: {e}"))?;
-        if !catalog.has_log(&tenant).await? {
+        if !catalog.has_delta_log(&tenant).await? {
             bail!("no table found for tenant {tenant} in {}", config.common.storage.location());
         }
         Ok(Self { config, catalog, tenant })
@@ -169,7 +169,7 @@ async fn export(
 fn parse_range(from: Option<&str>, to: Option<&str>) -> Result<TimeRange> {
     let parse_time = |flag: &str, text: Option<&str>, default: Timestamp| match text {
         None => Ok(default),
-        Some(text) => rfc3339::parse(text).with_context(|| {
+        Some(text) => rfc3339::parse_saturating(text).with_context(|| {
             format!("{flag} {text}: expected an RFC 3339 timestamp, for example 2026-03-01T12:00:00Z")
         }),
     };

@@ -31,8 +31,8 @@ fn enforces_and_reloads_auth_file() {
     let dir = tempfile::tempdir().unwrap();
     let users = dir.path().join("users.yaml");
     let (token, password) = (hash_secret(&["--token"], TOKEN), hash_secret(&[], "pass word"));
-    let agent = format!("tokens: [{{name: agent, {token}, tenants: [a], rights: [write]}}]\n");
-    let reader = format!("users: [{{name: reader, {password}, tenants: [a, b], rights: [read]}}]\n");
+    let agent = format!("tokens: [{{name: agent, {token}, tenants: [a], permissions: [write]}}]\n");
+    let reader = format!("users: [{{name: reader, {password}, tenants: [a, b], permissions: [read]}}]\n");
     std::fs::write(&users, &agent).unwrap();
     let file = format!("auth.file={}", users.display());
     let mut server = Server::start(
@@ -74,7 +74,7 @@ fn enforces_and_reloads_auth_file() {
 fn reports_invalid_auth_file_and_unauthenticated_listener() {
     let dir = tempfile::tempdir().unwrap();
     let users = dir.path().join("users.yaml");
-    std::fs::write(&users, "tokens: [{name: a, sha256: x, tenants: [t], rights: [read]}]").unwrap();
+    std::fs::write(&users, "tokens: [{name: a, sha256: x, tenants: [t], permissions: [read]}]").unwrap();
     let data = dir.path().join("data");
     let file = format!("auth.file={}", users.display());
     let error = expect_failure(&[

@@ -44,7 +44,7 @@ impl DayIndexName {
             date = block.date;
             count += 1;
             hash.update(block.path.as_bytes());
-            hash.update(&block.origin.deletes.to_le_bytes());
+            hash.update(&block.origin.delete_generation.to_le_bytes());
         }
         (count >= MIN_BLOCKS).then(|| Self(format!("{}-{:032x}", format_date(date), hash.digest128())))
     }

@@ -55,10 +55,10 @@ pub struct RewriteOptions {
 /// Returns the file name of output block `index` of a rewrite. `rewrite_id` is random and makes the name
 /// unique.
 pub fn block_name(origin: &BlockOrigin, rewrite_id: u64, index: usize) -> String {
-    let BlockOrigin { received_min: min_received, level, writer, deletes, .. } = origin;
+    let BlockOrigin { min_received, level, writer, delete_generation, .. } = origin;
     let name = format!("{min_received}-{writer}-c{level}-{rewrite_id:016x}-{index:04}");
     // A table rebuilt from its files must not apply a delete request to entries that arrived after it.
-    if *deletes == 0 { name } else { format!("{name}-d{deletes}") }
+    if *delete_generation == 0 { name } else { format!("{name}-d{delete_generation}") }
 }
 
 /// The uncommitted result of a rewrite.
@@ -154,15 +154,15 @@ pub async fn rewrite_into(
     let inputs = || runs.iter().flatten();
     let Some(date) = inputs().next().map(|b| b.date) else { return Ok(RewriteResult::default()) };
     let id = skald_runtime::random().max(1);
-    let inherited = inputs().map(|b| b.origin.deletes).min().unwrap_or_default();
+    let inherited = inputs().map(|b| b.origin.delete_generation).min().unwrap_or_default();
     let origin = BlockOrigin {
         level: options.level,
-        received_min: inputs().map(|b| b.origin.received_min).min().unwrap_or_default(),
-        received_max: inputs().map(|b| b.origin.received_max).max().unwrap_or_default(),
+        min_received: inputs().map(|b| b.origin.min_received).min().unwrap_or_default(),
+        max_received: inputs().map(|b| b.origin.max_received).max().unwrap_or_default(),
         part: 0,
         writer: options.writer.clone(),
         pushes: None,
-        deletes: removal.generation().max(inherited),
+        delete_generation: removal.generation().max(inherited),
         run: options.run_position.map_or(id, |(run, _)| run),
     };
     let is_other_table = !std::ptr::eq(catalog, target);
@@ -265,7 +265,8 @@ impl Rewrite<'_> {
                 }
                 MergeStep::Unchanged { stream_ids } => {
                     let block = NewBlock::from(&*inputs[0]);
-                    let origin = BlockOrigin { deletes: self.origin.deletes, ..block.origin };
+                    let origin =
+                        BlockOrigin { delete_generation: self.origin.delete_generation, ..block.origin };
                     self.output.unchanged = Some(NewBlock { origin, stream_ids: Some(stream_ids), ..block });
                 }
                 MergeStep::Done => break,

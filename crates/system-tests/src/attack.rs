@@ -125,7 +125,7 @@ fn run_attack(attack: &Attack, binary: &Path, directory: &Path) -> Result<Vec<St
         .replace("{grpc}", &free_port()?.to_string())
         .replace("{directory}", &directory.display().to_string());
     let setup = Setup::new(binary, directory, &format!("{CONFIG}{}{extra_config}", budgets::config()))?;
-    std::fs::write(directory.join("gossip.key"), "a key that strangers do not know")
+    std::fs::write(directory.join("gossip.key"), "a gossip key that the attacker lacks")
         .context("failed to write the key")?;
     let server = setup.start()?;
     let monitor = Monitor::start(&setup, &server)?;

@@ -16,7 +16,7 @@ fn users_yaml() -> String {
     let (password, token) = (hash_password("s3cret:with colon").unwrap(), hash_token(TOKEN).unwrap());
     format!(
         "users:\n\
-         - {{name: grafana, password: '{password}', tenants: [a, b], rights: [read]}}\n\
+         - {{name: grafana, password: '{password}', tenants: [a, b], permissions: [read]}}\n\
          tokens:\n\
          - {{name: agent, sha256: {token}, tenants: [a], rights: [write]}}\n"
     )
@@ -103,7 +103,7 @@ async fn reload_invalidates_cached_password() {
         assert_eq!(send(&auth, Access::Read, &headers).await.0, 200);
     }
     let updated = format!(
-        "users: [{{name: grafana, password: '{}', tenants: ['*'], rights: [read]}}]",
+        "users: [{{name: grafana, password: '{}', tenants: ['*'], permissions: [read]}}]",
         hash_password("new").unwrap()
     );
     std::fs::write(&auth.config.file, updated).unwrap();
@@ -147,18 +147,18 @@ fn rejects_invalid_users_file() {
     let (password, token) = (hash_password("x").unwrap(), hash_token(TOKEN).unwrap());
     for (yaml, fragment) in [
         (
-            "users: [{name: a, password: plain, tenants: [t], rights: [read]}]".to_owned(),
+            "users: [{name: a, password: plain, tenants: [t], permissions: [read]}]".to_owned(),
             "invalid password of a",
         ),
         (
-            format!("users: [{{name: a, password: '{password}', tenants: [], rights: [read]}}]"),
+            format!("users: [{{name: a, password: '{password}', tenants: [], permissions: [read]}}]"),
             "a has no tenants",
         ),
-        (format!("users: [{{name: a, password: '{password}', tenants: [a/b], rights: [read]}}]"), "a/b"),
-        (format!("users: [{{name: a, password: '{password}', tenants: [t], rights: [fly]}}]"), "fly"),
-        ("tokens: [{name: a, sha256: abc, tenants: [t], rights: [read]}]".to_owned(), "sha256 of a"),
+        (format!("users: [{{name: a, password: '{password}', tenants: [a/b], permissions: [read]}}]"), "a/b"),
+        (format!("users: [{{name: a, password: '{password}', tenants: [t], permissions: [fly]}}]"), "fly"),
+        ("tokens: [{name: a, sha256: abc, tenants: [t], permissions: [read]}]".to_owned(), "sha256 of a"),
         (
-            format!("tokens: [&x {{name: a, sha256: {token}, tenants: [t], rights: [read]}}, *x]"),
+            format!("tokens: [&x {{name: a, sha256: {token}, tenants: [t], permissions: [read]}}, *x]"),
             "duplicate account name a",
         ),
         ("user: []".to_owned(), "user"),

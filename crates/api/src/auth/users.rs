@@ -83,7 +83,8 @@ struct UserEntry {
     name: String,
     password: String,
     tenants: Vec<String>,
-    rights: Vec<Permission>,
+    #[serde(alias = "rights")]
+    permissions: Vec<Permission>,
 }
 
 #[derive(Deserialize)]
@@ -92,13 +93,16 @@ struct TokenEntry {
     name: String,
     sha256: String,
     tenants: Vec<String>,
-    rights: Vec<Permission>,
+    #[serde(alias = "rights")]
+    permissions: Vec<Permission>,
 }
 
 impl Account {
     fn new(name: String, tenants: Vec<String>, permissions: Vec<Permission>) -> Result<Arc<Self>, String> {
         if tenants.is_empty() || permissions.is_empty() {
-            return Err(format!("account {name} has no tenants or no rights; use \"*\" for all tenants"));
+            return Err(format!(
+                "account {name} has no tenants or no permissions; use \"*\" for all tenants"
+            ));
         }
         let has_wildcard = tenants.iter().any(|t| t == WILDCARD);
         for tenant in tenants.iter().filter(|t| *t != WILDCARD) {
@@ -136,19 +140,19 @@ impl Users {
         let mut check_unique = |name: &str| {
             if names.insert(name.to_owned()) { Ok(()) } else { Err(format!("duplicate account name {name}")) }
         };
-        for UserEntry { name, password, tenants, rights } in file.users {
+        for UserEntry { name, password, tenants, permissions } in file.users {
             check_unique(&name)?;
             let hash = PasswordHash::parse(&password).map_err(|e| {
                 format!("invalid password of {name}: expected a hash from `skald auth hash`: {e}")
             })?;
-            users.insert(name.clone(), (hash, Account::new(name, tenants, rights)?));
+            users.insert(name.clone(), (hash, Account::new(name, tenants, permissions)?));
         }
-        for TokenEntry { name, sha256, tenants, rights } in file.tokens {
+        for TokenEntry { name, sha256, tenants, permissions } in file.tokens {
             check_unique(&name)?;
             let hash = TokenHash::parse(&sha256).ok_or_else(|| {
                 format!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
             })?;
-            tokens.insert(hash, Account::new(name, tenants, rights)?);
+            tokens.insert(hash, Account::new(name, tenants, permissions)?);
         }
         Ok(Self { users, tokens })
     }

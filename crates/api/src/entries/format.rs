@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
+use skald_model::rfc3339;
 use skald_model::{EntryLabels, Labels, LogEntry, ResultCells, ResultRows};
 
 use crate::error::ApiError;
 use crate::query::json;
 use crate::query::params::Params;
 use crate::query::streams::merge_labels;
-use crate::rfc3339;
 
 /// An output format for log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -195,7 +195,7 @@ fn zstd_decoder(
     let init_error = |e: std::io::Error| Error::internal(format!("failed to create zstd decoder: {e}"));
     let mut decoder = zstd::stream::read::Decoder::with_buffer(body.reader()).map_err(init_error)?;
     // Clamp to libzstd's minimum window and its default maximum.
-    let window_log = window_size.next_power_of_two().ilog2().clamp(10, 27);
+    let window_log = window_size.clamp(1 << 10, 1 << 27).next_power_of_two().ilog2();
     decoder.window_log_max(window_log).map_err(init_error)?;
     Ok(decoder)
 }

@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::{Map, Value, json};
 use skald_model::batch::Entries;
 use skald_model::label_text::{is_label_name, parse_label_set};
+use skald_model::rfc3339;
 use skald_model::{
     EntryRef, Error, Labels, LabelsBuilder, Limits, Push, PushLabels, PushStream, TenantId, Timestamp,
 };
@@ -26,7 +27,6 @@ use super::{PushState, memory_bytes, no_content, no_streams_error};
 use crate::body::budget::BodyReservation;
 use crate::error::{ApiError, HandlerResult, http_status};
 use crate::query::params::Params;
-use crate::rfc3339;
 use crate::tenant::request_tenant;
 
 /// Maps documents to entries. Built from the URL parameters.
@@ -458,7 +458,7 @@ fn parse_timestamp(value: &Value) -> Option<Timestamp> {
     let number = match value {
         Value::String(text) => match text.parse::<i64>() {
             Ok(number) => number,
-            Err(_) => return rfc3339::parse(text),
+            Err(_) => return rfc3339::parse_saturating(text),
         },
         Value::Number(number) => match number.as_i64() {
             Some(number) => number,

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::label_text::is_label_name;
 use skald_model::labels::write_go_quoted;
+use skald_model::rfc3339;
 use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp};
 
 use self::reader::{Reader, SyntaxError};
@@ -24,7 +25,6 @@ use super::decode_budget::{DecodeBudget, DecodeError};
 use super::decompress::DECOMPRESSED_SIZE_SETTING;
 use super::metadata::MetadataPacker;
 use super::{NO_TIMESTAMP, utf8};
-use crate::rfc3339;
 
 /// The version of the push API, which determines the JSON format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,7 +278,7 @@ impl Decoder<'_> {
                 self.reader.read_string(&mut self.value, "a timestamp string")?;
                 timestamp = std::str::from_utf8(&self.value)
                     .ok()
-                    .and_then(rfc3339::parse)
+                    .and_then(rfc3339::parse_saturating)
                     .ok_or_else(|| SyntaxError::new(offset, "a timestamp in RFC 3339"))?;
             } else if self.key.eq_ignore_ascii_case(b"line") {
                 self.lines.truncate(start);

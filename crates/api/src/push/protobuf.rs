@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use skald_model::batch::Entries;
+use skald_model::varint::{MAX_VARINT_BYTES, get_varint};
 use skald_model::{EntryRef, Error, Push, PushLabels, PushStream, Timestamp};
 
 use super::decode_budget::{BudgetExceeded, DecodeBudget, DecodeError};
@@ -326,18 +327,15 @@ impl<'a> FieldReader<'a> {
     }
 
     fn read_varint_slow(&mut self) -> Result<u64, ProtobufError> {
-        let mut value = 0u64;
-        for (i, b) in self.body[self.offset..self.end].iter().enumerate() {
-            if i == 9 && *b > 1 {
-                return Err(ProtobufError::Overflow);
-            }
-            value |= u64::from(b & 0x7f) << (7 * i);
-            if *b < 0x80 {
-                self.offset += i + 1;
-                return Ok(value);
-            }
-        }
-        Err(ProtobufError::UnexpectedEof)
+        let bytes = &self.body[self.offset..self.end];
+        let error = if bytes.len() < MAX_VARINT_BYTES {
+            ProtobufError::UnexpectedEof
+        } else {
+            ProtobufError::Overflow
+        };
+        let (value, rest) = get_varint(bytes).ok_or(error)?;
+        self.offset = self.end - rest.len();
+        Ok(value)
     }
 
     /// Returns the range of a length-delimited field.

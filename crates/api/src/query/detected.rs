@@ -5,7 +5,7 @@ use axum::extract::{Path, Request, State};
 use serde_json::{Map, Value, json};
 use skald_model::{TenantId, Timestamp};
 use skald_rpc::frontend::DetectedFieldsQuery;
-use skald_rpc::tasks::FieldColumns;
+use skald_rpc::tasks::FieldColumnStats;
 
 use super::params::Params;
 use super::{QueryState, request, response};
@@ -47,7 +47,7 @@ pub(crate) async fn fields(State(state): State<QueryState>, request: Request) ->
 pub(crate) async fn field_columns(State(state): State<QueryState>, request: Request) -> HandlerResult {
     let (tenant, _, params) = state.parse_request(request).await?;
     let request = request::labels_request(&params, tenant, state.clock.now())?;
-    let FieldColumns { entries, fields } = state.frontend.field_columns(request).await?;
+    let FieldColumnStats { entries, fields } = state.frontend.field_columns(request).await?;
     let to_fraction = |(name, count): (String, u64)| (name, json!(count as f64 / entries.max(1) as f64));
     let fractions: Map<String, Value> = fields.into_iter().map(to_fraction).collect();
     Ok(response::json_response(json!({ "fields": fractions }).to_string().into_bytes()))

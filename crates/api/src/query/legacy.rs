@@ -2,13 +2,13 @@
 
 use axum::response::Response;
 use skald_model::LogEntry;
+use skald_model::rfc3339;
 use skald_rpc::frontend::{QueryData, QueryResponse};
 
 use super::response::{self, Chunks, RowWriter};
 use super::streams::{StreamGroup, group_by_labels};
 use super::{json, stats};
 use crate::error::{ApiError, HandlerResult};
-use crate::rfc3339;
 
 /// Encodes a log query result as
 /// `{"streams":[{"labels":"{…}","entries":[{"ts":"…","line":"…"}]}],"stats":{…}}`.

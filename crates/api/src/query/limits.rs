@@ -98,7 +98,7 @@ impl RequestLimits {
     /// 400 with Loki's message if a limit is exceeded.
     pub(crate) fn check_query(&self, query: &str) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
-        let mut regex_budget = RegexBudget::quick();
+        let mut regex_budget = RegexBudget::for_inline();
         match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut regex_budget) {
             Ok(expr) => Ok(skald_logql::limits::check(&expr, limits)?),
             Err(e) if regex_budget.is_exceeded() => Err(ApiError::bad_request(e.to_string())),

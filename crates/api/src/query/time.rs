@@ -1,9 +1,8 @@
 //! Parses timestamp and duration parameters. Error messages match those of Go's `strconv` and of Prometheus.
 
 use skald_model::Timestamp;
+use skald_model::rfc3339;
 use skald_model::time::SECOND;
-
-use crate::rfc3339;
 
 /// Parses a timestamp as Loki does: an integer of up to ten digits is seconds, a longer one is nanoseconds, a
 /// float with a `.` is seconds, and anything else is RFC 3339. Returns `default` for an empty string.
@@ -25,7 +24,7 @@ pub fn parse_timestamp(text: &str, default: Timestamp) -> Result<Timestamp, Stri
     match parse_int(text, "ParseInt") {
         Ok(n) if text.len() <= 10 => Ok(n.saturating_mul(SECOND)),
         Ok(n) => Ok(n),
-        Err(e) => rfc3339::parse(text).ok_or(e),
+        Err(e) => rfc3339::parse_saturating(text).ok_or(e),
     }
 }
 

@@ -2,13 +2,13 @@
 
 use axum::extract::ws::Utf8Bytes;
 use skald_model::LogEntry;
+use skald_model::rfc3339;
 use skald_rpc::tail::{DroppedEntries, TailBatch};
 
 use crate::query::json;
 use crate::query::legacy::LegacyStreamWriter;
 use crate::query::response::RowWriter;
 use crate::query::streams::{EncodingFlags, StreamWriter};
-use crate::rfc3339;
 
 /// Maximum number of entries per frame, as in Loki.
 const MAX_FRAME_ENTRIES: usize = 100;

@@ -53,17 +53,7 @@ fn build_request(case: &Value) -> Request<Body> {
 }
 
 fn decode_base64(text: &str) -> Vec<u8> {
-    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let (mut out, mut bits, mut n) = (Vec::new(), 0u32, 0);
-    for b in text.bytes().filter(|b| *b != b'=') {
-        bits = bits << 6 | ALPHABET.iter().position(|a| *a == b).unwrap() as u32;
-        n += 6;
-        if n >= 8 {
-            n -= 8;
-            out.push((bits >> n) as u8);
-        }
-    }
-    out
+    base64::Engine::decode(&base64::prelude::BASE64_STANDARD, text).unwrap()
 }
 
 /// Converts a push to the streams that a query would return, including the labels and metadata that Loki

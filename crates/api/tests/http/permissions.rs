@@ -19,7 +19,7 @@ fn api_with_auth() -> Api {
     let file = dir.path().join("users.yaml");
     let account = |permission| {
         let hash = hash_token(&token(permission)).unwrap();
-        format!("- {{name: {permission}, sha256: {hash}, tenants: [t], rights: [{permission}]}}\n")
+        format!("- {{name: {permission}, sha256: {hash}, tenants: [t], permissions: [{permission}]}}\n")
     };
     std::fs::write(&file, format!("tokens:\n{}", PERMISSIONS.map(account).concat())).unwrap();
     let auth = Auth::load(&AuthConfig { file, ..AuthConfig::default() }).unwrap();

@@ -29,7 +29,7 @@ use skald_rpc::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use skald_rpc::rules::{GroupFilter, RuleFilter};
 use skald_rpc::tail::{TailQuery, TailStream, TailTask};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Compaction, DeleteRequests, Distributor, Ingester, QueryFrontend};
@@ -215,9 +215,9 @@ impl QueryFrontend for MockServices {
         )
     }
 
-    async fn field_columns(&self, r: MetadataRequest) -> Result<FieldColumns> {
+    async fn field_columns(&self, r: MetadataRequest) -> Result<FieldColumnStats> {
         let fields = [("level".to_owned(), 4), ("status".to_owned(), 1)].into();
-        self.record_call(describe_metadata_call("columns", &r), FieldColumns { entries: 4, fields })
+        self.record_call(describe_metadata_call("columns", &r), FieldColumnStats { entries: 4, fields })
     }
 }
 

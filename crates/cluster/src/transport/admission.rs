@@ -49,7 +49,7 @@ impl RejectReason {
             Self::NotSigned => "not signed",
             Self::Malformed => "malformed",
             Self::TooLarge => "too large",
-            Self::UnknownPeer => "stranger",
+            Self::UnknownPeer => "unknown_peer",
         }
     }
 }

@@ -77,7 +77,7 @@ impl DeliverySpool {
         for entry in entries.into_iter().flatten() {
             let entry = entry?;
             // Partially written files have a `.new` extension and do not parse as numbers.
-            if let Some(sequence) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
+            if let Some(sequence) = entry.file_name().to_str().and_then(|name| name.parse::<u64>().ok()) {
                 files.push((sequence, entry.metadata()?.len()));
             }
         }

@@ -5,10 +5,11 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_yaml_ng::Value as Yaml;
 use skald_model::Timestamp;
+use skald_model::rfc3339;
 
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
-use super::timestamp::{LastTimestamps, parse_rfc3339};
+use super::timestamp::LastTimestamps;
 
 /// A partial line is flushed this long after its last fragment. A container that is killed mid-line never
 /// writes the final fragment.
@@ -123,7 +124,7 @@ impl Stage for CriStage {
             return Flow::Next;
         };
         let is_partial = &bytes[stream + 1..flags] == b"P";
-        let timestamp = parse_rfc3339(&bytes[..time]);
+        let timestamp = rfc3339::parse(&bytes[..time]);
         let ranges = [(0, time), (time + 1, stream), (stream + 1, flags), (flags + 1, bytes.len())];
         for (name, index) in &self.extracted {
             entry.set_value(*name, Some(Value::Text(line.slice(ranges[*index].0, ranges[*index].1))));

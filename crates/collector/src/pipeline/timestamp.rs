@@ -5,6 +5,7 @@ use chrono_tz::Tz;
 use rustc_hash::FxHashMap;
 use skald_gotext::layout;
 use skald_model::Timestamp;
+use skald_model::rfc3339;
 
 use super::entry::{Entry, NameId, ValueRef};
 use super::stage::{Context, Flow, Stage};
@@ -57,7 +58,7 @@ impl TimeFormat {
     pub(super) fn parse(&self, text: &[u8], now: Timestamp) -> Option<Timestamp> {
         let text = std::str::from_utf8(text).ok()?;
         match self {
-            Self::Rfc3339 => parse_rfc3339(text.as_bytes()),
+            Self::Rfc3339 => rfc3339::parse(text.as_bytes()),
             Self::UnixUnits(nanos) => text.parse::<i64>().ok()?.checked_mul(*nanos),
             Self::Unix => parse_unix(text),
             Self::Layout { layout, zone, has_year } => {
@@ -102,64 +103,6 @@ fn parse_without_year(layout: &str, text: &str, zone: Tz, now: Timestamp) -> Opt
         (12, 1) => parse_in_year(year + 1).map(|(time, _)| time),
         _ => Some(time),
     }
-}
-
-/// Parses an RFC 3339 timestamp (Go layout `2006-01-02T15:04:05.999999999Z07:00`).
-pub(crate) fn parse_rfc3339(text: &[u8]) -> Option<Timestamp> {
-    let number = |from: usize, to: usize| {
-        text.get(from..to)?
-            .iter()
-            .try_fold(0i64, |n, b| b.is_ascii_digit().then(|| n * 10 + i64::from(b - b'0')))
-    };
-    let expect_separator =
-        |offset: usize, separators: &[u8]| text.get(offset).filter(|b| separators.contains(b)).map(|_| ());
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-    for (offset, separators) in [(4, b"-"), (7, b"-"), (10, b"T"), (13, b":"), (16, b":")] {
-        expect_separator(offset, separators)?;
-    }
-    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days_in_month = match month {
-        2 => 28 + i64::from(is_leap_year),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return None,
-    };
-    if !(1..=days_in_month).contains(&day) || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
-    let mut rest = &text[19..];
-    let mut nanos = 0;
-    if let [b'.' | b',', digits @ ..] = rest {
-        let len = digits.iter().take_while(|b| b.is_ascii_digit()).count();
-        if len == 0 {
-            return None;
-        }
-        for index in 0..9 {
-            nanos = nanos * 10 + digits[..len].get(index).map_or(0, |digit| i64::from(digit - b'0'));
-        }
-        rest = &digits[len..];
-    }
-    let offset = match rest {
-        b"Z" => 0,
-        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2]
-            if [h1, h2, m1, m2].iter().all(|b| b.is_ascii_digit()) =>
-        {
-            let two_digits = |a: &u8, b: &u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
-            let seconds = two_digits(h1, h2) * 3600 + two_digits(m1, m2) * 60;
-            if *sign == b'-' { -seconds } else { seconds }
-        }
-        _ => return None,
-    };
-    // Days since the epoch (`days_from_civil` algorithm). Years start in March, so that the leap day comes
-    // last.
-    let (shifted_year, shifted_month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let (era, year_of_era) = (shifted_year.div_euclid(400), shifted_year.rem_euclid(400));
-    let day_of_era =
-        year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + (153 * shifted_month + 2) / 5 + day - 1;
-    let days = era * 146_097 + day_of_era - 719_468;
-    let seconds = days * 86_400 + hour * 3600 + minute * 60 + second - offset;
-    seconds.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos)
 }
 
 /// The maximum number of label sets in [`LastTimestamps`]. All are evicted when the limit is reached.
@@ -266,7 +209,7 @@ mod tests {
             let generic =
                 layout::parse("2006-01-02T15:04:05Z07:00", text, Tz::UTC).map(|t| t.unix_nanos() as i64);
             let expected = if text.contains(' ') { None } else { generic };
-            assert_eq!(parse_rfc3339(text.as_bytes()), expected, "{text}");
+            assert_eq!(rfc3339::parse(text.as_bytes()), expected, "{text}");
         }
     }
 
@@ -285,11 +228,11 @@ mod tests {
 
     #[test]
     fn infers_missing_year() {
-        let now = parse_rfc3339(b"2024-01-02T00:00:00Z").unwrap();
+        let now = rfc3339::parse(b"2024-01-02T00:00:00Z").unwrap();
         let format = TimeFormat::new("Jan _2 15:04:05", Tz::UTC);
         let parse = |text: &str| format.parse(text.as_bytes(), now);
-        assert_eq!(parse("Jan  1 10:00:00"), parse_rfc3339(b"2024-01-01T10:00:00Z"));
-        assert_eq!(parse("Dec 31 10:00:00"), parse_rfc3339(b"2023-12-31T10:00:00Z"));
-        assert_eq!(parse("Feb 29 10:00:00"), parse_rfc3339(b"2024-02-29T10:00:00Z"));
+        assert_eq!(parse("Jan  1 10:00:00"), rfc3339::parse(b"2024-01-01T10:00:00Z"));
+        assert_eq!(parse("Dec 31 10:00:00"), rfc3339::parse(b"2023-12-31T10:00:00Z"));
+        assert_eq!(parse("Feb 29 10:00:00"), rfc3339::parse(b"2024-02-29T10:00:00Z"));
     }
 }

@@ -3,8 +3,7 @@
 use chrono_tz::Tz;
 use skald_gotext::layout;
 use skald_model::Timestamp;
-
-use crate::pipeline::parse_rfc3339;
+use skald_model::rfc3339;
 
 const SEVERITIES: [&str; 8] =
     ["emergency", "alert", "critical", "error", "warning", "notice", "informational", "debug"];
@@ -71,7 +70,7 @@ pub(super) fn parse_rfc5424(text: &str) -> Option<SyslogMessage> {
         rest = after;
         if field == "-" { String::new() } else { field.to_owned() }
     };
-    message.timestamp = parse_rfc3339(next_field().as_bytes());
+    message.timestamp = rfc3339::parse(next_field().as_bytes());
     (message.hostname, message.app_name) = (next_field(), next_field());
     (message.proc_id, message.msg_id) = (next_field(), next_field());
     let rest = match rest.strip_prefix('-') {
@@ -169,7 +168,7 @@ mod tests {
         let message = parse_rfc5424(text).unwrap();
         assert_eq!(
             (message.severity, message.facility, message.timestamp),
-            ("notice", "local4", parse_rfc3339(b"2024-01-01T00:00:00.003Z"))
+            ("notice", "local4", rfc3339::parse(b"2024-01-01T00:00:00.003Z"))
         );
         assert_eq!(
             (message.hostname.as_str(), message.proc_id.as_str(), message.text.as_str()),
@@ -184,9 +183,9 @@ mod tests {
 
     #[test]
     fn parses_rfc3164_with_tag() {
-        let now = parse_rfc3339(b"2024-01-02T00:00:00Z").unwrap();
+        let now = rfc3339::parse(b"2024-01-02T00:00:00Z").unwrap();
         let message = parse_rfc3164("<34>Dec 31 22:14:15 db su[42]: 'su root' failed", now).unwrap();
-        assert_eq!(message.timestamp, parse_rfc3339(b"2023-12-31T22:14:15Z"));
+        assert_eq!(message.timestamp, rfc3339::parse(b"2023-12-31T22:14:15Z"));
         assert_eq!(
             (message.hostname.as_str(), message.app_name.as_str(), message.proc_id.as_str()),
             ("db", "su", "42")

@@ -74,8 +74,8 @@ impl SimulatedTable {
         let last = entries.iter().map(|e| e.0).max().unwrap() * SECOND + day;
         let pushes = has_push_list.then_some(PushListLocation { offset: 0, length: 0, crc: 0 });
         let origin = BlockOrigin {
-            received_min: START + now - 300,
-            received_max: START + now,
+            min_received: START + now - 300,
+            max_received: START + now,
             pushes,
             ..BlockOrigin::default()
         };
@@ -105,7 +105,7 @@ impl SimulatedTable {
         assert!(!job.runs.is_empty() && job.runs.len() <= self.settings.max_runs);
         let mut slices: BTreeMap<i64, BlockContents> = BTreeMap::new();
         for block in job.inputs() {
-            let is_mergeable = block.origin.received_max + self.settings.push_list_retention <= now;
+            let is_mergeable = block.origin.max_received + self.settings.push_list_retention <= now;
             assert!(
                 is_mergeable || block.origin.pushes.is_none(),
                 "merged a block whose push list is still needed"
@@ -120,8 +120,8 @@ impl SimulatedTable {
                 self.rewritten_bytes += bytes;
             }
         }
-        let min = job.inputs().map(|b| b.origin.received_min).min().unwrap();
-        let max = job.inputs().map(|b| b.origin.received_max).max().unwrap();
+        let min = job.inputs().map(|b| b.origin.min_received).min().unwrap();
+        let max = job.inputs().map(|b| b.origin.max_received).max().unwrap();
         let input_paths: Vec<String> = job.inputs().map(|b| b.path.clone()).collect();
         self.blocks.retain(|b| !input_paths.contains(&b.path));
         let run = self.last_block_id + 1;
@@ -129,8 +129,8 @@ impl SimulatedTable {
             let start = i64::from(DATE) * DAY + slice * job.slice_nanos;
             let origin = BlockOrigin {
                 level: job.level,
-                received_min: min,
-                received_max: max,
+                min_received: min,
+                max_received: max,
                 run,
                 ..BlockOrigin::default()
             };
@@ -284,7 +284,7 @@ proptest! {
             table.flush(now, &[(now - 1, bytes)], false);
             table.compact(now);
             let mut ranges: Vec<_> =
-                table.blocks.iter().map(|b| (b.origin.received_min, b.origin.received_max)).collect();
+                table.blocks.iter().map(|b| (b.origin.min_received, b.origin.max_received)).collect();
             ranges.sort_unstable();
             for pair in ranges.windows(2) {
                 prop_assert!(pair[0].1 <= pair[1].0, "{:?} and {:?}", pair[0], pair[1]);

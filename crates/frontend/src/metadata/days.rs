@@ -94,13 +94,14 @@ async fn streams_for_day(
     mut blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Arc<DayStreams>> {
     let key = TableKey::for_day(task, date);
-    let block_keys: BTreeSet<_> = blocks.iter().map(|b| (b.path.clone(), b.origin.deletes)).collect();
+    let block_keys: BTreeSet<_> =
+        blocks.iter().map(|b| (b.path.clone(), b.origin.delete_generation)).collect();
     let cached = match frontend.table_cache.get(&key) {
         Some(TableResult::Day(cached)) if cached.blocks.is_subset(&block_keys) => Some(cached),
         _ => None,
     };
     if let Some(cached) = &cached {
-        blocks.retain(|b| !cached.blocks.contains(&(b.path.clone(), b.origin.deletes)));
+        blocks.retain(|b| !cached.blocks.contains(&(b.path.clone(), b.origin.delete_generation)));
         if blocks.is_empty() {
             return Ok(cached.clone());
         }

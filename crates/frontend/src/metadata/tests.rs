@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use skald_model::TimeRange;
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::MetadataRequest;
-use skald_rpc::tasks::FieldColumns;
+use skald_rpc::tasks::FieldColumnStats;
 
 use crate::fakes::{FakeEntry, FakeIngester, FakeQuerier, cluster, tenant};
 
@@ -93,7 +93,7 @@ async fn samples_blocks_for_field_columns() {
     let (frontend, _) = cluster(&[FakeIngester::new([])], &blocks, 1).await;
     let columns = async |range| {
         let request = MetadataRequest { tenant: tenant(), range, selectors: vec![] };
-        let FieldColumns { entries, fields } = frontend.field_columns(request).await.unwrap();
+        let FieldColumnStats { entries, fields } = frontend.field_columns(request).await.unwrap();
         (entries, fields.into_iter().collect::<Vec<_>>())
     };
     assert_eq!(columns(TimeRange::new(0, 2)).await, (2, vec![("status".to_owned(), 1)]));

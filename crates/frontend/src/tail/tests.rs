@@ -16,7 +16,7 @@ use skald_rpc::patterns::{PatternSeries, PatternsTask};
 use skald_rpc::querier::{BlockRef, Shard};
 use skald_rpc::tail::{DroppedEntries, TailQuery, TailStream, TailTask, TailWriter, buffer};
 use skald_rpc::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend as _};
@@ -111,8 +111,8 @@ impl Querier for EmptyQuerier {
     async fn identities(&self, _: IdentitiesTask, _: Vec<BlockRef>) -> Result<Vec<(StreamId, EntryHash)>> {
         Ok(vec![])
     }
-    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumns> {
-        Ok(FieldColumns::default())
+    async fn field_columns(&self, _: TenantId, _: Vec<BlockRef>) -> Result<FieldColumnStats> {
+        Ok(FieldColumnStats::default())
     }
 }
 

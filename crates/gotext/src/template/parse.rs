@@ -314,8 +314,11 @@ impl<'t> Parser<'t> {
             Pipeline { position: self.offset, variables: vec![], is_assignment: false, commands: vec![] };
         self.parse_declarations(&mut pipe, context)?;
         loop {
-            let at_end =
-                if top_level { self.is_at_close() } else { self.rest().trim_start().starts_with(')') };
+            let at_end = if top_level {
+                self.is_at_close()
+            } else {
+                self.rest().trim_start_matches(is_space).starts_with(')')
+            };
             if at_end {
                 self.check_pipeline(&pipe, context)?;
                 if top_level {

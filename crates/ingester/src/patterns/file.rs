@@ -17,7 +17,7 @@
 use std::path::{Path, PathBuf};
 
 use rustc_hash::FxHashMap;
-use skald_model::labels::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint};
 use skald_model::{Labels, StreamId, TenantId};
 
 use super::Config;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use chrono::{DateTime, Timelike};
+use skald_model::rfc3339;
 use skald_model::{Batch, BatchStream, EntryRef, Error, Kind, Labels, TenantId, Timestamp};
 
 /// The rejected entries of one batch.
@@ -137,8 +138,8 @@ impl<'a> RejectionMessage<'a> {
         let description = match reason {
             RejectionReason::TooOld(oldest) => format!(
                 "entry too far behind, entry timestamp is: {}, oldest acceptable timestamp is: {}",
-                format_rfc3339(entry.timestamp),
-                format_rfc3339(oldest)
+                rfc3339::format_seconds(entry.timestamp),
+                rfc3339::format_seconds(oldest)
             ),
             RejectionReason::OutOfOrder => "entry out of order".to_owned(),
             RejectionReason::RateLimited(limit) => format!(
@@ -200,11 +201,6 @@ fn format_go_time(timestamp: Timestamp) -> String {
         nanos => format!(".{nanos:09}").trim_end_matches('0').to_owned(),
     };
     format!("{}{fraction} +0000 UTC", time.format("%Y-%m-%d %H:%M:%S"))
-}
-
-/// Formats a timestamp like Go's `time.RFC3339` in UTC, truncated to seconds.
-fn format_rfc3339(timestamp: Timestamp) -> String {
-    DateTime::from_timestamp_nanos(timestamp).format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@
 //! ```
 
 use skald_model::Labels;
-use skald_model::labels::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint};
 
 use super::aggregate::{Accumulator, AccumulatorKind, Buckets, PartialAggregate};
 use super::sketch::{Distribution, Sketch};

@@ -362,26 +362,26 @@ impl RangeObserver {
         stream: &Labels,
     ) -> Result<(), Error> {
         let leaf = self.leaf.clone();
-        let needs = leaf.required_fields();
-        let needs = needs.ok_or_else(|| Error::internal("unexpected field columns for this query"))?;
+        let required = leaf.required_fields();
+        let required = required.ok_or_else(|| Error::internal("unexpected field columns for this query"))?;
         let needs_lengths = leaf.needs_line_length();
         let mut cache = std::mem::take(&mut self.sample_cache);
         cache.invalidate_if_stale(stream, leaf.required_metadata(), fields.epoch);
         // A stream label or metadata key with the same name shadows the field.
-        let name = needs.sample.as_deref().unwrap_or_default();
+        let name = required.sample.as_deref().unwrap_or_default();
         let shadows_field = |metadata: &Labels| metadata.get(name).is_some();
         let column =
             fields.sample.filter(|_| !shadows_field(stream) && !rows.metadata.iter().any(shadows_field));
         if let (Some(column), Some(unwrap)) = (&column, &self.unwrap) {
             cache.unwrap_dictionary(column, unwrap);
         }
-        let dropped = fields.dropped.map_or(u32::MAX, u32::from);
+        let rejected_set = fields.rejected_set.map_or(u32::MAX, u32::from);
         // Integer sums are exact in any order, so consecutive rows of a series can be pre-aggregated.
         let is_integer_sum = self.accumulator == AccumulatorKind::Sum && self.unwrap.is_none();
         let result = self.for_each_bucket(rows, row_range, |observer, bucket, run| {
             let (timestamp, mut pending_sum) = (rows.times[run.start], None);
             for (field_set, row) in fields.ids[run.clone()].iter().zip(run) {
-                if u32::from(*field_set) == dropped {
+                if u32::from(*field_set) == rejected_set {
                     continue;
                 }
                 let value_id = column.map_or(0, |column| column.ids[row]);
@@ -397,7 +397,7 @@ impl RangeObserver {
                         if let Some(text) = column.and_then(|column| column.values.get(value_id)) {
                             row_fields.add(name, text);
                         }
-                        write_synthetic_line(&row_fields, needs.format, &mut cache.synthetic_line);
+                        write_synthetic_line(&row_fields, required.format, &mut cache.synthetic_line);
                         let metadata = rows.metadata[usize::from(key.metadata)].as_ref();
                         let sample = observer.extract_sample(0, &cache.synthetic_line, stream, metadata)?;
                         let sample = sample.map_or(CachedSample::Dropped, |(series, value)| {
@@ -456,8 +456,8 @@ impl RangeObserver {
         stream: &Labels,
         metadata: LabelsRef<'_>,
     ) -> Result<SeriesLookup, Error> {
-        let needs = self.leaf.required_metadata();
-        let is_relevant = !needs.is_empty() && metadata.iter().any(|(name, _)| needs.includes(name));
+        let required = self.leaf.required_metadata();
+        let is_relevant = !required.is_empty() && metadata.iter().any(|(name, _)| required.includes(name));
         let metadata = if is_relevant { metadata } else { LabelsRef::EMPTY };
         if let Some(series) = self.stream_cache.get(stream, metadata) {
             return Ok(series);
@@ -669,11 +669,11 @@ struct SampleCache {
 impl SampleCache {
     /// Clears cached results if the dictionaries have changed (a new `epoch`), or if the stream differs in a
     /// referenced label.
-    fn invalidate_if_stale(&mut self, stream: &Labels, needs: &MetadataProjection, epoch: u64) {
+    fn invalidate_if_stale(&mut self, stream: &Labels, required: &MetadataProjection, epoch: u64) {
         if self.epoch != epoch {
             self.values.clear();
         }
-        let is_equivalent = |last: &Labels| match needs {
+        let is_equivalent = |last: &Labels| match required {
             MetadataProjection::All => last == stream,
             MetadataProjection::Names(names) => names.iter().all(|name| last.get(name) == stream.get(name)),
         };

@@ -241,16 +241,16 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
     }
     let unwrapped = range.unwrap.as_ref().map(unwrap_labels).unwrap_or_default();
     names.extend(unwrapped.iter().map(String::as_str));
-    let needs: RequiredLabels = match &grouping {
+    let required: RequiredLabels = match &grouping {
         Some(g) if !g.without => Some(names.iter().map(|n| (*n).to_owned()).collect()),
         _ => None,
     };
-    let log = LogQuery::compile_with(&range.log, &names, &needs);
+    let log = LogQuery::compile_with(&range.log, &names, &required);
     let keeps_errors = grouping.as_ref().is_some_and(|g| !g.without && g.labels.iter().any(|l| l == ERROR));
     let has_stages = log.pipeline.as_ref().is_some_and(|p| p.has_stages());
     let reads_line = log.pipeline.as_ref().is_some_and(|p| p.reads_line());
     let metadata =
-        log.pipeline.as_ref().map_or_else(|| metadata_projection(&needs), |p| p.required_metadata());
+        log.pipeline.as_ref().map_or_else(|| metadata_projection(&required), |p| p.required_metadata());
     // Some accumulators, such as first and last, depend on the order of entries with equal timestamps.
     let is_order_independent = matches!(
         function.accumulator,
@@ -264,14 +264,14 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<(&VectorFunction, &Grouping
         log.pipeline.as_ref().filter(|_| reads_line && is_order_independent && log.predicate.is_trivial());
     let sample = || range.unwrap.as_ref().filter(|unwrap| is_label_only_unwrapped(range, unwrap, &grouping));
     let fields = pipeline.and_then(|pipeline| pipeline.field_projection());
-    let fields = fields.filter(|needs| needs.order_guards.is_empty());
-    let fields = fields.map(|needs| {
+    let fields = fields.filter(|required| required.order_guards.is_empty());
+    let fields = fields.map(|required| {
         // A field that is renamed on collision with a label is also read under its `_extracted` name, so it
         // cannot be the sample column.
         let is_unambiguous =
-            |name: &String| needs.names.iter().any(|n| n.name == *name && !n.read_if_shadowed);
+            |name: &String| required.names.iter().any(|n| n.name == *name && !n.read_if_shadowed);
         let sample = sample().map(|unwrap| unwrap.label.clone()).filter(is_unambiguous);
-        FieldProjection { sample, ..needs }
+        FieldProjection { sample, ..required }
     });
     RangeLeaf {
         selector: log.selector,

@@ -227,7 +227,7 @@ mod tests {
                 let condition = field.condition.as_ref();
                 value.zip(condition).is_some_and(|((_, value), condition)| !condition.matches(value))
             };
-            let is_dropped = projection.names.iter().any(fails);
+            let is_rejected = projection.names.iter().any(fails);
             let sample = fields.iter().position(|(name, _)| projection.sample.as_ref() == Some(name));
             let sample = sample.map(|position| fields.remove(position).1);
             rows.values.extend(sample.clone());
@@ -237,14 +237,14 @@ mod tests {
             if position == rows.sets.len() {
                 rows.sets.push(set);
             }
-            rows.set_ids.push(if is_dropped { DROPPED } else { position as u16 });
+            rows.set_ids.push(if is_rejected { REJECTED } else { position as u16 });
             rows.times.push(time);
         }
         rows.flush(&mut observer, &streams[streams.len() - 1], &metadata);
         observer.finish()
     }
 
-    const DROPPED: u16 = u16::MAX;
+    const REJECTED: u16 = u16::MAX;
 
     #[derive(Default)]
     struct ColumnBuffer {
@@ -260,8 +260,13 @@ mod tests {
             let Self { times, sets, set_ids, values, value_ids } = std::mem::take(self);
             let Some(epoch) = times.last().map(|time| *time as u64 + 1) else { return };
             let sample = Some(SampleColumn { values: &values, ids: &value_ids });
-            let fields =
-                Some(FieldColumns { sets: &sets, ids: &set_ids, dropped: Some(DROPPED), sample, epoch });
+            let fields = Some(FieldColumns {
+                sets: &sets,
+                ids: &set_ids,
+                rejected_set: Some(REJECTED),
+                sample,
+                epoch,
+            });
             let rows = RowColumns { times: &times, lengths: &[], metadata, sets: &[], fields };
             observer.observe_columns(&rows, stream).unwrap();
         }

@@ -11,7 +11,7 @@ use super::{Mode, Regex, translate};
 /// Size limit for each NFA of an expression.
 const MAX_AUTOMATON_BYTES: usize = 10 << 20;
 /// Expressions up to this size compile within a few milliseconds.
-const MAX_QUICK_BYTES: usize = 1 << 20;
+const MAX_INLINE_REGEX_BYTES: usize = 1 << 20;
 /// Limit for an expression outside of a query, including its search memory.
 const MAX_STANDALONE_BYTES: usize = 64 << 20;
 
@@ -35,8 +35,8 @@ impl RegexBudget {
 
     /// Creates a small budget for latency-sensitive threads, such as async workers. Expressions that exceed
     /// it must be compiled on another thread.
-    pub fn quick() -> Self {
-        Self::new(MAX_QUICK_BYTES)
+    pub fn for_inline() -> Self {
+        Self::new(MAX_INLINE_REGEX_BYTES)
     }
 
     /// Creates the budget for a single expression outside of a query.

@@ -37,7 +37,7 @@ pub(crate) struct Row {
 pub(crate) struct Block {
     pub(crate) rows: BTreeSet<Row>,
     pub(crate) min_received: i64,
-    pub(crate) deletes: u64,
+    pub(crate) delete_generation: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ impl Rules {
     /// Returns `true` if `row` is neither deleted nor expired.
     pub(crate) fn retains(&self, block: &Block, row: &Row) -> bool {
         let deletes_row = |(r, generation): (&Rule, u64)| {
-            generation > block.deletes
+            generation > block.delete_generation
                 && block.min_received <= r.accepted
                 && r.app.is_none_or(|a| a == row.app)
                 && r.line.is_none_or(|l| l == row.line)
@@ -101,7 +101,11 @@ impl Rules {
 pub(crate) fn blocks(max: usize) -> impl Strategy<Value = Vec<Block>> {
     let row = (0..3usize, 1..20i64, 0..3usize).prop_map(|(app, time, line)| Row { app, time, line });
     let block = (prop::collection::btree_set(row, 1..25), 0..6i64, 0..3u64);
-    let block = block.prop_map(|(rows, min_received, deletes)| Block { rows, min_received, deletes });
+    let block = block.prop_map(|(rows, min_received, delete_generation)| Block {
+        rows,
+        min_received,
+        delete_generation,
+    });
     prop::collection::vec(block, 1..=max)
 }
 
@@ -150,8 +154,8 @@ pub(crate) async fn querier(config: &Config, blocks: &[Block]) -> (Querier, Vec<
             }
         }
         let origin = BlockOrigin {
-            received_min: block.min_received,
-            deletes: block.deletes,
+            min_received: block.min_received,
+            delete_generation: block.delete_generation,
             ..BlockOrigin::default()
         };
         (writer.finish().unwrap(), origin)
@@ -182,18 +186,18 @@ pub(crate) async fn querier_from_written(
     for (index, (finished, origin)) in blocks.into_iter().enumerate() {
         let path = block_path(0, &index.to_string());
         catalog.put_block(&tenant(), &path, finished.output.into()).await.unwrap();
-        let (min_received, deletes) = (origin.received_min, origin.deletes);
+        let (min_received, delete_generation) = (origin.min_received, origin.delete_generation);
         let summary = finished.summary.clone();
         entries.push(BlockEntry { path: path.clone(), date: 0, summary, origin });
         refs.push(BlockRef {
             path: path.into(),
             size: finished.summary.file_size,
-            footer_offset: finished.summary.tail_offset,
-            count_index_bytes: finished.summary.counts_bytes,
-            id_filter_header_bytes: finished.summary.id_head_bytes,
-            id_filter_slices_bytes: finished.summary.id_slices_bytes,
+            tail_offset: finished.summary.tail_offset,
+            count_index_bytes: finished.summary.count_index_bytes,
+            id_filter_header_bytes: finished.summary.id_filter_header_bytes,
+            id_filter_slices_bytes: finished.summary.id_filter_slices_bytes,
             min_received,
-            delete_generation: deletes,
+            delete_generation,
             min_ts: finished.summary.min_ts,
             max_ts: finished.summary.max_ts,
         });

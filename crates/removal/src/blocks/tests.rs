@@ -30,13 +30,8 @@ fn block(apps: &[&str], times: (i64, i64), origin: BlockOrigin, size: u64) -> Bl
     BlockEntry { path: format!("{times:?}"), date: 0, summary, origin }
 }
 
-fn origin_at(min_received: i64, deletes: u64) -> BlockOrigin {
-    BlockOrigin {
-        received_min: min_received,
-        received_max: min_received + 5,
-        deletes,
-        ..BlockOrigin::default()
-    }
+fn origin_at(min_received: i64, delete_generation: u64) -> BlockOrigin {
+    BlockOrigin { min_received, max_received: min_received + 5, delete_generation, ..BlockOrigin::default() }
 }
 
 fn delete(generation: u64, accepted: i64, range: (i64, i64), query: &str) -> CompiledDelete {
@@ -131,7 +126,7 @@ fn size_limit_drops_oldest_blocks() {
     assert!(RemovalRules::default().with_size_limit(remaining.iter(), 250).is_empty());
 }
 
-/// Indexes into `APPS`, time range, `received_min`, and applied delete generation.
+/// Indexes into `APPS`, time range, `min_received`, and applied delete generation.
 type ModelBlock = (Vec<usize>, (i64, i64), i64, u64);
 
 const APPS: [&str; 3] = ["a", "b", "c"];
@@ -167,7 +162,7 @@ proptest! {
             return Ok(());
         }
         // Compute the merged block's origin as `skald_storage::rewrite::rewrite_into` does.
-        let inherited = blocks.iter().map(|b| b.origin.deletes).min().unwrap();
+        let inherited = blocks.iter().map(|b| b.origin.delete_generation).min().unwrap();
         let generation = applied_generation.max(inherited);
         let min = models.iter().map(|m| m.2).min().unwrap();
         let is_deleted_by = |generation: u64, min: i64, deletes: u64, app: usize, time: i64| {

@@ -39,13 +39,14 @@ fn labels(app: &str) -> Labels {
     Labels::from_pairs([("app", app)])
 }
 
-const BLOCK: EntrySource = EntrySource::Block { deletes: 0, min_received: 5 };
+const BLOCK: EntrySource = EntrySource::Block { delete_generation: 0, min_received: 5 };
 
 #[test]
 fn delete_applies_only_to_earlier_entries() {
     let removals = rules_with(vec![delete(3, 10, (0, 100), r#"{app="a"}"#)]);
     let verdict = |source| removals.stream_verdict(&source, labels("a").as_ref(), 20, 30);
-    let block = |deletes, min_received| verdict(EntrySource::Block { deletes, min_received });
+    let block =
+        |delete_generation, min_received| verdict(EntrySource::Block { delete_generation, min_received });
     assert_eq!(block(0, 10), Verdict::Drop, "in the same second");
     assert_eq!(block(0, 11), Verdict::Keep);
     assert_eq!(block(0, 0), Verdict::Drop, "unknown receive time");

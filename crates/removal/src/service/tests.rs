@@ -55,7 +55,7 @@ impl Fixture {
     }
 }
 
-fn block(name: &str, size: u64, deletes: u64) -> NewBlock {
+fn block(name: &str, size: u64, delete_generation: u64) -> NewBlock {
     let summary = BlockSummary {
         rows: 10,
         streams: 1,
@@ -66,7 +66,8 @@ fn block(name: &str, size: u64, deletes: u64) -> NewBlock {
         label_values: [("app".to_owned(), Some(["a".to_owned()].into()))].into(),
         ..BlockSummary::default()
     };
-    let origin = BlockOrigin { received_min: 7, received_max: 8, deletes, ..BlockOrigin::default() };
+    let origin =
+        BlockOrigin { min_received: 7, max_received: 8, delete_generation, ..BlockOrigin::default() };
     NewBlock { path: block_path(0, name), date: 0, summary, origin, stream_ids: None }
 }
 

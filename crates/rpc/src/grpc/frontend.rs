@@ -20,7 +20,7 @@ use crate::frontend::{
 };
 use crate::patterns::{PatternSeries, PatternsQuery};
 use crate::tail::{TailQuery, TailStream};
-use crate::tasks::{FieldColumns, StreamStats};
+use crate::tasks::{FieldColumnStats, StreamStats};
 
 /// A gRPC client for a remote query frontend.
 #[derive(Clone, Debug)]
@@ -149,7 +149,7 @@ impl QueryFrontend for QueryFrontendClient {
         self.connection.call("detected field values", deadline, response).await
     }
 
-    async fn field_columns(&self, metadata: MetadataRequest) -> Result<FieldColumns> {
+    async fn field_columns(&self, metadata: MetadataRequest) -> Result<FieldColumnStats> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
         let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);

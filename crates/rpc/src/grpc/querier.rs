@@ -16,7 +16,7 @@ use super::{Connection, convert, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
 use crate::querier::{BlockRef, Shard};
 use crate::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 
@@ -93,7 +93,7 @@ impl Querier for QuerierClient {
         self.connection.call("block volumes", deadline, response).await
     }
 
-    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
+    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         let deadline = self.connection.config.query_timeout;
         let mut client = self.client.clone();
         let (tenant, blocks) = (tenant.as_str().to_owned(), tasks::blocks_to_proto(blocks));

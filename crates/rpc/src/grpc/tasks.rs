@@ -23,7 +23,7 @@ pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
         let BlockRef {
             path,
             size,
-            footer_offset,
+            tail_offset,
             count_index_bytes,
             id_filter_header_bytes,
             id_filter_slices_bytes,
@@ -33,7 +33,7 @@ pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
         proto::BlockRef {
             path: path.to_string(),
             size,
-            footer_offset,
+            footer_offset: tail_offset,
             min_received,
             delete_generation,
             min_ts,
@@ -50,7 +50,7 @@ pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
     let block = |b: &proto::BlockRef| BlockRef {
         path: b.path.as_str().into(),
         size: b.size,
-        footer_offset: b.footer_offset,
+        tail_offset: b.footer_offset,
         count_index_bytes: b.count_index_bytes,
         id_filter_header_bytes: b.id_filter_header_bytes,
         id_filter_slices_bytes: b.id_filter_slices_bytes,

@@ -33,7 +33,7 @@ use crate::patterns::{PatternSeries, PatternsQuery, PatternsTask};
 use crate::querier::{BlockRef, Shard};
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
 use crate::tasks::{
-    FieldColumns, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
+    FieldColumnStats, IdentitiesTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
     VolumesTask,
 };
 use crate::{Distributor, Ingester, Querier, QueryFrontend};
@@ -198,7 +198,7 @@ impl Querier for FakeService {
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
         self.respond(&(task, blocks), volumes)
     }
-    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumns> {
+    async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
         self.respond(&(tenant, blocks), field_columns)
     }
 }
@@ -262,7 +262,7 @@ impl QueryFrontend for FakeService {
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
         self.respond(&(query, name), || vec!["200".into(), String::new()])
     }
-    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumns> {
+    async fn field_columns(&self, request: MetadataRequest) -> Result<FieldColumnStats> {
         self.respond(&request, field_columns)
     }
 }
@@ -292,8 +292,8 @@ async fn collect_tail(tail: Result<TailStream>) -> Result<Vec<Result<TailBatch>>
     Ok(tail?.collect().await)
 }
 
-fn field_columns() -> FieldColumns {
-    FieldColumns { entries: 9, fields: [("status".to_owned(), 7), ("ü".to_owned(), u64::MAX)].into() }
+fn field_columns() -> FieldColumnStats {
+    FieldColumnStats { entries: 9, fields: [("status".to_owned(), 7), ("ü".to_owned(), u64::MAX)].into() }
 }
 
 fn volumes() -> Vec<GroupVolume> {
@@ -383,7 +383,7 @@ fn blocks() -> Vec<BlockRef> {
     vec![BlockRef {
         path,
         size: 9,
-        footer_offset: 4,
+        tail_offset: 4,
         count_index_bytes: 2,
         id_filter_header_bytes: 3,
         id_filter_slices_bytes: 5,

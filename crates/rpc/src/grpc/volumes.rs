@@ -8,7 +8,7 @@ use super::convert::{self, decode_labels, parse_tenant};
 use super::{proto, tasks};
 use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
 use crate::querier::BlockRef;
-use crate::tasks::{FieldColumns, VolumesTask};
+use crate::tasks::{FieldColumnStats, VolumesTask};
 
 pub(super) fn ingester_volumes_to_proto(
     task: VolumesTask,
@@ -165,10 +165,10 @@ pub(super) fn field_from_proto(field: proto::DetectedField) -> DetectedField {
     DetectedField { name, kind, cardinality, parsers, json_path }
 }
 
-pub(super) fn columns_to_proto(columns: FieldColumns) -> proto::FieldColumns {
+pub(super) fn columns_to_proto(columns: FieldColumnStats) -> proto::FieldColumns {
     proto::FieldColumns { entries: columns.entries, fields: columns.fields.into_iter().collect() }
 }
 
-pub(super) fn columns_from_proto(columns: proto::FieldColumns) -> FieldColumns {
-    FieldColumns { entries: columns.entries, fields: columns.fields.into_iter().collect() }
+pub(super) fn columns_from_proto(columns: proto::FieldColumns) -> FieldColumnStats {
+    FieldColumnStats { entries: columns.entries, fields: columns.fields.into_iter().collect() }
 }

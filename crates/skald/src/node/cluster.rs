@@ -122,7 +122,7 @@ impl Cluster {
         let this = cluster.clone();
         tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
         let registry_watcher = cluster.registry_watcher.clone();
-        tasks.spawn("cluster-register", move |token| registry_watcher.run(token));
+        tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
         if cluster.roles.contains(&Role::Ingester) {
             let margin = config.ingester.flush_interval * 2 + config.ingester_client.rpc.remote_timeout * 3;
             let this = cluster.clone();

@@ -83,7 +83,7 @@ impl NodeContext {
             Box::pin(check_local_tables(&catalog, &config.no_auth_tenant)).await?;
         }
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
-            tasks.spawn_cancellable("first-tables", prefetch_snapshots(catalog.clone()));
+            tasks.spawn_cancellable("snapshot-prefetch", prefetch_snapshots(catalog.clone()));
         }
         tracing::info!(
             tables = config.common.storage.location(),

@@ -1,7 +1,7 @@
 //! `skald table check` and `skald table repair`: find, report and fix corruption.
 
 use anyhow::{Result, ensure};
-use skald_api::rfc3339;
+use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_model::{Labels, TenantId};
 use skald_removal::DELETE_LIST_CODEC;

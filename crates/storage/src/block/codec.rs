@@ -1,18 +1,11 @@
 //! Varint and length-prefixed encoding helpers for Skald's own sections.
 
-use skald_model::labels::{get_varint, put_varint};
+use skald_model::varint::{put_varint, take_varint};
 
 /// Appends `bytes`, prefixed with their length as a varint.
 pub(super) fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
-}
-
-/// Consumes a varint from the start of `rest`.
-pub(super) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let (value, after) = get_varint(rest)?;
-    *rest = after;
-    Some(value)
 }
 
 /// Consumes a length-prefixed byte string from the start of `rest`.

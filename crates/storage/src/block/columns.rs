@@ -416,7 +416,7 @@ impl MetadataPage {
                 [(&mut key_offset, *key, &self.buffers[0]), (&mut value_offset, *value, &self.buffers[1])]
             {
                 let bytes = &buffer[*offset..*offset + len as usize];
-                skald_model::labels::put_varint(&mut self.packed, bytes.len() as u64);
+                skald_model::varint::put_varint(&mut self.packed, bytes.len() as u64);
                 self.packed.extend_from_slice(bytes);
                 *offset += len as usize;
             }

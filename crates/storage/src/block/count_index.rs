@@ -25,11 +25,12 @@ use skald_model::{Labels, Timestamp};
 
 pub(crate) use build::CountIndexBuilder;
 
-use super::codec::{take_length_prefixed, take_string, take_varint};
+use super::codec::{take_length_prefixed, take_string};
 use super::error::{Error, Result, corrupt};
 use super::minutes::{SUM_INTERVAL_MINUTES, SUM_INTERVAL_NANOS};
 use super::page::{Decompressor, take_compressed};
 use crate::cache::Weigh;
+use skald_model::varint::take_varint;
 
 /// Maximum number of classes in a block.
 const MAX_CLASSES: usize = 256;
@@ -83,7 +84,7 @@ fn bucket_for_minute(minute: i64) -> i64 {
 
 impl CountIndex {
     /// Decodes the count index section, whose length is
-    /// [`BlockSummary::counts_bytes`](super::BlockSummary::counts_bytes).
+    /// [`BlockSummary::count_index_bytes`](super::BlockSummary::count_index_bytes).
     ///
     /// # Errors
     /// Returns [`Error::Corrupt`] if the section is malformed or fails its checksum.
@@ -99,11 +100,12 @@ impl CountIndex {
             decompressor.decompress(compressed, uncompressed_len, data)?;
             rest = after;
         }
-        Self::decode(buffers).ok_or_else(|| corrupt_index("malformed"))
+        let [classes, rows, bytes] = buffers;
+        Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt_index("malformed"))
     }
 
-    fn decode([classes, rows, bytes]: [Vec<u8>; 3]) -> Option<Self> {
-        let rest = &mut &classes[..];
+    fn decode(mut classes: &[u8], rows: Vec<u8>, bytes: Vec<u8>) -> Option<Self> {
+        let rest = &mut classes;
         let excluded_names = (0..take_varint(rest)?).map(|_| take_string(rest)).collect::<Option<_>>()?;
         let (first_minute, after) = rest.split_first_chunk::<8>()?;
         let first_minute = i64::from_le_bytes(*first_minute);

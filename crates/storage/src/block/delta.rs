@@ -3,7 +3,7 @@
 //! The largest delta in a miniblock determines its bit width, so the smallest miniblock size that the
 //! specification allows is the most compact.
 
-use skald_model::labels::put_varint;
+use skald_model::varint::{get_varint, put_varint};
 
 use super::error::{Result, corrupt};
 use super::thrift::{unzigzag, zigzag};
@@ -223,16 +223,13 @@ struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     fn varint(&mut self) -> Result<u64> {
-        let mut v = 0u64;
-        for shift in (0..64).step_by(7) {
-            let b = *self.bytes.get(self.offset).ok_or_else(|| corrupt("delta page", "truncated"))?;
-            self.offset += 1;
-            v |= u64::from(b & 0x7f) << shift;
-            if b & 0x80 == 0 {
-                return Ok(v);
-            }
-        }
-        Err(corrupt("delta page", "varint is too long"))
+        let (value, rest) = self
+            .bytes
+            .get(self.offset..)
+            .and_then(get_varint)
+            .ok_or_else(|| corrupt("delta page", "truncated or invalid varint"))?;
+        self.offset = self.bytes.len() - rest.len();
+        Ok(value)
     }
 
     fn size(&mut self) -> Result<usize> {

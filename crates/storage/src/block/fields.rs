@@ -38,11 +38,12 @@ pub(crate) use check::FieldVerifier;
 pub use plan::FieldPredicate;
 pub(crate) use row_group::RowGroupFields;
 
-use super::codec::{take_string, take_varint};
+use super::codec::take_string;
 use super::error::{Error, Result, corrupt};
 use super::footer::FieldChunk;
 use super::page::{Decompressor, take_compressed};
 use super::row_group_parts::RowGroupParts;
+use skald_model::varint::take_varint;
 
 /// Maximum number of distinct values in a column chunk. Dictionary codes are `u16`.
 const MAX_DICTIONARY_VALUES: usize = u16::MAX as usize - 1;

@@ -1,7 +1,7 @@
 //! Parquet's RLE/bit-packing hybrid encoding, used for dictionary indices and for repetition and definition
 //! levels.
 
-use skald_model::labels::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint};
 
 use super::delta::{Unpacker, pack};
 use super::error::{Result, corrupt};

@@ -107,7 +107,7 @@ fn describe(
     write_part("metadata sets", sets, sets, None)?;
     let minutes = meta.minute_index().map_or(0, |m| m.section_len()) as u64;
     write_part("minute index", minutes, minutes, None)?;
-    write_part("count index", meta.counts_bytes(), meta.counts_bytes(), None)?;
+    write_part("count index", meta.count_index_bytes(), meta.count_index_bytes(), None)?;
     write_part("field index", field_index, field_index, None)?;
     write_part("field columns", field_columns, field_columns, None)?;
     let page_index = file_size

@@ -34,7 +34,7 @@ pub struct BlockMeta {
     file_size: u64,
     tail_offset: u64,
     /// Length of the count index, which ends at `tail_offset`.
-    counts_bytes: u64,
+    count_index_bytes: u64,
     /// Locations of the ID filter's slices and header, if they precede the tail.
     id_sections: Option<(Section, Section)>,
     version: u32,
@@ -304,7 +304,7 @@ impl BlockMeta {
         Ok(Self {
             file_size,
             tail_offset,
-            counts_bytes: counts_section.filter(is_before_tail).map_or(0, |location| location.length),
+            count_index_bytes: counts_section.filter(is_before_tail).map_or(0, |location| location.length),
             id_sections,
             version,
             streams,
@@ -331,8 +331,8 @@ impl BlockMeta {
     }
 
     /// Returns the size in bytes of the count index, which ends at the tail offset, or 0 if there is none.
-    pub fn counts_bytes(&self) -> u64 {
-        self.counts_bytes
+    pub fn count_index_bytes(&self) -> u64 {
+        self.count_index_bytes
     }
 
     /// Returns the sizes in bytes of the ID filter's header and slices, which precede the count index, or
@@ -460,7 +460,8 @@ impl BlockMeta {
         let p = &self.pages;
         let columns = [&p.timestamp, &p.nanos, &p.line, &p.metadata_key, &p.metadata_value];
         let pages = columns.into_iter().flat_map(|pages| (0..pages.len()).map(|page| pages.byte_range(page)));
-        let counts = (self.counts_bytes > 0).then(|| self.tail_offset - self.counts_bytes..self.tail_offset);
+        let counts =
+            (self.count_index_bytes > 0).then(|| self.tail_offset - self.count_index_bytes..self.tail_offset);
         let ids = self.id_filter_location().map(|location| location.initial_read_range(true));
         let other_ranges = self.field_index.iter().flat_map(FieldIndex::all_column_ranges).chain(counts);
         let dictionaries = self.row_groups.iter().map(|g| g.nanos_dictionary.clone());

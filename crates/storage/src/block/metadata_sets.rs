@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use skald_model::labels::get_varint;
+use skald_model::varint::get_varint;
 use skald_model::{Labels, LabelsRef, MetadataProjection};
 
 pub(crate) use build::{MetadataSetsBuilder, project};
@@ -98,17 +98,17 @@ impl MetadataSets {
         Ok(Self { section, headers })
     }
 
-    /// Returns `true` if the row group has sets and excludes none of the names in `needs`.
-    pub(crate) fn covers(&self, group: usize, needs: &MetadataProjection) -> bool {
+    /// Returns `true` if the row group has sets and excludes none of the names in `projection`.
+    pub(crate) fn covers(&self, group: usize, projection: &MetadataProjection) -> bool {
         self.header(group)
-            .is_some_and(|header| !header.excluded_names.iter().any(|name| needs.includes(name)))
+            .is_some_and(|header| !header.excluded_names.iter().any(|name| projection.includes(name)))
     }
 
-    /// Returns `true` if any set of the row group contains a name in `needs`.
+    /// Returns `true` if any set of the row group contains a name in `projection`.
     pub(crate) fn contains_any(
         &self,
         group: usize,
-        needs: &MetadataProjection,
+        projection: &MetadataProjection,
         decompressor: &mut Decompressor,
     ) -> Result<bool> {
         let header = self.header(group).ok_or_else(|| corrupt_sets("missing for row group"))?;
@@ -126,7 +126,7 @@ impl MetadataSets {
                 header.names.get_or_init(|| names)
             }
         };
-        Ok(names.iter().any(|name| needs.includes(name)))
+        Ok(names.iter().any(|name| projection.includes(name)))
     }
 
     /// Returns `true` if the row group has sets and does not exclude `name`.
@@ -295,7 +295,7 @@ impl DecodedSets {
 
 #[cfg(test)]
 mod tests {
-    use skald_model::labels::put_varint;
+    use skald_model::varint::put_varint;
 
     use super::*;
     use crate::block::codec::put_length_prefixed;

@@ -19,8 +19,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use skald_model::Timestamp;
-use skald_model::labels::get_varint;
 use skald_model::time::MINUTE;
+use skald_model::varint::get_varint;
 
 pub(crate) use build::MinuteIndexBuilder;
 

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skald_model::labels::put_varint;
+use skald_model::varint::{put_varint, take_varint};
 use skald_model::{PushId, StreamId};
 
 use super::error::{Result, corrupt};
@@ -186,16 +186,7 @@ impl Reader<'_> {
     }
 
     fn varint(&mut self) -> Result<u64> {
-        let mut value = 0u64;
-        for shift in (0..64).step_by(7) {
-            let (byte, rest) = self.0.split_first().ok_or_else(|| corrupt_list("truncated"))?;
-            self.0 = rest;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(corrupt_list("varint is too long"))
+        take_varint(&mut self.0).ok_or_else(|| corrupt_list("truncated or invalid varint"))
     }
 }
 

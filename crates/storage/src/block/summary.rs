@@ -37,14 +37,14 @@ pub struct BlockSummary {
     /// and the count index precede it.
     pub tail_offset: u64,
     /// Size of the count index, which ends at `tail_offset`, or 0 if there is none.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub counts_bytes: u64,
+    #[serde(rename = "counts_bytes", default, skip_serializing_if = "is_zero")]
+    pub count_index_bytes: u64,
     /// Size of the ID filter header, which directly precedes the count index, or 0 if there is none.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub id_head_bytes: u64,
+    #[serde(rename = "id_head_bytes", default, skip_serializing_if = "is_zero")]
+    pub id_filter_header_bytes: u64,
     /// Size of the ID filter slices, which directly precede the header.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub id_slices_bytes: u64,
+    #[serde(rename = "id_slices_bytes", default, skip_serializing_if = "is_zero")]
+    pub id_filter_slices_bytes: u64,
     /// The distinct values of each label, or `None` if there are too many. The empty string represents
     /// streams without the label. If a name is absent, no stream has that label.
     pub label_values: BTreeMap<String, Option<BTreeSet<String>>>,
@@ -83,9 +83,9 @@ impl BlockSummary {
             max_ts: totals.max_ts,
             file_size: meta.file_size(),
             tail_offset: meta.tail_offset(),
-            counts_bytes: meta.counts_bytes(),
-            id_head_bytes: meta.id_filter_sizes().0,
-            id_slices_bytes: meta.id_filter_sizes().1,
+            count_index_bytes: meta.count_index_bytes(),
+            id_filter_header_bytes: meta.id_filter_sizes().0,
+            id_filter_slices_bytes: meta.id_filter_sizes().1,
             label_values: values.finish(),
             digest: totals.digest,
             fields: meta.exposed_fields()?,

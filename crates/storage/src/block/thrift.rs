@@ -1,6 +1,6 @@
 //! The subset of the Thrift compact protocol that Parquet's page headers, page index and footer need.
 
-use skald_model::labels::put_varint;
+use skald_model::varint::{get_varint, put_varint};
 
 use super::error::{Result, corrupt};
 
@@ -157,15 +157,13 @@ impl<'a> Reader<'a> {
     }
 
     fn varint(&mut self) -> Result<u64> {
-        let mut v = 0u64;
-        for shift in (0..64).step_by(7) {
-            let b = self.byte()?;
-            v |= u64::from(b & 0x7f) << shift;
-            if b & 0x80 == 0 {
-                return Ok(v);
-            }
-        }
-        Err(corrupt("page header", "varint is too long"))
+        let (value, rest) = self
+            .bytes
+            .get(self.offset..)
+            .and_then(get_varint)
+            .ok_or_else(|| corrupt("page header", "truncated or invalid varint"))?;
+        self.offset = self.bytes.len() - rest.len();
+        Ok(value)
     }
 
     /// Reads the header of the field after `last_id`. Returns `None` at the end of the struct.

@@ -31,7 +31,7 @@ impl DiskCache {
         let display_path = directory.display().to_string();
         let opened = skald_runtime::blocking(move || CacheFiles::open(&directory, max_bytes)).await.ok()?;
         let files = opened.inspect_err(|error| {
-tracing::warn!(directory = display_path, %error, "failed to open disk cache, continuing without it");
+            tracing::warn!(directory = display_path, %error, "failed to open disk cache, continuing without it");
         });
         let (files, instruments) = (files.ok()?, metrics.instruments("disk"));
         instruments.bytes.set(files.bytes() as i64);

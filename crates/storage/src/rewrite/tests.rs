@@ -55,10 +55,10 @@ impl Fixture {
         let path = block_path(DATE, &format!("f-{sequence}"));
         self.catalog.put_block(&self.tenant, &path, finished.output.into()).await.unwrap();
         let origin = BlockOrigin {
-            received_min: sequence,
-            received_max: sequence + 1,
+            min_received: sequence,
+            max_received: sequence + 1,
             writer: "i".into(),
-            deletes: sequence as u64,
+            delete_generation: sequence as u64,
             ..BlockOrigin::default()
         };
         let block = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
@@ -124,8 +124,8 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     assert_eq!(rows(0).await, owned(&[("a", HOUR), ("a", 4 * HOUR - 1), ("b", 1), ("b", 2 * HOUR)]));
     assert_eq!(rows(1).await, owned(&[("a", 4 * HOUR), ("a", 7 * HOUR), ("c", 5 * HOUR)]));
     let origin = &written.blocks[1].origin;
-    assert_eq!((origin.level, origin.part, origin.received_min, origin.received_max), (1, 1, 1, 4));
-    assert_eq!(origin.deletes, 1, "minimum generation of the inputs");
+    assert_eq!((origin.level, origin.part, origin.min_received, origin.max_received), (1, 1, 1, 4));
+    assert_eq!(origin.delete_generation, 1, "minimum generation of the inputs");
     assert_eq!(origin.run, written.blocks[0].origin.run);
 
     let base = fixture.catalog.snapshot(&fixture.tenant).await.unwrap();
@@ -148,7 +148,7 @@ impl Removal for DropApp {
         min: Timestamp,
         max: Timestamp,
     ) -> Verdict<RowFilter> {
-        assert!(origin.received_max > 0 && min <= max);
+        assert!(origin.max_received > 0 && min <= max);
         if labels.get("app") == Some(self.0) {
             Verdict::Drop
         } else {
@@ -170,7 +170,7 @@ async fn drops_removed_rows() {
         .await
         .unwrap();
     assert_eq!(fixture.rows(&written.blocks[0].path).await, [("b".to_owned(), 2)]);
-    assert_eq!((written.blocks[0].origin.deletes, written.stats.removed), (7, 2));
+    assert_eq!((written.blocks[0].origin.delete_generation, written.stats.removed), (7, 2));
     assert_eq!(written.blocks[0].summary.digest.count, 1);
 }
 
@@ -183,13 +183,13 @@ async fn resets_delete_generation_in_other_table() {
     let rows = rewrite_into(&fixture.catalog, &other.catalog, &fixture.tenant, &runs, &removal, &options())
         .await
         .unwrap();
-    assert_eq!(rows.blocks[0].origin.deletes, 0);
+    assert_eq!(rows.blocks[0].origin.delete_generation, 0);
     let applied = rewrite(&fixture.catalog, &fixture.tenant, &runs, &removal, &options())
         .await
         .unwrap()
         .blocks
         .remove(0);
-    assert_eq!(applied.origin.deletes, 7);
+    assert_eq!(applied.origin.delete_generation, 7);
     let applied = BlockEntry {
         path: applied.path,
         date: applied.date,
@@ -198,7 +198,7 @@ async fn resets_delete_generation_in_other_table() {
     };
     let path = block_path(DATE, "copy");
     let copy = fixture.catalog.copy_block(&fixture.tenant, &applied, &other.catalog, &path).await.unwrap();
-    assert_eq!((copy.origin.deletes, copy.path), (0, path));
+    assert_eq!((copy.origin.delete_generation, copy.path), (0, path));
 }
 
 #[tokio::test]
@@ -287,6 +287,6 @@ async fn reuses_file_if_no_row_is_removed() {
     let base = fixture.catalog.snapshot(&fixture.tenant).await.unwrap();
     let commit = DeletesAppliedCommit { base, blocks: vec![unchanged] };
     let after = fixture.catalog.commit_deletes_applied(&fixture.tenant, &commit).await.unwrap().snapshot;
-    assert_eq!(after.blocks[0].origin, BlockOrigin { deletes: 9, ..block.origin.clone() });
+    assert_eq!(after.blocks[0].origin, BlockOrigin { delete_generation: 9, ..block.origin.clone() });
     assert_eq!((after.blocks.len(), fixture.file_count()), (1, before));
 }

@@ -1,4 +1,7 @@
 //! The catalog of all tenants' tables, with an in-memory snapshot cache.
+//!
+//! Methods with large futures return a [`BoxFuture`]. An `async fn` would be compiled again in every crate that
+//! awaits it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Extensions, ObjectStore};
 use prometheus::Registry;
@@ -121,27 +125,29 @@ impl Catalog {
     }
 
     /// Like [`Self::snapshot`], but accepts a cached snapshot that was validated within `max_staleness`.
-    async fn snapshot_with_max_staleness(
-        &self,
-        tenant: &TenantId,
+    fn snapshot_with_max_staleness<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         max_staleness: Duration,
-    ) -> Result<Arc<Snapshot>> {
-        let table = self.table(tenant);
-        let before = table.cached();
-        let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
-        let may_be_corrupt = match &refreshed {
-            Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
-            Err(error) => matches!(error, Error::Corrupt { .. }),
-        };
-        if let Some(codec) = self.standalone.filter(|_| may_be_corrupt)
-            && (refreshed.is_err() || !self.data_files(tenant).await?.is_empty())
-        {
-            self.repair_log_once(tenant, codec).boxed().await;
-            refreshed = table.refresh().await;
-        }
-        let snapshot = refreshed?;
-        self.update_cache_weight(&table, before.as_ref(), &snapshot);
-        Ok(snapshot)
+    ) -> BoxFuture<'a, Result<Arc<Snapshot>>> {
+        Box::pin(async move {
+            let table = self.table(tenant);
+            let before = table.cached();
+            let mut refreshed = table.refresh_with_max_staleness(max_staleness).await;
+            let may_be_corrupt = match &refreshed {
+                Ok(snapshot) => snapshot.version == NO_VERSION && before.is_none(),
+                Err(error) => matches!(error, Error::Corrupt { .. }),
+            };
+            if let Some(codec) = self.standalone.filter(|_| may_be_corrupt)
+                && (refreshed.is_err() || !self.data_files(tenant).await?.is_empty())
+            {
+                self.repair_log_once(tenant, codec).boxed().await;
+                refreshed = table.refresh().await;
+            }
+            let snapshot = refreshed?;
+            self.update_cache_weight(&table, before.as_ref(), &snapshot);
+            Ok(snapshot)
+        })
     }
 
     /// Returns a snapshot for a query. It includes all commits of this process and, unless the process is
@@ -217,16 +223,24 @@ impl Catalog {
     ///
     /// Flushes of one application ID must be committed in version order. If the table already has this
     /// version or a later one, the call is a no-op and sets [`CommitReceipt::already_committed`].
-    pub async fn commit_flush(&self, tenant: &TenantId, commit: &FlushCommit) -> Result<CommitReceipt> {
-        self.commit(tenant, commit).await
+    pub fn commit_flush<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a FlushCommit,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move { self.commit(tenant, commit).await })
     }
 
     /// Adds the blocks that are not yet in the table, deduplicating by path. The files must already be
     /// uploaded.
     ///
     /// If the table has all of them, the call is a no-op and sets [`CommitReceipt::already_committed`].
-    pub async fn commit_append(&self, tenant: &TenantId, commit: &AppendCommit) -> Result<CommitReceipt> {
-        self.commit(tenant, commit).await
+    pub fn commit_append<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a AppendCommit,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move { self.commit(tenant, commit).await })
     }
 
     /// Reads the list of pushes that a block's entries came from. The result is empty if the block has no
@@ -243,14 +257,14 @@ impl Catalog {
     ///
     /// # Errors
     /// As classified by [`Catalog::read_error`].
-    pub async fn read_block_meta(
-        &self,
-        tenant: &TenantId,
-        path: &str,
+    pub fn read_block_meta<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        path: &'a str,
         size: u64,
         from: u64,
-    ) -> Result<block::Result<BlockMeta>> {
-        self.read_block_meta_with(&self.reader, tenant, path, size, from).await
+    ) -> BoxFuture<'a, Result<block::Result<BlockMeta>>> {
+        Box::pin(async move { self.read_block_meta_with(&self.reader, tenant, path, size, from).await })
     }
 
     /// Like [`Self::read_block_meta`], but bypasses caches.
@@ -293,20 +307,24 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Error::Conflict`] if another rewrite was committed after the base snapshot.
-    pub async fn commit_rewrite(&self, tenant: &TenantId, commit: &RewriteCommit) -> Result<CommitReceipt> {
-        self.commit(tenant, commit).await
+    pub fn commit_rewrite<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a RewriteCommit,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move { self.commit(tenant, commit).await })
     }
 
     /// Records that further delete requests have been applied to blocks without changing their data.
     ///
     /// # Errors
     /// [`Error::Conflict`], as for [`Catalog::commit_rewrite`].
-    pub async fn commit_deletes_applied(
-        &self,
-        tenant: &TenantId,
-        commit: &DeletesAppliedCommit,
-    ) -> Result<CommitReceipt> {
-        self.commit(tenant, commit).await
+    pub fn commit_deletes_applied<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        commit: &'a DeletesAppliedCommit,
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move { self.commit(tenant, commit).await })
     }
 
     /// Advances the tenant's delete request generation from `base` to `generation`, creating the table if
@@ -314,15 +332,17 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Error::Conflict`] if the current generation is neither `base` nor `generation`.
-    pub async fn commit_deletes(
-        &self,
-        tenant: &TenantId,
+    pub fn commit_deletes<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         base: u64,
         generation: u64,
-    ) -> Result<CommitReceipt> {
-        let to_txn_version = |generation| i64::try_from(generation).unwrap_or(i64::MAX);
-        let commit = DeletesCommit { base: to_txn_version(base), generation: to_txn_version(generation) };
-        self.commit(tenant, &commit).await
+    ) -> BoxFuture<'a, Result<CommitReceipt>> {
+        Box::pin(async move {
+            let to_txn_version = |generation| i64::try_from(generation).unwrap_or(i64::MAX);
+            let commit = DeletesCommit { base: to_txn_version(base), generation: to_txn_version(generation) };
+            self.commit(tenant, &commit).await
+        })
     }
 
     /// Replays the Delta log, skipping all rewrites (compaction, retention, deletion, restore) after
@@ -339,20 +359,20 @@ impl Catalog {
     }
 
     /// Returns true if the tenant's table has a Delta log, even an unreadable one.
-    pub async fn has_log(&self, tenant: &TenantId) -> Result<bool> {
+    pub async fn has_delta_log(&self, tenant: &TenantId) -> Result<bool> {
         Ok(!self.table(tenant).list_log_files(None).await?.is_empty())
     }
 
     /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files. One process
     /// per tenant should call this periodically.
-    pub async fn maintain(&self, tenant: &TenantId) -> Result<MaintenanceReport> {
-        self.table(tenant).maintain().await
+    pub fn maintain<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<MaintenanceReport>> {
+        Box::pin(async move { self.table(tenant).maintain().await })
     }
 
     /// Verifies the Delta log, writes a checkpoint if the log is corrupt or has been idle, and deletes
     /// expired log files. Returns the tombstones, which vacuum uses to identify obsolete data files.
-    pub async fn vacuum_log(&self, tenant: &TenantId) -> Result<Tombstones> {
-        self.table(tenant).vacuum_log().await
+    pub fn vacuum_log<'a>(&'a self, tenant: &'a TenantId) -> BoxFuture<'a, Result<Tombstones>> {
+        Box::pin(async move { self.table(tenant).vacuum_log().await })
     }
 
     /// Counts a missing or corrupt object in `skald_storage_corruptions_total`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use skald_model::{Labels, StreamId, TenantId, Timestamp};
 
 use super::catalog::Catalog;
@@ -120,60 +121,62 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Error::Foreign`] if Skald did not create the table; [`Error::Store`] if the store fails.
-    pub async fn check(
-        &self,
-        tenant: &TenantId,
+    pub fn check<'a>(
+        &'a self,
+        tenant: &'a TenantId,
         depth: VerifyDepth,
         codec: DeleteListCodec,
-    ) -> Result<Option<CheckReport>> {
-        // List files before reading the log, so that concurrently committed files do not look unreferenced.
-        let mut files = self.data_files(tenant).await?;
-        files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
-        let table = self.table(tenant);
-        let mut log = table.scan_log().await?;
-        // The directory may be the root of another installation, which also has a `_skald` directory, or may
-        // contain copied blocks.
-        if log.snapshot.table_id().is_none()
-            && self.file_size(tenant, HEAD_FILE).await?.is_none()
-            && !Box::pin(self.has_own_block(tenant, &files)).await?
-        {
-            return Ok(None);
-        }
-        if log.snapshot.version == NO_VERSION {
-            log.errors.push("all commits are missing".into());
-            log.is_broken = true;
-        }
-        let mut report = CheckReport {
-            delete_generation: log.snapshot.delete_generation(),
-            corrupt: Box::pin(self.check_blocks(tenant, &log.snapshot, depth)).await?,
-            log,
-            delete_list: None,
-            recoverable: Vec::new(),
-            unreadable: Vec::new(),
-            superseded: Vec::new(),
-            obsolete: Vec::new(),
-        };
-        let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
-        Box::pin(self.check_orphans(tenant, &mut report, files, depth, &*removal)).await?;
-        if report.log.is_broken {
-            report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;
-        } else if report.problem_count() > 0 {
-            // Discard false positives caused by concurrent flushes, compactions and vacuum.
-            let LogScan { snapshot, tombstones, .. } = table.scan_log().await?;
-            let is_unchanged = |path: &String| {
-                snapshot.block(path).is_none() && tombstones.get(path) == report.log.tombstones.get(path)
+    ) -> BoxFuture<'a, Result<Option<CheckReport>>> {
+        Box::pin(async move {
+            // List files before reading the log, so that concurrently committed files do not look unreferenced.
+            let mut files = self.data_files(tenant).await?;
+            files.retain(|file| BlockOrigin::from_path(&file.path).is_some());
+            let table = self.table(tenant);
+            let mut log = table.scan_log().await?;
+            // The directory may be the root of another installation, which also has a `_skald` directory, or may
+            // contain copied blocks.
+            if log.snapshot.table_id().is_none()
+                && self.file_size(tenant, HEAD_FILE).await?.is_none()
+                && !Box::pin(self.has_own_block(tenant, &files)).await?
+            {
+                return Ok(None);
+            }
+            if log.snapshot.version == NO_VERSION {
+                log.errors.push("all commits are missing".into());
+                log.is_broken = true;
+            }
+            let mut report = CheckReport {
+                delete_generation: log.snapshot.delete_generation(),
+                corrupt: Box::pin(self.check_blocks(tenant, &log.snapshot, depth)).await?,
+                log,
+                delete_list: None,
+                recoverable: Vec::new(),
+                unreadable: Vec::new(),
+                superseded: Vec::new(),
+                obsolete: Vec::new(),
             };
-            report.corrupt.retain(|corrupt| snapshot.block(&corrupt.block.path).is_some());
-            let is_needed = |path| !tombstones.contains_key(path) || !report.corrupt.is_empty();
-            report.recoverable = report
-                .recoverable
-                .iter()
-                .filter(|b| is_unchanged(&b.path) && is_needed(&b.path))
-                .cloned()
-                .collect();
-        }
-        report.mark_replaced();
-        Ok(Some(report))
+            let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
+            Box::pin(self.check_orphans(tenant, &mut report, files, depth, &*removal)).await?;
+            if report.log.is_broken {
+                report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;
+            } else if report.problem_count() > 0 {
+                // Discard false positives caused by concurrent flushes, compactions and vacuum.
+                let LogScan { snapshot, tombstones, .. } = table.scan_log().await?;
+                let is_unchanged = |path: &String| {
+                    snapshot.block(path).is_none() && tombstones.get(path) == report.log.tombstones.get(path)
+                };
+                report.corrupt.retain(|corrupt| snapshot.block(&corrupt.block.path).is_some());
+                let is_needed = |path| !tombstones.contains_key(path) || !report.corrupt.is_empty();
+                report.recoverable = report
+                    .recoverable
+                    .iter()
+                    .filter(|b| is_unchanged(&b.path) && is_needed(&b.path))
+                    .cloned()
+                    .collect();
+            }
+            report.mark_replaced();
+            Ok(Some(report))
+        })
     }
 
     /// Returns false if the stream IDs prove that all `files` were written for other tenants.
@@ -226,13 +229,14 @@ impl Catalog {
         removal: &dyn Removal,
     ) -> Result<Vec<String>> {
         // Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
-        let rank = |block: &BlockEntry| (block.origin.deletes, block.origin.level, block.summary.rows);
+        let rank =
+            |block: &BlockEntry| (block.origin.delete_generation, block.origin.level, block.summary.rows);
         let (intact, mut superseded) = (report.intact_blocks(), Vec::new());
         for block in &intact {
             let may_be_rewrite = |other: &&Arc<BlockEntry>| {
                 other.overlaps(block)
                     && rank(other) > rank(block)
-                    && other.origin.received_min <= block.origin.received_min
+                    && other.origin.min_received <= block.origin.min_received
             };
             let rewrites: Vec<_> =
                 intact.iter().chain(&report.recoverable).filter(may_be_rewrite).cloned().collect();
@@ -276,10 +280,14 @@ impl Catalog {
         codec: DeleteListCodec,
     ) -> Result<Arc<dyn Removal>> {
         let stored = self.delete_list_generations(tenant).await?;
-        let from_names =
-            files.iter().filter_map(|file| BlockOrigin::from_path(&file.path)).map(|origin| origin.deletes);
-        let applied =
-            from_names.chain(report.log.snapshot.blocks.iter().map(|b| b.origin.deletes)).max().unwrap_or(0);
+        let from_names = files
+            .iter()
+            .filter_map(|file| BlockOrigin::from_path(&file.path))
+            .map(|origin| origin.delete_generation);
+        let applied = from_names
+            .chain(report.log.snapshot.blocks.iter().map(|b| b.origin.delete_generation))
+            .max()
+            .unwrap_or(0);
         if report.log.is_broken {
             // A lost commit may have activated a newer list.
             report.delete_generation = stored.keys().copied().fold(report.delete_generation, u64::max);
@@ -321,7 +329,7 @@ impl Catalog {
         files.retain(|file| report.log.snapshot.block(&file.path).is_none());
         // Examine the outputs of a rewrite first, so that its inputs are classified as redundant.
         files.sort_by_cached_key(|file| {
-            Reverse(BlockOrigin::from_path(&file.path).map(|o| (o.deletes, o.level, file.modified)))
+            Reverse(BlockOrigin::from_path(&file.path).map(|o| (o.delete_generation, o.level, file.modified)))
         });
         let mut intact = report.intact_blocks();
         let mut lost = Vec::new();
@@ -344,7 +352,8 @@ impl Catalog {
                 }
                 // The file may come from a table with a higher generation. Clamp it so that future delete
                 // requests still apply.
-                orphan.origin.deletes = orphan.origin.deletes.min(report.delete_generation);
+                orphan.origin.delete_generation =
+                    orphan.origin.delete_generation.min(report.delete_generation);
                 if split_corruption(Box::pin(self.is_redundant(tenant, &orphan, &intact, removal)).await)?
                     == Ok(true)
                 {

@@ -20,11 +20,11 @@ pub struct BlockOrigin {
     /// The compaction level: 0 for a flushed block, incremented by each compaction pass.
     pub level: u8,
     /// When the first entry was received, in Unix seconds; 0 if unknown.
-    #[serde(default)]
-    pub received_min: i64,
+    #[serde(rename = "received_min", default)]
+    pub min_received: i64,
     /// When the last entry was received, in Unix seconds.
-    #[serde(default)]
-    pub received_max: i64,
+    #[serde(rename = "received_max", default)]
+    pub max_received: i64,
     /// For a rewritten block, its position in the rewrite's output. For a flushed block, the number of
     /// earlier file names whose commits were abandoned.
     #[serde(default)]
@@ -36,8 +36,8 @@ pub struct BlockOrigin {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushes: Option<PushListLocation>,
     /// The generation up to which all of the tenant's delete requests have been applied to the block.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub deletes: u64,
+    #[serde(rename = "deletes", default, skip_serializing_if = "is_zero")]
+    pub delete_generation: u64,
     /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a slice, the blocks of one
     /// rewrite are in stream order when sorted by `part`.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -65,7 +65,7 @@ impl BlockOrigin {
         {
             suffix = rest;
         }
-        let deletes = match (level, suffix) {
+        let delete_generation = match (level, suffix) {
             (Some(_), [part]) => parse_prefixed(part, "").and(Some(0)),
             (Some(_), [part, deletes]) => parse_prefixed(part, "").and(parse_prefixed(deletes, "d")),
             (None, []) => parse_prefixed(kind, "").and(Some(0)),
@@ -73,13 +73,19 @@ impl BlockOrigin {
             _ => None,
         }?;
         let (received, level) = (received.parse().ok()?, level.unwrap_or(0).try_into().ok()?);
-        Some(Self { level, received_min: received, received_max: received, deletes, ..Self::default() })
+        Some(Self {
+            level,
+            min_received: received,
+            max_received: received,
+            delete_generation,
+            ..Self::default()
+        })
     }
 
     /// Returns the origin for a copy of the block in another table. Resets the delete generation, which is
     /// per table, and drops the push list, which only ingesters use.
     pub fn for_other_table(&self) -> Self {
-        Self { pushes: None, deletes: 0, ..self.clone() }
+        Self { pushes: None, delete_generation: 0, ..self.clone() }
     }
 }
 
@@ -343,12 +349,12 @@ mod tests {
         };
         let origin = BlockOrigin {
             level: 1,
-            received_min: -1,
-            received_max: 9,
+            min_received: -1,
+            max_received: 9,
             part: 2,
             writer: "i-\"1\"".into(),
             pushes: Some(PushListLocation { offset: 1, length: 2, crc: 3 }),
-            deletes: 7,
+            delete_generation: 7,
             run: u64::MAX,
         };
         let tag = BlockTag { summary, origin };
@@ -364,6 +370,6 @@ mod tests {
         let tag: BlockTag = serde_json::from_str(json).unwrap();
         assert_eq!(tag.summary.digest, Digest { count: 2, sum: u128::MAX - 7 });
         assert_eq!(tag.summary.label_values["id"], None);
-        assert_eq!(tag.origin, BlockOrigin { received_min: 5, received_max: 5, ..Default::default() });
+        assert_eq!(tag.origin, BlockOrigin { min_received: 5, max_received: 5, ..Default::default() });
     }
 }

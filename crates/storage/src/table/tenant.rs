@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use parking_lot::Mutex;
@@ -133,33 +134,40 @@ impl TenantTable {
     }
 
     /// Like [`Self::refresh`], but accepts a cached snapshot that was validated within `max_staleness`.
-    pub(super) async fn refresh_with_max_staleness(&self, max_staleness: Duration) -> Result<Arc<Snapshot>> {
-        let started_before_call = self.last_started_refresh.load(Ordering::SeqCst);
-        let _guard = self.refresh_lock.lock().await;
-        if !max_staleness.is_zero()
-            && let Some(snapshot) = self.validated_within(max_staleness)
-        {
-            return Ok(snapshot);
-        }
-        if self.last_successful_refresh.load(Ordering::SeqCst) > started_before_call
-            && let Some(snapshot) = self.cached()
-        {
-            return Ok(snapshot);
-        }
-        let sequence = self.last_started_refresh.fetch_add(1, Ordering::SeqCst) + 1;
-        let started_at = now();
-        let updated = match self.cached() {
-            Some(cached) => Some(self.catch_up(&cached).await),
-            None => None,
-        };
-        let (snapshot, checkpoint) = match updated {
-            // Fall back to a full load: a checkpoint may have superseded the commit that cannot be applied.
-            None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => Box::pin(self.load()).await?,
-            Some(updated) => (updated?, NO_VERSION),
-        };
-        let snapshot = self.publish(snapshot, started_at, checkpoint);
-        self.last_successful_refresh.store(sequence, Ordering::SeqCst);
-        Ok(snapshot)
+    pub(super) fn refresh_with_max_staleness<'a>(
+        &'a self,
+        max_staleness: Duration,
+    ) -> BoxFuture<'a, Result<Arc<Snapshot>>> {
+        Box::pin(async move {
+            let started_before_call = self.last_started_refresh.load(Ordering::SeqCst);
+            let _guard = self.refresh_lock.lock().await;
+            if !max_staleness.is_zero()
+                && let Some(snapshot) = self.validated_within(max_staleness)
+            {
+                return Ok(snapshot);
+            }
+            if self.last_successful_refresh.load(Ordering::SeqCst) > started_before_call
+                && let Some(snapshot) = self.cached()
+            {
+                return Ok(snapshot);
+            }
+            let sequence = self.last_started_refresh.fetch_add(1, Ordering::SeqCst) + 1;
+            let started_at = now();
+            let updated = match self.cached() {
+                Some(cached) => Some(self.catch_up(&cached).await),
+                None => None,
+            };
+            let (snapshot, checkpoint) = match updated {
+                // Fall back to a full load: a checkpoint may have superseded the commit that cannot be applied.
+                None | Some(Err(Error::Corrupt { .. } | Error::Modified { .. })) => {
+                    Box::pin(self.load()).await?
+                }
+                Some(updated) => (updated?, NO_VERSION),
+            };
+            let snapshot = self.publish(snapshot, started_at, checkpoint);
+            self.last_successful_refresh.store(sequence, Ordering::SeqCst);
+            Ok(snapshot)
+        })
     }
 
     /// Caches `snapshot` unless a newer one is already cached. Returns the newer of the two.

@@ -103,8 +103,8 @@ impl Catalog {
     async fn verify_sections(&self, tenant: &TenantId, block: &BlockEntry, meta: &BlockMeta) -> Result<()> {
         let with_id_filter = |fetched: &_, size| BlockMeta::parse_for_copy(fetched, size, u64::MAX);
         self.read_footer(tenant, &block.path, block.size(), with_id_filter).await?;
-        if meta.counts_bytes() > 0 {
-            let range = meta.tail_offset() - meta.counts_bytes()..meta.tail_offset();
+        if meta.count_index_bytes() > 0 {
+            let range = meta.tail_offset() - meta.count_index_bytes()..meta.tail_offset();
             let section = self.read_range(tenant, &block.path, range).await?;
             CountIndex::read(&section).map_err(|e| Error::unreadable(tenant, &block.path, e))?;
         }
@@ -161,7 +161,9 @@ fn first_mismatch(file: &BlockSummary, log: &BlockSummary) -> Option<&'static st
     // Either side may omit the values of a high-cardinality label.
     let mut values = file.label_values.values().zip(log.label_values.values());
     let same_values = values.all(|(a, b)| a.is_none() || b.is_none() || a == b);
-    let offsets = |s: &BlockSummary| (s.tail_offset, s.counts_bytes, s.id_head_bytes, s.id_slices_bytes);
+    let offsets = |s: &BlockSummary| {
+        (s.tail_offset, s.count_index_bytes, s.id_filter_header_bytes, s.id_filter_slices_bytes)
+    };
     let properties = [
         ("the number of rows", file.rows == log.rows),
         ("the uncompressed size", file.raw_bytes == log.raw_bytes),

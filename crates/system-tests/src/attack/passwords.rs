@@ -13,8 +13,8 @@ pub(super) const ATTACKS: &[Attack] = &[Attack { name: "wrong-passwords", config
 /// Users with the password `right`.
 const USERS: &str = "
 users:
-- {name: grafana, password: 'HASH', tenants: [t], rights: [read]}
-- {name: other, password: 'HASH', tenants: [t], rights: [read]}
+- {name: grafana, password: 'HASH', tenants: [t], permissions: [read]}
+- {name: other, password: 'HASH', tenants: [t], permissions: [read]}
 ";
 const HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$xAX2k5Vnhz44LtbAi9lsSA$YShXVFPgjax1aYFl+0IjQRAllYKKZH5OUHrJfyfQhU4";

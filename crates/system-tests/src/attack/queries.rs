@@ -80,7 +80,7 @@ fn expect_cancellation(target: &Target, query: &str) -> Result<()> {
             "GET /loki/api/v1/query_range?since=1h&query={escaped} HTTP/1.1\r\nHost: localhost\r\nX-Scope-OrgID: \
              {ATTACKER}\r\n\r\n"
         )
-.context("failed to send the query")?;
+        .context("failed to send the query")?;
         Ok(connection)
     });
     let connections = connections.collect::<Result<Vec<_>>>()?;
@@ -113,7 +113,7 @@ fn template_tail(target: &Target) -> Result<()> {
          X-Scope-OrgID: {ATTACKER}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     )
-.context("failed to send the tail request")?;
+    .context("failed to send the tail request")?;
     let mut status_line = [0; 12];
     connection.read_exact(&mut status_line).context("failed to read the tail response")?;
     if &status_line != b"HTTP/1.1 101" {

@@ -245,7 +245,7 @@ fn read(shared: &Shared, gateway: &Client, age: Age) -> Result<Option<String>> {
     let duplicates = found.len() - distinct.len();
     Ok((!missing.is_empty() || !unexpected.is_empty() || duplicates > 0).then(|| {
         format!(
-"{query} from {start} to {end} at {now}: {} of {} missing, {} expired or never sent, {duplicates} \
+            "{query} from {start} to {end} at {now}: {} of {} missing, {} expired or never sent, {duplicates} \
              duplicates; first missing: {:?}, first unexpected: {:?}",
             missing.len(),
             required.len(),

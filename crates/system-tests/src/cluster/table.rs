@@ -32,8 +32,8 @@ pub(super) fn await_convergence(members: &Members, archive: &Archive, shared: &S
         }
         if start.elapsed() > CONVERGENCE_TIMEOUT {
             shared.add_finding(format!(
-"compactors did not converge within {CONVERGENCE_TIMEOUT:?}:\n{table_report}{archive_report}{plan}"
-));
+                "compactors did not converge within {CONVERGENCE_TIMEOUT:?}:\n{table_report}{archive_report}{plan}"
+            ));
             return Ok(());
         }
         sleep(Duration::from_millis(500));
@@ -42,7 +42,7 @@ pub(super) fn await_convergence(members: &Members, archive: &Archive, shared: &S
 
 /// Parses the number of orphan files from the output of `skald table check`.
 fn orphan_count(report: &str) -> Result<u64> {
-    match report.lines().find(|line| line.contains("that the table does not name")) {
+    match report.lines().find(|line| line.contains("await vacuum")) {
         None => Ok(0),
         Some(line) => {
             let count = line.split(' ').next().and_then(|word| word.parse().ok());
@@ -65,10 +65,9 @@ mod tests {
 
     #[test]
     fn parses_orphan_count() {
-        let table = "table of tenant fake at version 7: 2 blocks, 9 rows, 800 bytes; 0 found wrong\n";
+        let table = "table of tenant fake at version 7: 2 blocks, 9 rows, 800 bytes; 0 problems\n";
         assert_eq!(orphan_count(table).unwrap(), 0);
-        let files =
-            "12 files (345 bytes) that the table does not name and that vacuum will remove:\n  a.parquet\n";
+        let files = "12 obsolete files (345 bytes) await vacuum\n";
         assert_eq!(orphan_count(&format!("{table}{files}")).unwrap(), 12);
     }
 }

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 
 use base64::Engine as _;
+use base64::alphabet;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use base64::prelude::BASE64_STANDARD;
 
 use super::message::{AnyValue, KeyValue, Value};
@@ -147,31 +149,15 @@ pub(super) fn format_id(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|b| [digit(b >> 4), digit(b & 15)]).collect()
 }
 
-const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 fn encode_base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
 /// Decodes base64 in the standard or URL-safe alphabet, with or without padding.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(text.len() * 3 / 4);
-    let mut bits = 0u32;
-    let mut bit_count = 0;
-    for b in text.trim_end_matches('=').bytes() {
-        let b = match b {
-            b'-' => b'+',
-            b'_' => b'/',
-            b => b,
-        };
-        bits = bits << 6 | BASE64_ALPHABET.iter().position(|a| *a == b)? as u32;
-        bit_count += 6;
-        if bit_count >= 8 {
-            bit_count -= 8;
-            out.push((bits >> bit_count) as u8);
-        }
-    }
-    Some(out)
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
+    LENIENT.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok()
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@
 //! timestamp. Docker splits long lines into several messages, and only the last one ends with a newline.
 
 use skald_model::Timestamp;
-
-use crate::pipeline::parse_rfc3339;
+use skald_model::rfc3339;
 
 /// Longer lines are split.
 const MAX_LINE_BYTES: usize = 16 << 20;
@@ -65,7 +64,7 @@ impl LogDecoder {
 
     fn push_message(&mut self, is_stderr: bool, message: &[u8], lines: &mut Vec<LogLine>) {
         let end = message.iter().position(|byte| *byte == b' ').unwrap_or_default();
-        let timestamp = parse_rfc3339(&message[..end]);
+        let timestamp = rfc3339::parse(&message[..end]);
         let text = if timestamp.is_some() { &message[end + 1..] } else { message };
         let partial = &mut self.partial_lines[usize::from(is_stderr)];
         let line = partial.get_or_insert_with(|| LogLine { is_stderr, timestamp, text: vec![] });

@@ -1,9 +1,9 @@
 //! Formats Kubernetes events and container exits as logfmt lines.
 
 use skald_model::Timestamp;
+use skald_model::rfc3339;
 
 use crate::kubernetes::objects::{Event, Pod, Termination};
-use crate::pipeline::parse_rfc3339;
 use crate::relabel::TargetLabels;
 
 /// A container termination and its log line.
@@ -25,7 +25,7 @@ pub(super) fn container_exits(pod: &Pod) -> Vec<ContainerExit<'_>> {
         for termination in
             [&container.last_state.terminated, &container.state.terminated].into_iter().flatten()
         {
-            let Some(timestamp) = parse_rfc3339(termination.finished_at.as_bytes()) else { continue };
+            let Some(timestamp) = rfc3339::parse(termination.finished_at.as_bytes()) else { continue };
             if exits.iter().all(|other| other.container_id != termination.container_id) {
                 let line = format_exit(&pod.metadata.name, &container.name, termination);
                 exits.push(ContainerExit {
@@ -60,7 +60,7 @@ fn format_exit(pod: &str, container: &str, termination: &Termination) -> String 
 pub(super) fn event_timestamp(event: &Event) -> Option<Timestamp> {
     let times =
         [&event.series.last_observed_time, &event.last_timestamp, &event.event_time, &event.first_timestamp];
-    times.into_iter().find_map(|time| parse_rfc3339(time.as_bytes()))
+    times.into_iter().find_map(|time| rfc3339::parse(time.as_bytes()))
 }
 
 /// Formats an event as a logfmt line.

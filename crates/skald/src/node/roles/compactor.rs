@@ -20,14 +20,14 @@ pub(super) async fn create(
     context: &NodeContext,
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
-    let settle_after = skald_compactor::push_list_retention(
+    let push_list_retention = skald_compactor::push_list_retention(
         ingester.flush_interval,
         ingester.max_flush_delay,
         ingester.flush_grace,
         ingester.takeover_after,
     );
     // After this delay, every flush that was unaware of a delete request has finished.
-    let max_request_visibility_delay = settle_after + table.commit_timeout * 2;
+    let max_request_visibility_delay = push_list_retention + table.commit_timeout * 2;
     let (catalog, clock, limits) = (context.catalog.clone(), context.clock.clone(), context.limits.clone());
     let name = context.member_name();
     let dependencies = Dependencies {
@@ -40,7 +40,7 @@ pub(super) async fn create(
                 .with_clock_guard(context.clock_guard.clone()),
         ),
         archive: context.archive.clone(),
-        push_list_retention: settle_after,
+        push_list_retention,
     };
     let compactor = Compactor::new(compaction, dependencies, &context.registry)?;
     compactor.start(&context.tasks);

@@ -39,7 +39,7 @@ pub(super) async fn create(
     let frontend = Frontend::new(&config, memory, clock, limits, catalog, topology, &context.registry)?;
     let frontend = frontend.with_clock_guard(context.clock_guard.clone());
     let (usage_saver, name) = (frontend.clone(), sanitize_file_name(context.member_name()));
-    context.tasks.spawn("field-use", move |token| usage_saver.run_field_usage_saver(name, token));
+    context.tasks.spawn("field-usage", move |token| usage_saver.run_field_usage_saver(name, token));
     Ok(Arc::new(frontend))
 }
 

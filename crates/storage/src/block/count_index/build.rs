@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
-use skald_model::labels::put_varint;
 use skald_model::time::{DAY, MINUTE};
+use skald_model::varint::put_varint;
 use skald_model::{Labels, LabelsRef, Timestamp};
 
 use super::{MAX_CLASSES, MINUTES_PER_BLOCK, bucket_for_minute};

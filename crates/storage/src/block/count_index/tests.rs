@@ -70,7 +70,7 @@ proptest! {
     fn corrupt_input_never_panics(
         classes in prop::collection::vec(any::<u8>(), 0..60), rows in prop::collection::vec(any::<u8>(), 0..9),
     ) {
-        let _ = CountIndex::decode([classes.clone(), rows.clone(), rows.clone()]);
+        let _ = CountIndex::decode(&classes, rows.clone(), rows);
         let _ = CountIndex::read(&classes);
     }
 }

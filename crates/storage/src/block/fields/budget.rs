@@ -55,7 +55,7 @@ mod tests {
 
     /// Returns the fields selected for 96,000 bytes of compressed lines. The budget is 35,584 bytes for
     /// queried fields and 8,896 bytes for the others.
-    fn selected([preferred, queried, excluded]: [&[&str]; 3]) -> String {
+    fn selected(preferred: &[&str], queried: &[&str], excluded: &[&str]) -> String {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let options = FieldOptions {
             readers: FieldReaderFactory(|| unreachable!("the test parses no lines")),
@@ -74,11 +74,11 @@ mod tests {
 
     #[test]
     fn selects_preferred_then_queried_then_smallest() {
-        assert_eq!(selected([&[], &[], &[]]), "level method");
-        assert_eq!(selected([&["path"], &[], &[]]), "path level");
-        assert_eq!(selected([&[], &["latency", "size"], &[]]), "latency level method");
-        assert_eq!(selected([&[], &["size", "latency", "path"], &[]]), "size path level method");
-        assert_eq!(selected([&["latency"], &["size", "latency"], &[]]), "latency level method");
-        assert_eq!(selected([&["path"], &["latency"], &["latency", "path", "level"]]), "method");
+        assert_eq!(selected(&[], &[], &[]), "level method");
+        assert_eq!(selected(&["path"], &[], &[]), "path level");
+        assert_eq!(selected(&[], &["latency", "size"], &[]), "latency level method");
+        assert_eq!(selected(&[], &["size", "latency", "path"], &[]), "size path level method");
+        assert_eq!(selected(&["latency"], &["size", "latency"], &[]), "latency level method");
+        assert_eq!(selected(&["path"], &["latency"], &["latency", "path", "level"]), "method");
     }
 }

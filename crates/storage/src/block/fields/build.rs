@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skald_model::labels::put_varint;
+use skald_model::varint::put_varint;
 use skald_model::{FieldReader, FieldReaderFactory, LineFormat, StringInterner};
 
 use super::budget::ColumnBudget;

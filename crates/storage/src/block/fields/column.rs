@@ -14,7 +14,7 @@
 use std::ops::Range;
 
 use skald_model::FieldValues;
-use skald_model::labels::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint};
 
 use super::{MAX_DICTIONARY_VALUES, corrupt_index};
 use crate::block::delta::{pack, unpack_nibbles};

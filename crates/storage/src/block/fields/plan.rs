@@ -117,7 +117,7 @@ impl ScanPlan {
                 verdicts.select_stream(meta, group, span.stream, metadata)?;
                 let columns = fields.slice(&span.rows);
                 for (row, field_set) in span.rows.clone().zip(columns.ids) {
-                    if Some(*field_set) == columns.dropped {
+                    if Some(*field_set) == columns.rejected_set {
                         continue;
                     }
                     let metadata_set = if needs_metadata { sets.set_id(row) } else { 0 };

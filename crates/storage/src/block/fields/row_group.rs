@@ -62,20 +62,20 @@ type Link = (u16, u16);
 
 impl FieldSets for JoinedSets {
     fn get(&self, mut set_id: u16) -> ExtractedFields {
-        let mut parsed = ExtractedFields { format: LineFormat::Unknown, fields: Vec::new() };
+        let mut extracted = ExtractedFields { format: LineFormat::Unknown, fields: Vec::new() };
         for column in self.columns.iter().rev() {
             let (parent, value) = column.links.get(usize::from(set_id)).copied().unwrap_or_default();
             if let Some(value) = column.values.get(value) {
-                parsed.add(&column.name, value);
+                extracted.add(&column.name, value);
             }
             set_id = parent;
         }
-        parsed.format =
+        extracted.format =
             u8::try_from(set_id).ok().and_then(LineFormat::from_u8).unwrap_or(LineFormat::Unknown);
-        if Some(parsed.format) != self.format {
-            parsed.fields.clear();
+        if Some(extracted.format) != self.format {
+            extracted.fields.clear();
         }
-        parsed
+        extracted
     }
 }
 
@@ -169,7 +169,7 @@ impl RowGroupFields {
         let sample = self.sample.as_ref();
         let sample = sample.map(|values| SampleColumn { values, ids: &values.codes[range.clone()] });
         let (set_ids, rejected_set) = (&self.set_ids[range], self.rejected_set);
-        FieldColumns { sets: &self.sets, ids: set_ids, dropped: rejected_set, sample, epoch: self.epoch }
+        FieldColumns { sets: &self.sets, ids: set_ids, rejected_set, sample, epoch: self.epoch }
     }
 }
 

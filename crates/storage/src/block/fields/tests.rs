@@ -142,8 +142,8 @@ proptest! {
         scan_columns(&meta, &columnar, &fetched, &mut ScanBuffers::new(), columns, |ordinal, rows| {
             let fields = rows.fields.unwrap();
             for (time, set_id) in rows.times.iter().zip(fields.ids) {
-                let is_dropped = fields.dropped == Some(*set_id);
-                found.push((name(ordinal), *time, Some((is_dropped, fields.sets.get(*set_id)))));
+                let is_rejected = fields.rejected_set == Some(*set_id);
+                found.push((name(ordinal), *time, Some((is_rejected, fields.sets.get(*set_id)))));
             }
         }).unwrap();
         for part in remaining.parts(&meta, 100) {
@@ -160,8 +160,8 @@ proptest! {
         for ((app, time, parsed), (expected_app, expected_time, line)) in found.iter().zip(all) {
             prop_assert_eq!((&**app, *time), (expected_app, expected_time));
             let (format, fields) = expected(app, line);
-            let Some((is_dropped, parsed)) = parsed else { continue };
-            if *is_dropped {
+            let Some((is_rejected, parsed)) = parsed else { continue };
+            if *is_rejected {
                 // A label shadows the field.
                 prop_assert!(app != "a" && fields.contains(&("a".to_owned(), Some("1".to_owned()))));
                 continue;

@@ -32,8 +32,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use memchr::memmem;
-use skald_model::labels::get_varint;
 use skald_model::line_filter::RequiredLiteral;
+use skald_model::varint::get_varint;
 
 pub use build::WordIndexBuilder;
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
 use skald_model::LabelsRef;
-use skald_model::labels::{pack_pair, put_varint};
+use skald_model::labels::pack_pair;
+use skald_model::varint::put_varint;
 
 use super::{MAX_4_BIT_SETS, MAX_SETS};
 use crate::block::delta::pack;

@@ -1,8 +1,8 @@
 //! Minute index builder: counts rows per minute while a block is written.
 
 use skald_model::Timestamp;
-use skald_model::labels::put_varint;
 use skald_model::time::MINUTE;
+use skald_model::varint::put_varint;
 
 use super::starts_run;
 use crate::block::error::Result;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skald_model::labels::put_varint;
+use skald_model::varint::put_varint;
 use skald_model::{Digest, Labels, StreamId, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -94,7 +94,7 @@ impl<'a> ByteReader<'a> {
 
     pub(super) fn varint(&mut self) -> Result<u64> {
         let rest = &self.bytes[self.offset..];
-        let (value, after) = skald_model::labels::get_varint(rest)
+        let (value, after) = skald_model::varint::get_varint(rest)
             .ok_or_else(|| corrupt("stream index", "truncated varint"))?;
         self.offset += rest.len() - after.len();
         Ok(value)

@@ -28,7 +28,7 @@ async fn flush_row(catalog: &Catalog, number: i64) {
     let finished = writer.finish().unwrap();
     let path = block_path(DATE, &format!("{number}-i-{number}-{number}-0-{number:016x}"));
     catalog.put_block(&tenant(), &path, finished.output.into()).await.unwrap();
-    let origin = BlockOrigin { received_min: number, received_max: number, ..BlockOrigin::default() };
+    let origin = BlockOrigin { min_received: number, max_received: number, ..BlockOrigin::default() };
     let new = NewBlock { path, date: DATE, summary: finished.summary, origin, stream_ids: None };
     let commit = FlushCommit { blocks: vec![new], app_id: "i".into(), app_version: number };
     catalog.commit_flush(&tenant(), &commit).await.unwrap();
@@ -163,7 +163,8 @@ async fn rejects_external_changes_until_repaired() {
 #[test]
 fn parses_origin_only_from_generated_names() {
     let parse = |name: &str| {
-        BlockOrigin::from_path(&block_path(DATE, name)).map(|o| (o.received_min, o.level, o.deletes))
+        BlockOrigin::from_path(&block_path(DATE, name))
+            .map(|o| (o.min_received, o.level, o.delete_generation))
     };
     assert_eq!(parse("7-pod-0-1-2-0-d123456789012345"), Some((7, 0, 0)));
     assert_eq!(parse("7-pod-0-1-2-0-0123456789abcdef-d5-4-p1"), Some((7, 0, 4)));

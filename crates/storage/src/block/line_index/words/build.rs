@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use skald_model::labels::put_varint;
+use skald_model::varint::put_varint;
 
 use super::{HEADER_LEN, MAX_WORD_LEN, MIN_WORD_LEN, PageSet, WordIndex, is_hex};
 

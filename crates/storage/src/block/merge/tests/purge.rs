@@ -157,7 +157,7 @@ proptest! {
         // The summary and the indexes match those of a freshly written block.
         let (fresh, summary) = write_block(&expected, &options.block);
         let actual = &blocks[0].summary;
-        let without_sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, counts_bytes: 0, id_head_bytes: 0, id_slices_bytes: 0, ..s.clone() };
+        let without_sizes = |s: &BlockSummary| BlockSummary { crc32: None, file_size: 0, tail_offset: 0, count_index_bytes: 0, id_filter_header_bytes: 0, id_filter_slices_bytes: 0, ..s.clone() };
         prop_assert_eq!(without_sizes(actual), without_sizes(&summary));
         prop_assert_eq!(actual.file_size, purged.len() as u64);
         let (meta, fresh) = (parse_meta(purged), parse_meta(&fresh));

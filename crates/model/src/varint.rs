@@ -1,0 +1,63 @@
+//! Unsigned LEB128 varints, as used by Protobuf, Thrift, Parquet and Skald's own formats.
+
+/// The longest encoding of a `u64`, in bytes.
+pub const MAX_VARINT_BYTES: usize = 10;
+
+/// Appends `value`.
+#[inline]
+pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+/// Decodes the varint at the start of `bytes`. Returns the value and the remaining bytes, or `None` if the
+/// varint is truncated or overflows a `u64`.
+#[inline]
+pub fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let mut value = 0u64;
+    for (index, byte) in bytes.iter().enumerate().take(MAX_VARINT_BYTES) {
+        value |= u64::from(byte & 0x7f) << (7 * index);
+        if *byte < 0x80 {
+            return (index < MAX_VARINT_BYTES - 1 || *byte <= 1).then(|| (value, &bytes[index + 1..]));
+        }
+    }
+    None
+}
+
+/// Like [`get_varint`], but advances `bytes` past the varint.
+#[inline]
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, rest) = get_varint(bytes)?;
+    *bytes = rest;
+    Some(value)
+}
+
+/// Returns the encoded length of `value`, in bytes.
+#[inline]
+pub fn varint_len(value: u64) -> usize {
+    (u64::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn round_trips_and_detects_truncation(value: u64, shift in 0..64) {
+            let (value, mut bytes) = (value >> shift, vec![]);
+            put_varint(&mut bytes, value);
+            assert_eq!(bytes.len(), varint_len(value));
+            assert_eq!(get_varint(&bytes), Some((value, &[][..])));
+            assert_eq!(get_varint(&bytes[..bytes.len() - 1]), None);
+        }
+    }
+
+    #[test]
+    fn rejects_overflow() {
+        assert_eq!(get_varint(&[[0xff; 9].as_slice(), &[2]].concat()), None);
+    }
+}
