@@ -1,15 +1,15 @@
-# A cluster of Skald on one machine, for trying things out.
+# A Skald cluster on one machine, for evaluation.
 #
 #   docker compose up -d                     API on http://127.0.0.1:3100, Grafana on http://127.0.0.1:3000
-#   docker compose --profile demo up -d      and a generator that makes up logs
-#   docker compose --profile sql up -d       and Trino, with the logs as the table delta.skald.logs
-#   docker compose --profile '*' down -v     removes everything, also the data
+#   docker compose --profile demo up -d      adds a synthetic log generator
+#   docker compose --profile sql up -d       adds Trino, with the logs in the table delta.skald.logs
+#   docker compose --profile '*' down -v     removes everything, including the data
 #
-# See docs/docker.md. There are no passwords, so only this machine can reach the ports.
+# See docs/docker.md. Authentication is disabled, so the ports are bound to loopback only.
 name: skald
 
 x-skald: &skald
-  # The service `api` builds this image. No registry has it.
+  # Built by the `api` service. The image is not published to a registry.
   image: skald
   pull_policy: never
   restart: unless-stopped
@@ -54,7 +54,7 @@ services:
     volumes:
       - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
       - ingester-a:/var/lib/skald
-    # Before it ends, an ingester writes to the tables what is in memory.
+    # Ingesters flush in-memory entries on shutdown.
     stop_grace_period: 5m
 
   ingester-b:
@@ -93,7 +93,7 @@ services:
       <<: *store-keys
       SKALD_TARGET: querier
 
-  # Merges blocks and carries out retention and delete requests.
+  # Compacts blocks and applies retention and delete requests.
   compactor:
     <<: *skald
     hostname: compactor
@@ -101,7 +101,7 @@ services:
       <<: *store-keys
       SKALD_TARGET: compactor
 
-  # Loads the alerts of deploy/rules and exits. Rules in other namespaces stay.
+  # Loads the rules in deploy/rules and exits. Other rule namespaces are left unchanged.
   rules:
     image: skald
     pull_policy: never
@@ -115,14 +115,14 @@ services:
       api:
         condition: service_healthy
 
-  # Sends the logs of all containers on this machine, its own ones included: {job="containers"}.
+  # Ships the logs of all containers on this host, including its own, as {job="containers"}.
   collector:
     image: skald
     pull_policy: never
     restart: unless-stopped
     entrypoint: ["/usr/bin/skald-collector"]
     command: ["-config.file=/etc/skald/promtail.yaml"]
-    # Docker's socket belongs to root.
+    # The Docker socket is owned by root.
     user: "0:0"
     volumes:
       - ./deploy/docker/promtail.yaml:/etc/skald/promtail.yaml:ro
@@ -137,7 +137,7 @@ services:
       rules:
         condition: service_completed_successfully
 
-  # The object store. The bucket is made at the start.
+  # The object store. It creates the bucket on startup.
   seaweedfs:
     image: chrislusf/seaweedfs:4.48
     restart: unless-stopped
@@ -168,7 +168,7 @@ services:
     environment:
       SKALD_URL: http://api:3100
       PROMETHEUS_URL: http://prometheus:9090
-      # Everybody who reaches the port is an administrator, so only this machine can reach it.
+      # Anonymous users are administrators, so the port is bound to loopback only.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
@@ -178,7 +178,7 @@ services:
     ports:
       - "127.0.0.1:${GRAFANA_PORT:-3000}:3000"
 
-  # The metrics of all processes, for Grafana's dashboards and for the alerts on Skald's health.
+  # Scrapes all processes, for the Grafana dashboards and Skald's health alerts.
   prometheus:
     image: prom/prometheus:v3.5.0
     restart: unless-stopped

@@ -1,17 +1,17 @@
 #!/bin/sh
-# Builds Skald's image and applies one of the rendered manifests to the cluster that kubectl uses:
+# Builds the Skald image and applies a pre-rendered manifest to the current kubectl context:
 #
-#   deploy/apply.sh deploy/minikube/logging-stack.yaml                          a local cluster; see image.sh
-#   deploy/apply.sh --registry REGISTRY deploy/kubernetes/logging-stack.yaml    pushes the image there
-#   deploy/apply.sh --image IMAGE deploy/kubernetes/microservices.yaml          uses an image that the nodes can get
+#   deploy/apply.sh deploy/minikube/logging-stack.yaml                          for a local cluster; see image.sh
+#   deploy/apply.sh --registry REGISTRY deploy/kubernetes/logging-stack.yaml    pushes the image to REGISTRY
+#   deploy/apply.sh --image IMAGE deploy/kubernetes/microservices.yaml          uses an image that the nodes can pull
 set -eu
 here=$(dirname "$0")
 
 registry='' image='' file=''
 while [ $# -gt 0 ]; do
     case $1 in
-        --registry) registry=${2:?--registry needs a value} && shift ;;
-        --image) image=${2:?--image needs a value} && shift ;;
+        --registry) registry=${2:?--registry requires a value} && shift ;;
+        --image) image=${2:?--image requires a value} && shift ;;
         -*) file='' && break ;;
         *) file=$1 ;;
     esac
@@ -19,32 +19,33 @@ while [ $# -gt 0 ]; do
 done
 [ -f "$file" ] || { echo "usage: $0 [--registry REGISTRY | --image IMAGE] FILE" >&2 && exit 2; }
 
-wanted=$(sed -n 's|^ *skald/storage: "\(.*\)"|\1|p' "$file")
+desired=$(sed -n 's|^ *skald/storage: "\(.*\)"|\1|p' "$file")
 current=$(kubectl get statefulset -n logging loki --ignore-not-found -o 'jsonpath={.metadata.annotations.skald/storage}')
-migrates=''
-if [ -n "$wanted" ] && [ -n "$current" ] && [ "$wanted" != "$current" ]; then
+migrate=''
+if [ -n "$desired" ] && [ -n "$current" ] && [ "$desired" != "$current" ]; then
     [ "$current" = filesystem ] || {
-        echo "error: $file changes the storage from $current to $wanted, which would hide the stored logs." \
+        echo "error: $file changes the storage from $current to $desired, which would hide the stored logs." \
             'Follow "Another bucket" in docs/kubernetes.md.' >&2
         exit 1
     }
-    migrates=yes
+    migrate=yes
 fi
 
 if [ -z "$image" ] && grep -q '^ *image: skald:' "$file"; then
     image=$("$here/image.sh" ${registry:+"$registry"})
 fi
 
-# kubectl cannot apply a kind together with its first object. The definition of a Prometheus Operator is left alone.
+# kubectl cannot apply a CRD and its first object in one step. An existing CRD, such as the Prometheus Operator's, is
+# left unchanged.
 kind=customresourcedefinition/prometheusrules.monitoring.coreos.com
 if [ -z "$(kubectl get "$kind" --ignore-not-found --output name)" ]; then
     kubectl create -f "$here/helm/crds/prometheus-rule.yaml"
     kubectl wait --for=condition=established "$kind" --timeout=60s
 fi
 
-if [ -n "$migrates" ]; then
-    # A rolling update would replace loki-0 last, but the new pods wait until it has copied its volume.
-    echo "loki-0 restarts and copies its logs to the bucket; Skald is unavailable until then"
+if [ -n "$migrate" ]; then
+    # A rolling update would deadlock: it replaces loki-0 last, but the new pods wait for loki-0 to migrate its volume.
+    echo "restarting loki-0 to copy its logs to the bucket; Skald is unavailable until the copy completes"
     kubectl delete statefulset -n logging loki --cascade=foreground
 fi
 sed "s|^\( *image: \)skald:.*|\1$image|" "$file" | kubectl apply -f -

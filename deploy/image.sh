@@ -1,11 +1,11 @@
 #!/bin/sh
-# Builds Skald's image, makes it available to the cluster that kubectl uses, and prints its name.
+# Builds the Skald image, makes it available to the cluster of the current kubectl context, and prints its name.
 #
 #   deploy/image.sh                    loads it into minikube, kind, k3d or Docker Desktop
 #   deploy/image.sh REGISTRY           pushes it, for example to registry.example.com/platform
 #
-# Further arguments go to `docker build`. The printed tag is unique to the image, so that pods roll when it changes. A local
-# cluster also gets the tag that the chart and the manifests name.
+# Remaining arguments are passed to `docker build`. The printed tag is derived from the image content, so pods restart
+# when the image changes. A local cluster also receives the default tag that the chart and the manifests use.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -24,7 +24,7 @@ else
         docker-desktop) publish() { :; } ;;
         *)
             [ -n "$profile" ] || {
-                echo "error: the cluster \"$context\" is not local. Name a registry that it pulls from:" \
+                echo "error: cluster \"$context\" is not local. Specify a registry that it can pull from:" \
                     "deploy/apply.sh --registry REGISTRY FILE, or deploy/image.sh REGISTRY" >&2
                 exit 1
             }
@@ -33,11 +33,11 @@ else
     esac
 fi
 
-# The nodes may have another architecture than this machine.
+# Build for the nodes' architecture, which may differ from this machine's.
 architecture=$(kubectl get nodes --request-timeout=10s -o 'jsonpath={.items[0].status.nodeInfo.architecture}' 2>/dev/null || true)
 DOCKER_BUILDKIT=1 docker build --file deploy/docker/Dockerfile --tag "$default" \
     ${architecture:+--platform "linux/$architecture"} "$@" . >&2
-# The layers, unlike the image's id, do not depend on the time of the build.
+# Hash the layers and the config: unlike the image ID, they do not depend on the build time.
 content=$(docker image inspect --format '{{.RootFS.Layers}} {{json .Config}}' "$default" | cksum | cut -d ' ' -f 1)
 image=${registry:+$registry/}$default-$content
 docker tag "$default" "$image"

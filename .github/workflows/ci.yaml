@@ -15,7 +15,7 @@ concurrency:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    # .ci/run installs packages of Debian.
+    # .ci/run installs Debian packages.
     container:
       image: rust:1.95-bookworm
       options: --init

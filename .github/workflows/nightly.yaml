@@ -1,4 +1,4 @@
-# Long chaos and fuzz runs with new seeds, and the installation as users do it. Each run prints its seed.
+# Long chaos and fuzz runs with fresh seeds, and end-to-end installation tests. Each run prints its seed.
 name: Nightly
 
 on:

@@ -1,4 +1,5 @@
-# A tag vX.Y.Z publishes binaries, a multi-arch image and the chart, under the repository that runs this workflow.
+# Pushing a vX.Y.Z tag publishes binaries, a multi-arch image and the Helm chart under the repository that runs this
+# workflow.
 name: Release
 
 on:
@@ -15,7 +16,7 @@ jobs:
         include:
           - {arch: amd64, runner: ubuntu-22.04}
           - {arch: arm64, runner: ubuntu-22.04-arm}
-    # The glibc of these runners is not newer than that of the image's base.
+    # The runners' glibc must not be newer than the base image's.
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     steps:
@@ -69,7 +70,7 @@ jobs:
             docker push "$image-$arch"
           done
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
-      - name: Push the chart, which names that image
+      - name: Push the chart, pointing at that image
         run: |
           sed -i "s|^    repository: skald\$|    repository: ghcr.io/${GITHUB_REPOSITORY,,}|" deploy/helm/values.yaml
           helm package deploy/helm --version "${GITHUB_REF_NAME#v}" --destination release

@@ -1,4 +1,4 @@
-"""Ties an MLflow run to its logs: each line has the run's id, and the run has a link to its lines."""
+"""Links MLflow runs to their logs: adds the run ID to each log line, and a log query link to the run."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import urllib.parse
 
 import mlflow
 
-# What every record has; the rest are fields that the caller added with `extra`.
-STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+# Built-in `LogRecord` attributes. Any other attribute was passed in `extra`.
+STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
 
 class RunFormatter(logging.Formatter):
-    """Writes each record as one line of JSON, with the id of the run that is active."""
+    """Formats each record as one line of JSON, including the ID of the active run."""
 
     converter = time.gmtime
     default_time_format = "%Y-%m-%dT%H:%M:%S"
@@ -29,24 +29,25 @@ class RunFormatter(logging.Formatter):
         }
         if run := mlflow.active_run():
             fields["run_id"] = run.info.run_id
-        fields |= {name: value for name, value in vars(record).items() if name not in STANDARD}
+        fields |= {name: value for name, value in vars(record).items() if name not in STANDARD_ATTRIBUTES}
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
         return json.dumps(fields, default=str)
 
 
 def link_logs(page: str, selector: str = '{app="mlflow"}') -> str:
-    """Gives the active run a link to its lines, as the tag `logs` and in its description. Returns the link.
+    """Adds a link to the active run's logs to its `logs` tag and its description, and returns the link.
 
-    `page` is the address at which people reach Skald. `selector` says which streams have the lines.
+    `page` is the URL of Skald's web UI as users reach it. `selector` is the LogQL stream selector for the run's logs.
+    Raises `RuntimeError` if no run is active.
     """
     run = mlflow.active_run()
     if run is None:
         raise RuntimeError("no run is active: call this after mlflow.start_run()")
     query = f'{selector} |= "{run.info.run_id}"'
-    # MLflow counts in milliseconds, the page in nanoseconds.
-    view = {"query": query, "from": f"{run.info.start_time}000000", "to": "now"}
-    link = f"{page.rstrip('/')}/?{urllib.parse.urlencode(view)}"
+    # MLflow timestamps are in milliseconds; the web UI expects nanoseconds.
+    parameters = {"query": query, "from": f"{run.info.start_time}000000", "to": "now"}
+    link = f"{page.rstrip('/')}/?{urllib.parse.urlencode(parameters)}"
     description = run.data.tags.get("mlflow.note.content", "")
     mlflow.set_tags({"logs": link, "mlflow.note.content": f"{description}\n\n[Logs of this run]({link})".strip()})
     return link

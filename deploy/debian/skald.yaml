@@ -1,5 +1,6 @@
-# The configuration of the service `skald`. A file for Loki works here, too. With nothing in it the server listens on
-# 127.0.0.1:3100 and keeps everything in /var/lib/skald. All keys: https://github.com/skald-logs/skald, docs/configuration.md
+# Configuration of the `skald` service. Loki configuration files are also accepted. By default the server listens on
+# 127.0.0.1:3100 and stores all data in /var/lib/skald.
+# Reference: docs/configuration.md at https://github.com/skald-logs/skald
 #
 # server:
 #   http_listen_address: 0.0.0.0

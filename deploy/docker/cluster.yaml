@@ -1,11 +1,11 @@
-# The configuration of every process in docker-compose.yml. Target, name and zone differ, so they are environment
-# variables.
+# Configuration shared by all Skald processes in docker-compose.yml. Target, node name and zone are set per process
+# through environment variables.
 server:
   http_listen_address: 0.0.0.0
   grpc_listen_address: 0.0.0.0
 common:
   path_prefix: /var/lib/skald
-  # Each entry is on three ingesters in different zones. A push is acknowledged when two of them have it.
+  # Each entry is replicated to three ingesters in different zones. A push is acknowledged once two have stored it.
   replication_factor: 3
   storage:
     s3:

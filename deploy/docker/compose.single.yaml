@@ -1,4 +1,4 @@
-# One process of Skald with its tables on an object store.
+# A single Skald process backed by object storage.
 #
 #   docker compose -f deploy/docker/compose.single.yaml up -d
 name: skald-single

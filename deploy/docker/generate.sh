@@ -1,17 +1,17 @@
 #!/bin/sh
-# Makes up logs of a few services for demos, and pushes them with `skald push` to SKALD_ADDR until it is stopped:
-# about LINES_PER_SECOND lines per second (default 50).
+# Generates synthetic logs for a few demo services and pushes them to SKALD_ADDR with `skald push` until stopped. The
+# rate is about LINES_PER_SECOND (default 50).
 set -eu
 
-# Prints objects for `skald push --format jsonl`, which gives each the time at which it reads it.
-make_up() {
+# Prints JSON objects for `skald push --format jsonl`, which timestamps each one as it reads it.
+generate_logs() {
     awk '
         function pick(list,    parts, n) { n = split(list, parts, " "); return parts[1 + int(rand() * n)] }
         function hex(digits,    text) {
             while (digits-- > 0) text = text sprintf("%x", int(rand() * 16))
             return text
         }
-        # Most requests are fast and succeed; some do not.
+        # 7% of requests fail and 5% are slow.
         function request(    chance) {
             chance = rand()
             status = chance < 0.93 ? 200 : chance < 0.97 ? 404 : 500
@@ -33,7 +33,7 @@ make_up() {
                     pick("GET GET GET POST"), pick("orders carts products users"), status, milliseconds, trace))
                 order = int(rand() * 100000)
                 entry("checkout", sprintf("{\"level\":\"%s\",\"msg\":\"%s\",\"order\":%d,\"duration_ms\":%d}", level, \
-                    status == 500 ? "payment failed: card declined" : "order taken", order, milliseconds))
+                    status == 500 ? "payment failed: card declined" : "order placed", order, milliseconds))
                 if (rand() < 0.2) {
                     level = "info"
                     entry("worker", sprintf("sent mail for order %d to user%d@example.com", order, int(rand() * 900)))
@@ -42,4 +42,4 @@ make_up() {
         }'
 }
 
-make_up | exec skald push --format jsonl --rate "${LINES_PER_SECOND:-50}" --quiet
+generate_logs | exec skald push --format jsonl --rate "${LINES_PER_SECOND:-50}" --quiet

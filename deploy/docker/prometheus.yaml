@@ -1,4 +1,4 @@
-# Prometheus in docker-compose.yml, for the dashboards about Skald itself.
+# Prometheus configuration for docker-compose.yml. Scrapes the metrics for Skald's operational dashboards.
 global:
   scrape_interval: 15s
 

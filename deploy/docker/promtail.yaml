@@ -1,4 +1,4 @@
-# The collector of docker-compose.yml: reads the logs of all containers on this machine from Docker.
+# Collector configuration for docker-compose.yml. Reads the logs of all containers on this host through the Docker API.
 server:
   http_listen_port: 9080
 positions:

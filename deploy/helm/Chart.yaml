@@ -1,6 +1,6 @@
 apiVersion: v2
 name: skald
-description: Skald in the place of Loki, and its collector in the place of Promtail
+description: Skald, a replacement for Loki, and its collector, a replacement for Promtail
 type: application
 version: 0.1.0
 appVersion: 0.1.0

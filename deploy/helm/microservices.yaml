@@ -1,4 +1,5 @@
-# One workload per component, with 30 days in a bucket. The source of deploy/kubernetes/microservices.yaml.
+# One workload per component, with 30 days of retention in object storage.
+# deploy/kubernetes/microservices.yaml is generated from these values.
 deploymentMode: Distributed
 loki:
   limits_config:
@@ -13,7 +14,7 @@ queryFrontend:
   autoscaling: {enabled: true}
 gateway:
   autoscaling: {enabled: true}
-# For a bucket of your own, turn this off and set loki.storage.
+# To use your own bucket, disable this and set loki.storage.
 objectStore:
   enabled: true
 networkPolicy:

@@ -1,4 +1,5 @@
-# One pod that keeps 7 days on its volume, on NodePort 30508. The source of deploy/minikube/logging-stack.yaml.
+# One pod on NodePort 30508, with 7 days of retention on a persistent volume.
+# deploy/minikube/logging-stack.yaml is generated from these values.
 service:
   type: NodePort
   nodePort: 30508

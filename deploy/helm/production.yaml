@@ -1,4 +1,5 @@
-# Two pods that keep 30 days in a bucket. The source of deploy/kubernetes/logging-stack.yaml.
+# Two pods, with 30 days of retention in object storage.
+# deploy/kubernetes/logging-stack.yaml is generated from these values.
 loki:
   limits_config:
     retention_period: 720h
@@ -7,7 +8,7 @@ singleBinary:
   resources:
     requests: {cpu: 250m, memory: 512Mi}
     limits: {memory: 3Gi}
-# For a bucket of your own, turn this off and set loki.storage.
+# To use your own bucket, disable this and set loki.storage.
 objectStore:
   enabled: true
 networkPolicy:

@@ -1,49 +1,51 @@
-# Names follow Grafana's charts for Loki and Promtail. A value that is unknown or would have no effect is an error.
-# docs/kubernetes.md describes the layouts. The defaults are one pod that keeps 7 days on its volume.
+# Value names follow Grafana's Loki and Promtail charts. Unknown values and values that would have no effect are
+# rejected.
+# docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
 
 # SingleBinary: each pod runs all components. Distributed (or Microservices): one workload per component, behind a gateway.
 deploymentMode: SingleBinary
 
-# The prefix of all object names; by default the name of the release.
+# Prefix of all object names. Defaults to the release name.
 fullnameOverride: ""
 nameOverride: ""
 
 imagePullSecrets: []
 
-# For all pods of the server, in addition to the values of the same name in each component.
+# Applied to all server pods, in addition to each component's values of the same name.
 global:
   extraArgs: []
   extraEnv: []
   extraEnvFrom: []
   extraVolumes: []
   extraVolumeMounts: []
-  # Also for the gateway, the collector and the object store.
+  # Also applies to the gateway, the collector and the object store.
   priorityClassName: ""
 
 loki:
-  # deploy/image.sh builds the image, and loads it into a local cluster or pushes it to your registry.
+  # deploy/image.sh builds the image and loads it into a local cluster or pushes it to your registry.
   image:
     registry: ""
     repository: skald
-    # By default the chart's appVersion.
+    # Defaults to the chart's appVersion.
     tag: ""
     pullPolicy: IfNotPresent
-  # Whether each request must name its tenant in the header X-Scope-OrgID.
+  # Enables multi-tenancy: every request must set the X-Scope-OrgID header.
   auth_enabled: false
-  # `replication_factor` is by default the number of ingesters, at most 3.
+  # `replication_factor` defaults to the number of ingesters, capped at 3.
   commonConfig: {}
   storage:
     # filesystem (one pod only), s3, gcs or azure.
     type: filesystem
-    # `chunks` is the bucket of the tables; `ruler` an optional one for rules.
+    # `chunks` is the bucket for log tables. `ruler` is an optional bucket for rules.
     bucketNames: {}
-    # endpoint, region, s3ForcePathStyle, insecure, accessKeyId, secretAccessKey. Prefer a workload identity
-    # (serviceAccount.annotations), or global.extraEnvFrom with a Secret that has AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    # Keys: endpoint, region, s3ForcePathStyle, insecure, accessKeyId, secretAccessKey. Instead of inline credentials,
+    # prefer a workload identity (serviceAccount.annotations), or global.extraEnvFrom with a Secret that contains
+    # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     s3: {}
-    # accountName, accountKey
+    # Keys: accountName, accountKey.
     azure: {}
-  # Sections of the configuration (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester, querier,
-  # frontend, query_range, storage_config, tracing, analytics and schemaConfig.
+  # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
+  # querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
   limits_config:
     ingestion_rate_mb: 10
     ingestion_burst_size_mb: 20
@@ -53,24 +55,26 @@ loki:
     retention_enabled: true
   # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`.
   rulerConfig: {}
-  # Merged over everything else.
+  # Merged into the configuration last, so it overrides all other values.
   structuredConfig: {}
-  # Limits of single tenants, reloaded without a restart: `overrides: {team-a: {ingestion_rate_mb: 50}}`.
+  # Per-tenant limits, reloaded without a restart: `overrides: {team-a: {ingestion_rate_mb: 50}}`.
   runtimeConfig: {}
   podAnnotations: {}
   podLabels: {}
 
-# The tenant of the collector, of Grafana's data source, of PrometheusRules, and of all requests while auth_enabled is off.
+# Tenant used by the collector, the Grafana data source and PrometheusRules, and for all requests if auth_enabled is
+# false.
 tenant: fake
 
-# Skald's accounts (docs/operations.md): `users` and `tokens` as in its auth file, or a Secret with that file as `users.yaml`.
+# Built-in authentication (docs/operations.md). Set `users` and `tokens` in the format of the auth file, or name a
+# Secret that contains that file under the key `users.yaml`.
 auth:
   users: []
   tokens: []
   existingSecret: ""
 
-# The account of the collector and of Grafana's data source, if `auth` or gateway.basicAuth is set. By default that of
-# gateway.basicAuth.
+# Credentials for the collector and the Grafana data source, if `auth` or gateway.basicAuth is set. Defaults to the
+# gateway.basicAuth credentials.
 clientAuth:
   username: ""
   password: ""
@@ -78,12 +82,12 @@ clientAuth:
   existingSecret: ""
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt. It turns on TLS for HTTP and mutual TLS for gRPC. The certificate must name
-  # RELEASE.NAMESPACE.svc and allow both server and client authentication.
+  # A Secret with tls.crt, tls.key and ca.crt. Enables TLS for HTTP and mutual TLS for gRPC. The certificate must be
+  # valid for RELEASE.NAMESPACE.svc and allow both server and client authentication.
   existingSecret: ""
 
 gossip:
-  # A Secret whose key `key` signs gossip. By default Kubernetes generates one.
+  # A Secret with the gossip signing key under the key `key`. If unset, Kubernetes generates a signing key.
   existingSecret: ""
 
 serviceAccount:
@@ -91,7 +95,7 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# The address of all clients. Its name and port 3100 are the same in every layout.
+# The Service that clients connect to. Its name and port (3100) are the same in every layout.
 service:
   type: ClusterIP
   annotations: {}
@@ -104,13 +108,14 @@ ingress:
   hosts: []
   tls: []
 
-# Restricts incoming traffic. Outgoing traffic, such as to the bucket, is not restricted.
+# Restricts ingress traffic only. Egress, such as to object storage, is unrestricted.
 networkPolicy:
   enabled: false
-  # The NetworkPolicy peers that may use the API, beside the collector and monitoring.namespace. Empty: all.
+  # NetworkPolicy peers allowed to reach the API, in addition to the collector and monitoring.namespace. An empty list
+  # allows all peers.
   clients: []
 
-# Each component also takes: extraArgs, extraEnv, extraEnvFrom, extraVolumes, extraVolumeMounts, podAnnotations, podLabels,
+# Each component also accepts: extraArgs, extraEnv, extraEnvFrom, extraVolumes, extraVolumeMounts, podAnnotations, podLabels,
 # nodeSelector, tolerations, affinity, topologySpreadConstraints, priorityClassName, terminationGracePeriodSeconds, and
 # maxUnavailable for its PodDisruptionBudget. Skald derives its memory budgets from resources.limits.memory.
 
@@ -128,11 +133,11 @@ ingester:
   resources:
     requests: {cpu: 100m, memory: 512Mi}
     limits: {memory: 2Gi}
-  # The volumes of singleBinary become those of the ingesters, so both must have the same values.
+  # Must match singleBinary.persistence: the ingesters reuse those volumes when deploymentMode changes.
   persistence:
     size: 10Gi
     storageClass: ""
-  # Spreads the ingesters over zones, and the replicas of each stream with them. Needs Kubernetes 1.35.
+  # Spreads the ingesters, and the replicas of each stream, across zones. Requires Kubernetes 1.35 or later.
   zoneAwareReplication:
     enabled: false
 
@@ -141,12 +146,12 @@ distributor:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
-  # Replaces `replicas`. Needs the metrics server.
+  # If enabled, replaces `replicas`. Requires metrics-server.
   autoscaling: &autoscaling
     enabled: false
     minReplicas: 2
     maxReplicas: 6
-    # In percent of the CPU request, which is small so that every layout fits on a laptop.
+    # Percentage of the CPU request. The request is small so that every layout fits on a laptop.
     targetCPUUtilizationPercentage: 500
 
 querier:
@@ -175,7 +180,8 @@ ruler:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 1Gi}
 
-# nginx, which routes each path to its component. It runs in Distributed mode, and with `enabled: true` or basicAuth.
+# An nginx gateway that routes each path to its component. Deployed in Distributed mode, or if `enabled` is true or
+# basicAuth is enabled.
 gateway:
   replicas: 2
   image:
@@ -194,7 +200,8 @@ gateway:
     # A Secret with the key `.htpasswd`.
     existingSecret: ""
 
-# SeaweedFS as the bucket, for clusters that have none; in place of `minio` in Loki's chart. Its data is on one volume.
+# Bundled SeaweedFS for clusters without object storage, equivalent to `minio` in Loki's chart. It stores all data on
+# one volume.
 objectStore:
   enabled: false
   image:
@@ -212,9 +219,9 @@ objectStore:
   secretAccessKey: only-for-this-cluster
 
 monitoring:
-  # Where Prometheus and Grafana run.
+  # Namespace of Prometheus and Grafana.
   namespace: monitoring
-  # Objects that the sidecars of Grafana's chart find by these labels.
+  # The sidecars of Grafana's chart discover the dashboards and the data source by these labels.
   dashboards:
     enabled: true
     labels:
@@ -223,11 +230,11 @@ monitoring:
     enabled: true
     labels:
       grafana_datasource: "1"
-  # PrometheusRules with alerts on the platform's logs, which Skald evaluates.
+  # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
   rules:
     enabled: true
     labels: {}
-  # A PrometheusRule with alerts on Skald's own health, which Prometheus evaluates. `labels` must match its ruleSelector.
+  # A PrometheusRule with Skald's health alerts, evaluated by Prometheus. `labels` must match Prometheus's ruleSelector.
   alerts:
     enabled: true
     labels: {}
@@ -236,11 +243,11 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {}
-  # Grafana (NodePort 30504, login admin/admin) and Prometheus, for test clusters that have neither.
+  # Deploys Grafana (NodePort 30504, login admin/admin) and Prometheus. Intended for test clusters.
   stack:
     enabled: false
 
-# The collector. It also takes the pod settings of the components above.
+# The collector. It also accepts the pod settings of the components above.
 promtail:
   enabled: true
   resources:
@@ -249,10 +256,10 @@ promtail:
   tolerations:
     - operator: Exists
   config:
-    # By default this release.
+    # Defaults to one client that pushes to this release.
     clients: []
     snippets:
-      # Stages that follow those which parse the format of the container runtime.
+      # Appended after the stages that parse the container runtime's log format.
       pipelineStages: []
       extraRelabelConfigs: []
       extraScrapeConfigs: []

@@ -9,7 +9,8 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 ---
 # Source: skald/templates/network-policies.yaml
-# gRPC and gossip are for members. The HTTP port of a member is for the gateway, Prometheus and Grafana.
+# Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
+# member's HTTP port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -111,8 +112,8 @@ metadata:
     app.kubernetes.io/name: skald
 ---
 # Source: skald/templates/config.yaml
-# The gossip key is the token of an account without permissions. Kubernetes generates it once, so the key is secret and stable
-# also when these manifests are rendered in advance and committed.
+# The gossip key is the token of a ServiceAccount without permissions. Kubernetes generates it once, so the key stays
+# secret and stable even if these manifests are pre-rendered and committed.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -370,7 +371,7 @@ data:
     {
       "uid": "skald-collector",
       "title": "Log collector",
-      "description": "Whether every node's collector reads, keeps up, and delivers.",
+      "description": "Throughput, read lag and delivery errors of each node's collector.",
       "tags": [
         "logs",
         "collector"
@@ -467,8 +468,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes behind",
-          "description": "What has been written to files and not been read yet.",
+          "title": "Read lag",
+          "description": "Bytes written to log files but not yet read.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -556,7 +557,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Files",
+          "title": "Active files",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -644,7 +645,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -780,7 +781,7 @@ data:
     {
       "uid": "skald-platform",
       "title": "ML platform: logs",
-      "description": "What Airflow, MLflow, Feast and training jobs say, and how often they fail.",
+      "description": "Logs and failure rates of Airflow, MLflow, Feast and training jobs.",
       "tags": [
         "logs",
         "ml-platform"
@@ -854,7 +855,7 @@ data:
           {
             "type": "textbox",
             "name": "search",
-            "label": "Text",
+            "label": "Search",
             "query": "",
             "current": {
               "text": "",
@@ -1191,7 +1192,7 @@ data:
         },
         {
           "type": "logs",
-          "title": "Lines",
+          "title": "Logs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -1226,7 +1227,7 @@ data:
     {
       "uid": "skald-operation",
       "title": "Skald",
-      "description": "Pushes, queries and storage of Skald, as one process or as a cluster.",
+      "description": "Ingestion, query and storage metrics for a single Skald process or a cluster.",
       "tags": [
         "logs",
         "skald"
@@ -1289,7 +1290,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines taken",
+          "title": "Lines received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1333,7 +1334,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes taken",
+          "title": "Bytes received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1380,7 +1381,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines refused",
+          "title": "Lines rejected",
           "description": "docs/limits.md explains each reason.",
           "datasource": {
             "type": "prometheus",
@@ -1472,7 +1473,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a push",
+          "title": "Push latency",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1503,12 +1504,12 @@ data:
             {
               "refId": "A",
               "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "50 %"
+              "legendFormat": "p50"
             },
             {
               "refId": "B",
               "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "99 %"
+              "legendFormat": "p99"
             }
           ],
           "id": 6,
@@ -1581,7 +1582,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1682,8 +1683,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Disk in use",
-          "description": "The disk with the tables, or with a bucket that of the write-ahead log.",
+          "title": "Disk usage",
+          "description": "The disk that holds the tables or, with object storage, the WAL.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1728,7 +1729,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Live streams",
+          "title": "Active streams",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1772,8 +1773,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Entries in memory",
-          "description": "At most ingester.memory_budget.",
+          "title": "Ingester memory",
+          "description": "Bytes counted against ingester.memory_budget.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1817,8 +1818,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Sync of the write-ahead log, 99 %",
-          "description": "A push takes at least as long.",
+          "title": "WAL sync latency (p99)",
+          "description": "A lower bound on push latency.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1906,7 +1907,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Merges that are due",
+          "title": "Pending merges",
           "description": "If this grows for hours, the compactor needs more CPU or memory.",
           "datasource": {
             "type": "prometheus",
@@ -2052,7 +2053,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Warnings and errors in the log",
+          "title": "Logged warnings and errors",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -2150,7 +2151,7 @@ rules:
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules, recordingrules]
     verbs: [get, list, watch]
-  # The ruler reports an invalid rule in the status of its object and as an event.
+  # The ruler reports invalid rules in the object's status and as Kubernetes events.
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules/status, recordingrules/status]
     verbs: [patch]
@@ -2194,7 +2195,7 @@ subjects:
 
 ---
 # Source: skald/templates/collector.yaml
-# One collector writes the events of the cluster. A lease says which.
+# Leader election: only the collector that holds the Lease ships the cluster's events.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -2245,7 +2246,7 @@ spec:
       targetPort: s3
 ---
 # Source: skald/templates/services.yaml
-# The address of all clients. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2265,7 +2266,7 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
-# The address that Grafana's charts give to clients: http://loki-gateway.
+# For clients configured by Grafana's charts, which use http://loki-gateway.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2283,7 +2284,7 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
-# Members join the cluster through the ingesters, also before these are ready.
+# Members join the cluster through the ingesters, even before the ingesters are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2344,7 +2345,7 @@ spec:
       tolerations:
       - operator: Exists
       securityContext:
-        # The files of containers' logs belong to root.
+        # Container log files are owned by root.
         runAsUser: 0
         seccompProfile:
           type: RuntimeDefault
@@ -2356,7 +2357,7 @@ spec:
           args:
             - -config.file=/etc/promtail/promtail.yaml
           env:
-            # The collector reads only pods of its own node.
+            # Restricts discovery to the pods on this node.
             - name: HOSTNAME
               valueFrom:
                 fieldRef:
@@ -2408,12 +2409,12 @@ spec:
         - name: logs
           hostPath:
             path: /var/log/pods
-        # Where Docker runs the containers, /var/log/pods has links to these files.
+        # With the Docker runtime, /var/log/pods contains symlinks to these files.
         - name: docker
           hostPath:
             path: /var/lib/docker/containers
             type: DirectoryOrCreate
-        # Positions and spool, which outlive the pod.
+        # The positions file and the spool must outlive the pod.
         - name: positions
           hostPath:
             path: /var/lib/skald-collector/logging-promtail
@@ -2499,13 +2500,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-            # Sockets.
+            # For Unix sockets.
             - name: temporary
               mountPath: /tmp
       volumes:
         - name: temporary
           emptyDir: {}
-  # The volume may hold entries that are nowhere else, so it outlives its pod and the release.
+  # The volume may hold the only copy of some entries, so it outlives its pod and the release.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -2539,9 +2540,9 @@ spec:
     matchLabels:
       app: loki
   serviceName: loki-headless
-  # After all ingesters have failed, each waits for the others.
+  # After all ingesters have failed, each waits for the others, so an ordered startup would deadlock.
   podManagementPolicy: Parallel
-  # The volume may hold entries that are nowhere else, so it outlives its pod and the release.
+  # The volume may hold the only copy of some entries, so it outlives its pod and the release.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -2570,9 +2571,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: true
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
@@ -2609,7 +2610,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -2638,7 +2639,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -2646,7 +2647,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -2682,7 +2683,7 @@ spec:
             secretName: loki-gossip
 ---
 # Source: skald/templates/monitoring.yaml
-# Skald evaluates these rules, because they are LogQL.
+# LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -2707,7 +2708,7 @@ spec:
         severity: warning
 ---
 # Source: skald/templates/monitoring.yaml
-# Skald evaluates these rules, because they are LogQL.
+# LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -2746,7 +2747,7 @@ spec:
         severity: warning
 ---
 # Source: skald/templates/monitoring.yaml
-# Prometheus evaluates these rules.
+# PromQL rules, evaluated by Prometheus.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -2762,8 +2763,8 @@ spec:
     - alert: SkaldRequestErrors
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
-        summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}
-          % of the requests fail'
+        summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}%
+          of requests are failing'
       expr: |
         100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{status_code=~"5.."}[5m]))
           / sum by (namespace, job, route) (rate(loki_request_duration_seconds_count[5m])) > 10
@@ -2773,8 +2774,8 @@ spec:
     - alert: SkaldRequestLatency
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
-        summary: '{{ $labels.job }} {{ $labels.route }}: one request in a hundred takes
-          {{ printf "%.1f" $value }} s or more'
+        summary: '{{ $labels.job }} {{ $labels.route }}: p99 latency is {{ printf "%.1f"
+          $value }} s'
       expr: |
         histogram_quantile(0.99, sum by (namespace, job, route, le)
           (rate(loki_request_duration_seconds_bucket{route!~"(?i).*tail.*"}[5m]))) > 1
@@ -2784,16 +2785,15 @@ spec:
     - alert: SkaldPanics
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
-        summary: '{{ $labels.job }}: a part of Skald has ended by an error of its own;
-          look for panic in its log'
+        summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
       expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
       labels:
         severity: critical
     - alert: SkaldCompactorDoesNotRun
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
-        summary: Tables have not been compacted for 3 hours; queries get slower, and
-          nothing expires
+        summary: Compaction has not succeeded for 3 hours; queries slow down and retention
+          is not applied
       expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
         > 3 * 3600
       for: 1h
@@ -2802,7 +2802,7 @@ spec:
     - alert: SkaldEntriesRefused
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
-        summary: 'entries of tenant {{ $labels.tenant }} are refused: {{ $labels.reason
+        summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
           }}'
       expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
       for: 15m
@@ -2811,9 +2811,9 @@ spec:
     - alert: SkaldMemoryRefusals
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
-        summary: '{{ $labels.job }}: pushes are refused, because the ingester has no
-          memory left (ingester.memory_budget)'
-      expr: sum by (namespace, job) (rate(skald_ingester_memory_refusals_total[5m]))
+        summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
+          is exhausted'
+      expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
         > 0
       for: 10m
       labels:
@@ -2821,8 +2821,8 @@ spec:
     - alert: SkaldRulesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
-        summary: rules of {{ $labels.rule_group }} fail; /prometheus/api/v1/rules says
-          why
+        summary: '{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules
+          for the error'
       expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m]))
         > 0
       for: 10m
@@ -2831,8 +2831,8 @@ spec:
     - alert: SkaldRulesMissed
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
-        summary: '{{ $labels.rule_group }} was not evaluated for so long that alerts
-          may be missing'
+        summary: '{{ $labels.rule_group }}: rule evaluations were missed, so alerts
+          may not have fired'
       expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m]))
         > 0
       labels:
@@ -2840,7 +2840,8 @@ spec:
     - alert: SkaldAlertsDoNotArrive
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
-        summary: '{{ $labels.alertmanager }} does not take alerts'
+        summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
+          failing'
       expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))
         > 0
       for: 5m
@@ -2858,22 +2859,22 @@ spec:
     - alert: SkaldQuarantinedBlocks
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
-        summary: '{{ $labels.job }}: unreferenced blocks hold entries that their table
-          lacks; run skald table check'
+        summary: '{{ $labels.job }}: unreferenced blocks contain entries that are missing
+          from their table; run skald table check'
       expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
       labels:
         severity: critical
     - alert: SkaldClockJumped
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
-        summary: '{{ $labels.job }}: the clock has jumped ahead, and retention is paused'
+        summary: '{{ $labels.job }}: the clock jumped forward; retention is paused'
       expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
       labels:
         severity: critical
     - alert: SkaldDuplicateProcesses
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
-        summary: '{{ $labels.job }}: two processes use one store or one ingester name;
+        summary: '{{ $labels.job }}: two processes use the same store or ingester name;
           stop one of them'
       expr: max by (namespace, job) (skald_duplicate_processes) > 0
       for: 3m
@@ -2892,7 +2893,7 @@ spec:
     - alert: SkaldDiskFilling
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
-        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }} % full'
+        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
       expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
       for: 10m
       labels:
@@ -2900,8 +2901,8 @@ spec:
     - alert: SkaldFlushesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
-        summary: '{{ $labels.instance }}: flushes fail; pushes are refused once the
-          ingester''s memory is full'
+        summary: '{{ $labels.instance }}: flushes are failing; pushes will be rejected
+          once the ingester''s memory budget is exhausted'
       expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m]))
         > 0
       for: 10m
@@ -2918,7 +2919,7 @@ spec:
     - alert: SkaldCollectorStalled
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
-        summary: '{{ $labels.instance }}: the collector cannot deliver its entries'
+        summary: '{{ $labels.instance }}: the collector cannot deliver entries'
       expr: skald_collector_oldest_unacknowledged_seconds > 300
       for: 5m
       labels:

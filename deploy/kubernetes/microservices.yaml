@@ -9,7 +9,8 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 ---
 # Source: skald/templates/network-policies.yaml
-# gRPC and gossip are for members. The HTTP port of a member is for the gateway, Prometheus and Grafana.
+# Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
+# member's HTTP port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -219,8 +220,8 @@ metadata:
     app.kubernetes.io/name: skald
 ---
 # Source: skald/templates/config.yaml
-# The gossip key is the token of an account without permissions. Kubernetes generates it once, so the key is secret and stable
-# also when these manifests are rendered in advance and committed.
+# The gossip key is the token of a ServiceAccount without permissions. Kubernetes generates it once, so the key stays
+# secret and stable even if these manifests are pre-rendered and committed.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -474,7 +475,7 @@ metadata:
     app.kubernetes.io/name: skald
 data:
   nginx.conf: |
-    # Routes each path to the component that serves it. A test of the route table checks the prefixes.
+    # Routes each path to the component that serves it. A test in crates/api checks these prefixes against the route table.
     worker_processes 2;
     pid /tmp/nginx.pid;
     error_log stderr warn;
@@ -491,7 +492,7 @@ data:
         uwsgi_temp_path /tmp/uwsgi;
         scgi_temp_path /tmp/scgi;
     
-        # Skald enforces its own limits on sizes and times, and streams exports and live tails.
+        # Skald enforces its own size limits and timeouts, and streams exports and live tails.
         client_max_body_size 0;
         large_client_header_buffers 4 64k;
         proxy_read_timeout 2h;
@@ -508,7 +509,7 @@ data:
         proxy_set_header Connection $connection_upgrade;
         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
     
-        # Only a new connection can reach another pod of a Service, so connections are short-lived.
+        # A Service balances connections, not requests, so keep upstream connections short-lived.
         upstream distributor {
             server loki-distributor:3100;
             keepalive 64;
@@ -548,12 +549,12 @@ data:
     
             location /compactor/status { proxy_pass http://compactor; }
     
-            location /metrics { return 404 "this path concerns one process: send the request to its pod\n"; }
-            location /log_level { return 404 "this path concerns one process: send the request to its pod\n"; }
-            location /ingester { return 404 "this path concerns one process: send the request to its pod\n"; }
+            location /metrics { return 404 "per-process endpoint: send the request directly to a pod\n"; }
+            location /log_level { return 404 "per-process endpoint: send the request directly to a pod\n"; }
+            location /ingester { return 404 "per-process endpoint: send the request directly to a pod\n"; }
     
-            # Ready means that both pushes and queries can be served. With a path in proxy_pass nginx forwards the normalized path that it
-            # matched, so `/other/..%2Fready` cannot reach another route without a password.
+            # The gateway is ready if both pushes and queries can be served. Because proxy_pass has a path, nginx forwards
+            # the normalized path that it matched, so `/other/..%2Fready` cannot bypass authentication for another route.
             location /ready {
                 auth_basic off;
                 auth_request /ready/distributor;
@@ -581,7 +582,7 @@ data:
     {
       "uid": "skald-collector",
       "title": "Log collector",
-      "description": "Whether every node's collector reads, keeps up, and delivers.",
+      "description": "Throughput, read lag and delivery errors of each node's collector.",
       "tags": [
         "logs",
         "collector"
@@ -678,8 +679,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes behind",
-          "description": "What has been written to files and not been read yet.",
+          "title": "Read lag",
+          "description": "Bytes written to log files but not yet read.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -767,7 +768,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Files",
+          "title": "Active files",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -855,7 +856,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -991,7 +992,7 @@ data:
     {
       "uid": "skald-platform",
       "title": "ML platform: logs",
-      "description": "What Airflow, MLflow, Feast and training jobs say, and how often they fail.",
+      "description": "Logs and failure rates of Airflow, MLflow, Feast and training jobs.",
       "tags": [
         "logs",
         "ml-platform"
@@ -1065,7 +1066,7 @@ data:
           {
             "type": "textbox",
             "name": "search",
-            "label": "Text",
+            "label": "Search",
             "query": "",
             "current": {
               "text": "",
@@ -1402,7 +1403,7 @@ data:
         },
         {
           "type": "logs",
-          "title": "Lines",
+          "title": "Logs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -1437,7 +1438,7 @@ data:
     {
       "uid": "skald-operation",
       "title": "Skald",
-      "description": "Pushes, queries and storage of Skald, as one process or as a cluster.",
+      "description": "Ingestion, query and storage metrics for a single Skald process or a cluster.",
       "tags": [
         "logs",
         "skald"
@@ -1500,7 +1501,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines taken",
+          "title": "Lines received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1544,7 +1545,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes taken",
+          "title": "Bytes received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1591,7 +1592,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines refused",
+          "title": "Lines rejected",
           "description": "docs/limits.md explains each reason.",
           "datasource": {
             "type": "prometheus",
@@ -1683,7 +1684,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a push",
+          "title": "Push latency",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1714,12 +1715,12 @@ data:
             {
               "refId": "A",
               "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "50 %"
+              "legendFormat": "p50"
             },
             {
               "refId": "B",
               "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "99 %"
+              "legendFormat": "p99"
             }
           ],
           "id": 6,
@@ -1792,7 +1793,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1893,8 +1894,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Disk in use",
-          "description": "The disk with the tables, or with a bucket that of the write-ahead log.",
+          "title": "Disk usage",
+          "description": "The disk that holds the tables or, with object storage, the WAL.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1939,7 +1940,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Live streams",
+          "title": "Active streams",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1983,8 +1984,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Entries in memory",
-          "description": "At most ingester.memory_budget.",
+          "title": "Ingester memory",
+          "description": "Bytes counted against ingester.memory_budget.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -2028,8 +2029,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Sync of the write-ahead log, 99 %",
-          "description": "A push takes at least as long.",
+          "title": "WAL sync latency (p99)",
+          "description": "A lower bound on push latency.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -2117,7 +2118,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Merges that are due",
+          "title": "Pending merges",
           "description": "If this grows for hours, the compactor needs more CPU or memory.",
           "datasource": {
             "type": "prometheus",
@@ -2263,7 +2264,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Warnings and errors in the log",
+          "title": "Logged warnings and errors",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -2361,7 +2362,7 @@ rules:
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules, recordingrules]
     verbs: [get, list, watch]
-  # The ruler reports an invalid rule in the status of its object and as an event.
+  # The ruler reports invalid rules in the object's status and as Kubernetes events.
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules/status, recordingrules/status]
     verbs: [patch]
@@ -2405,7 +2406,7 @@ subjects:
 
 ---
 # Source: skald/templates/collector.yaml
-# One collector writes the events of the cluster. A lease says which.
+# Leader election: only the collector that holds the Lease ships the cluster's events.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -2456,7 +2457,7 @@ spec:
       targetPort: s3
 ---
 # Source: skald/templates/services.yaml
-# The address of all clients. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2476,7 +2477,7 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
-# The address that Grafana's charts give to clients: http://loki-gateway.
+# For clients configured by Grafana's charts, which use http://loki-gateway.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2494,7 +2495,7 @@ spec:
       targetPort: http
 ---
 # Source: skald/templates/services.yaml
-# Members join the cluster through the ingesters, also before these are ready.
+# Members join the cluster through the ingesters, even before the ingesters are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2623,7 +2624,7 @@ spec:
       tolerations:
       - operator: Exists
       securityContext:
-        # The files of containers' logs belong to root.
+        # Container log files are owned by root.
         runAsUser: 0
         seccompProfile:
           type: RuntimeDefault
@@ -2635,7 +2636,7 @@ spec:
           args:
             - -config.file=/etc/promtail/promtail.yaml
           env:
-            # The collector reads only pods of its own node.
+            # Restricts discovery to the pods on this node.
             - name: HOSTNAME
               valueFrom:
                 fieldRef:
@@ -2687,12 +2688,12 @@ spec:
         - name: logs
           hostPath:
             path: /var/log/pods
-        # Where Docker runs the containers, /var/log/pods has links to these files.
+        # With the Docker runtime, /var/log/pods contains symlinks to these files.
         - name: docker
           hostPath:
             path: /var/lib/docker/containers
             type: DirectoryOrCreate
-        # Positions and spool, which outlive the pod.
+        # The positions file and the spool must outlive the pod.
         - name: positions
           hostPath:
             path: /var/lib/skald-collector/logging-promtail
@@ -2725,7 +2726,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: ecc3a8028bfebbbe4599d6b1e77f23bec964ce2d6bce8f49105cbbf458c63f56
+        checksum/config: a7150a1f10ce214e3d09f65d20139ca010c3ca4b3f12d252667e156f809616f3
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
@@ -2760,7 +2761,8 @@ spec:
           ports:
             - name: http
               containerPort: 8080
-          # A new gateway waits for the components. Later their failures must not take it out of the Service.
+          # A new gateway waits for its upstreams. After startup, an upstream failure must not remove it from the
+          # Service.
           startupProbe:
             httpGet:
               path: /ready
@@ -2777,7 +2779,7 @@ spec:
             tcpSocket:
               port: http
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -2840,9 +2842,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: false
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -2879,7 +2881,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -2908,7 +2910,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -2916,7 +2918,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -2988,9 +2990,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: false
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -3027,7 +3029,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -3056,7 +3058,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -3064,7 +3066,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -3136,9 +3138,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: false
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -3175,7 +3177,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -3204,7 +3206,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -3212,7 +3214,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -3285,9 +3287,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: false
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -3324,7 +3326,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -3353,7 +3355,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -3361,7 +3363,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -3434,9 +3436,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: true
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -3473,7 +3475,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -3502,7 +3504,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -3510,7 +3512,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -3724,13 +3726,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-            # Sockets.
+            # For Unix sockets.
             - name: temporary
               mountPath: /tmp
       volumes:
         - name: temporary
           emptyDir: {}
-  # The volume may hold entries that are nowhere else, so it outlives its pod and the release.
+  # The volume may hold the only copy of some entries, so it outlives its pod and the release.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -3764,9 +3766,9 @@ spec:
     matchLabels:
       app: loki
   serviceName: loki-headless
-  # After all ingesters have failed, each waits for the others.
+  # After all ingesters have failed, each waits for the others, so an ordered startup would deadlock.
   podManagementPolicy: Parallel
-  # The volume may hold entries that are nowhere else, so it outlives its pod and the release.
+  # The volume may hold the only copy of some entries, so it outlives its pod and the release.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -3794,9 +3796,9 @@ spec:
         prometheus.io/scrape: "true"
     spec:
       serviceAccountName: loki
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: false
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
@@ -3833,7 +3835,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -3862,7 +3864,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -3870,7 +3872,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -3906,7 +3908,7 @@ spec:
             secretName: loki-gossip
 ---
 # Source: skald/templates/monitoring.yaml
-# Skald evaluates these rules, because they are LogQL.
+# LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -3931,7 +3933,7 @@ spec:
         severity: warning
 ---
 # Source: skald/templates/monitoring.yaml
-# Skald evaluates these rules, because they are LogQL.
+# LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -3970,7 +3972,7 @@ spec:
         severity: warning
 ---
 # Source: skald/templates/monitoring.yaml
-# Prometheus evaluates these rules.
+# PromQL rules, evaluated by Prometheus.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -3986,8 +3988,8 @@ spec:
     - alert: SkaldRequestErrors
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
-        summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}
-          % of the requests fail'
+        summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}%
+          of requests are failing'
       expr: |
         100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{status_code=~"5.."}[5m]))
           / sum by (namespace, job, route) (rate(loki_request_duration_seconds_count[5m])) > 10
@@ -3997,8 +3999,8 @@ spec:
     - alert: SkaldRequestLatency
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
-        summary: '{{ $labels.job }} {{ $labels.route }}: one request in a hundred takes
-          {{ printf "%.1f" $value }} s or more'
+        summary: '{{ $labels.job }} {{ $labels.route }}: p99 latency is {{ printf "%.1f"
+          $value }} s'
       expr: |
         histogram_quantile(0.99, sum by (namespace, job, route, le)
           (rate(loki_request_duration_seconds_bucket{route!~"(?i).*tail.*"}[5m]))) > 1
@@ -4008,16 +4010,15 @@ spec:
     - alert: SkaldPanics
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
-        summary: '{{ $labels.job }}: a part of Skald has ended by an error of its own;
-          look for panic in its log'
+        summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
       expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
       labels:
         severity: critical
     - alert: SkaldCompactorDoesNotRun
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
-        summary: Tables have not been compacted for 3 hours; queries get slower, and
-          nothing expires
+        summary: Compaction has not succeeded for 3 hours; queries slow down and retention
+          is not applied
       expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
         > 3 * 3600
       for: 1h
@@ -4026,7 +4027,7 @@ spec:
     - alert: SkaldEntriesRefused
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
-        summary: 'entries of tenant {{ $labels.tenant }} are refused: {{ $labels.reason
+        summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
           }}'
       expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
       for: 15m
@@ -4035,9 +4036,9 @@ spec:
     - alert: SkaldMemoryRefusals
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
-        summary: '{{ $labels.job }}: pushes are refused, because the ingester has no
-          memory left (ingester.memory_budget)'
-      expr: sum by (namespace, job) (rate(skald_ingester_memory_refusals_total[5m]))
+        summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
+          is exhausted'
+      expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
         > 0
       for: 10m
       labels:
@@ -4045,8 +4046,8 @@ spec:
     - alert: SkaldRulesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
-        summary: rules of {{ $labels.rule_group }} fail; /prometheus/api/v1/rules says
-          why
+        summary: '{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules
+          for the error'
       expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m]))
         > 0
       for: 10m
@@ -4055,8 +4056,8 @@ spec:
     - alert: SkaldRulesMissed
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
-        summary: '{{ $labels.rule_group }} was not evaluated for so long that alerts
-          may be missing'
+        summary: '{{ $labels.rule_group }}: rule evaluations were missed, so alerts
+          may not have fired'
       expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m]))
         > 0
       labels:
@@ -4064,7 +4065,8 @@ spec:
     - alert: SkaldAlertsDoNotArrive
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
-        summary: '{{ $labels.alertmanager }} does not take alerts'
+        summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
+          failing'
       expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))
         > 0
       for: 5m
@@ -4082,22 +4084,22 @@ spec:
     - alert: SkaldQuarantinedBlocks
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
-        summary: '{{ $labels.job }}: unreferenced blocks hold entries that their table
-          lacks; run skald table check'
+        summary: '{{ $labels.job }}: unreferenced blocks contain entries that are missing
+          from their table; run skald table check'
       expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
       labels:
         severity: critical
     - alert: SkaldClockJumped
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
-        summary: '{{ $labels.job }}: the clock has jumped ahead, and retention is paused'
+        summary: '{{ $labels.job }}: the clock jumped forward; retention is paused'
       expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
       labels:
         severity: critical
     - alert: SkaldDuplicateProcesses
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
-        summary: '{{ $labels.job }}: two processes use one store or one ingester name;
+        summary: '{{ $labels.job }}: two processes use the same store or ingester name;
           stop one of them'
       expr: max by (namespace, job) (skald_duplicate_processes) > 0
       for: 3m
@@ -4116,7 +4118,7 @@ spec:
     - alert: SkaldDiskFilling
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
-        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }} % full'
+        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
       expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
       for: 10m
       labels:
@@ -4124,8 +4126,8 @@ spec:
     - alert: SkaldFlushesFail
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
-        summary: '{{ $labels.instance }}: flushes fail; pushes are refused once the
-          ingester''s memory is full'
+        summary: '{{ $labels.instance }}: flushes are failing; pushes will be rejected
+          once the ingester''s memory budget is exhausted'
       expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m]))
         > 0
       for: 10m
@@ -4142,7 +4144,7 @@ spec:
     - alert: SkaldCollectorStalled
       annotations:
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
-        summary: '{{ $labels.instance }}: the collector cannot deliver its entries'
+        summary: '{{ $labels.instance }}: the collector cannot deliver entries'
       expr: skald_collector_oldest_unacknowledged_seconds > 300
       for: 5m
       labels:

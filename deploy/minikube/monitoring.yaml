@@ -59,7 +59,7 @@ data:
     {
       "uid": "skald-collector",
       "title": "Log collector",
-      "description": "Whether every node's collector reads, keeps up, and delivers.",
+      "description": "Throughput, read lag and delivery errors of each node's collector.",
       "tags": [
         "logs",
         "collector"
@@ -156,8 +156,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes behind",
-          "description": "What has been written to files and not been read yet.",
+          "title": "Read lag",
+          "description": "Bytes written to log files but not yet read.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -245,7 +245,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Files",
+          "title": "Active files",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -333,7 +333,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -469,7 +469,7 @@ data:
     {
       "uid": "skald-platform",
       "title": "ML platform: logs",
-      "description": "What Airflow, MLflow, Feast and training jobs say, and how often they fail.",
+      "description": "Logs and failure rates of Airflow, MLflow, Feast and training jobs.",
       "tags": [
         "logs",
         "ml-platform"
@@ -543,7 +543,7 @@ data:
           {
             "type": "textbox",
             "name": "search",
-            "label": "Text",
+            "label": "Search",
             "query": "",
             "current": {
               "text": "",
@@ -880,7 +880,7 @@ data:
         },
         {
           "type": "logs",
-          "title": "Lines",
+          "title": "Logs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -915,7 +915,7 @@ data:
     {
       "uid": "skald-operation",
       "title": "Skald",
-      "description": "Pushes, queries and storage of Skald, as one process or as a cluster.",
+      "description": "Ingestion, query and storage metrics for a single Skald process or a cluster.",
       "tags": [
         "logs",
         "skald"
@@ -978,7 +978,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines taken",
+          "title": "Lines received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1022,7 +1022,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Bytes taken",
+          "title": "Bytes received",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1069,7 +1069,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Lines refused",
+          "title": "Lines rejected",
           "description": "docs/limits.md explains each reason.",
           "datasource": {
             "type": "prometheus",
@@ -1161,7 +1161,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a push",
+          "title": "Push latency",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1192,12 +1192,12 @@ data:
             {
               "refId": "A",
               "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "50 %"
+              "legendFormat": "p50"
             },
             {
               "refId": "B",
               "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|api_prom_push\"}[$__rate_interval])))",
-              "legendFormat": "99 %"
+              "legendFormat": "p99"
             }
           ],
           "id": 6,
@@ -1270,7 +1270,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Time of a request, 99 %",
+          "title": "Request latency (p99)",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1371,8 +1371,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Disk in use",
-          "description": "The disk with the tables, or with a bucket that of the write-ahead log.",
+          "title": "Disk usage",
+          "description": "The disk that holds the tables or, with object storage, the WAL.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1417,7 +1417,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Live streams",
+          "title": "Active streams",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1461,8 +1461,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Entries in memory",
-          "description": "At most ingester.memory_budget.",
+          "title": "Ingester memory",
+          "description": "Bytes counted against ingester.memory_budget.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1506,8 +1506,8 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Sync of the write-ahead log, 99 %",
-          "description": "A push takes at least as long.",
+          "title": "WAL sync latency (p99)",
+          "description": "A lower bound on push latency.",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1595,7 +1595,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Merges that are due",
+          "title": "Pending merges",
           "description": "If this grows for hours, the compactor needs more CPU or memory.",
           "datasource": {
             "type": "prometheus",
@@ -1741,7 +1741,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Warnings and errors in the log",
+          "title": "Logged warnings and errors",
           "datasource": {
             "type": "prometheus",
             "uid": "${prometheus}"
@@ -1786,7 +1786,7 @@ data:
       ]
     }
   skald.yaml: |
-    # Grafana shows the dashboards that lie beside this file.
+    # Provisions the dashboards in this directory.
     apiVersion: 1
   
     providers:
@@ -1804,7 +1804,7 @@ metadata:
   namespace: monitoring
 data:
   alerts.yaml: |
-    # Alerts on Skald's own health, for Prometheus. The first four are those that Loki's dashboards come with, on the same metrics.
+    # Prometheus alerts on Skald's health. The first four correspond to Loki's standard alerts and use the same metrics.
     # Tests: skald.test.yaml (promtool test rules).
     groups:
     - name: skald
@@ -1816,7 +1816,7 @@ data:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} {{ $labels.route }}: {{ printf \"%.0f\" $value }} % of the requests fail"
+          summary: "{{ $labels.job }} {{ $labels.route }}: {{ printf \"%.0f\" $value }}% of requests are failing"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
       - alert: SkaldRequestLatency
         expr: |
@@ -1825,54 +1825,54 @@ data:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} {{ $labels.route }}: one request in a hundred takes {{ printf \"%.1f\" $value }} s or more"
+          summary: "{{ $labels.job }} {{ $labels.route }}: p99 latency is {{ printf \"%.1f\" $value }} s"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
       - alert: SkaldPanics
         expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a part of Skald has ended by an error of its own; look for panic in its log"
+          summary: "{{ $labels.job }}: Skald panicked; search its log for panic"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
       - alert: SkaldCompactorDoesNotRun
         expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds) > 3 * 3600
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: Tables have not been compacted for 3 hours; queries get slower, and nothing expires
+          summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
       - alert: SkaldEntriesRefused
         expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "entries of tenant {{ $labels.tenant }} are refused: {{ $labels.reason }}"
+          summary: "tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason }}"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
       - alert: SkaldMemoryRefusals
-        expr: sum by (namespace, job) (rate(skald_ingester_memory_refusals_total[5m])) > 0
+        expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: pushes are refused, because the ingester has no memory left (ingester.memory_budget)"
+          summary: "{{ $labels.job }}: pushes are being rejected because ingester.memory_budget is exhausted"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
       - alert: SkaldRulesFail
         expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "rules of {{ $labels.rule_group }} fail; /prometheus/api/v1/rules says why"
+          summary: "{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules for the error"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
       - alert: SkaldRulesMissed
         expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.rule_group }} was not evaluated for so long that alerts may be missing"
+          summary: "{{ $labels.rule_group }}: rule evaluations were missed, so alerts may not have fired"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
       - alert: SkaldAlertsDoNotArrive
         expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.alertmanager }} does not take alerts"
+          summary: "{{ $labels.alertmanager }}: sending alerts to this Alertmanager is failing"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
       - alert: SkaldCorruptObjects
         expr: sum by (namespace, job) (increase(skald_storage_corruptions_total[1h])) > 0
@@ -1884,20 +1884,20 @@ data:
         expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: unreferenced blocks hold entries that their table lacks; run skald table check"
+          summary: "{{ $labels.job }}: unreferenced blocks contain entries that are missing from their table; run skald table check"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
       - alert: SkaldClockJumped
         expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the clock has jumped ahead, and retention is paused"
+          summary: "{{ $labels.job }}: the clock jumped forward; retention is paused"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
       - alert: SkaldDuplicateProcesses
         expr: max by (namespace, job) (skald_duplicate_processes) > 0
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: two processes use one store or one ingester name; stop one of them"
+          summary: "{{ $labels.job }}: two processes use the same store or ingester name; stop one of them"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
       - alert: SkaldProcessDown
         expr: |
@@ -1913,14 +1913,14 @@ data:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is {{ printf \"%.0f\" $value }} % full"
+          summary: "{{ $labels.instance }}: the disk is {{ printf \"%.0f\" $value }}% full"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
       - alert: SkaldFlushesFail
         expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m])) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: flushes fail; pushes are refused once the ingester's memory is full"
+          summary: "{{ $labels.instance }}: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
       - alert: SkaldCollectorDown
         expr: up == 0 and on (namespace, job, instance) max_over_time(promtail_build_info{product="skald-collector"}[6h])
@@ -1934,7 +1934,7 @@ data:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the collector cannot deliver its entries"
+          summary: "{{ $labels.instance }}: the collector cannot deliver entries"
           runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
       - alert: SkaldCollectorDropsEntries
         expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m])) > 0
@@ -1951,7 +1951,7 @@ data:
       - job_name: pods
         kubernetes_sd_configs:
           - role: pod
-        # Pods are scraped by address, which no certificate names.
+        # Pods are scraped by IP address, which the certificates do not cover.
         tls_config: {insecure_skip_verify: true}
         relabel_configs:
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scrape, __meta_kubernetes_pod_phase]
@@ -1960,7 +1960,7 @@ data:
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scheme]
             regex: (https)
             target_label: __scheme__
-          # One target per pod, whatever ports it names.
+          # One target per pod, regardless of how many ports it declares.
           - source_labels: [__meta_kubernetes_pod_ip, __meta_kubernetes_pod_annotation_prometheus_io_port]
             separator: ":"
             target_label: __address__

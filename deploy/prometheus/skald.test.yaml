@@ -19,7 +19,7 @@ tests:
     values: "0x400"
   - series: 'loki_discarded_samples_total{tenant="t", reason="rate_limited"}'
     values: "0+5x60"
-  - series: 'skald_ingester_memory_refusals_total{job="skald"}'
+  - series: 'skald_ingester_memory_rejections_total{job="skald"}'
     values: "0+1x60"
   - series: 'loki_prometheus_rule_evaluation_failures_total{user="t", rule_group="g"}'
     values: "0+1x60"
@@ -34,14 +34,14 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, job: skald, route: loki_api_v1_push}
       exp_annotations:
-        summary: "skald loki_api_v1_push: 20 % of the requests fail"
+        summary: "skald loki_api_v1_push: 20% of requests are failing"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequesterrors
   - eval_time: 30m
     alertname: SkaldRequestLatency
     exp_alerts:
     - exp_labels: {severity: warning, job: skald, route: loki_api_v1_query}
       exp_annotations:
-        summary: "skald loki_api_v1_query: one request in a hundred takes 4.6 s or more"
+        summary: "skald loki_api_v1_query: p99 latency is 4.6 s"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrequestlatency
   - {eval_time: 15m, alertname: SkaldPanics}
   - eval_time: 25m
@@ -49,7 +49,7 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, job: skald}
       exp_annotations:
-        summary: "skald: a part of Skald has ended by an error of its own; look for panic in its log"
+        summary: "skald: Skald panicked; search its log for panic"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldpanics
   - {eval_time: 2h, alertname: SkaldCompactorDoesNotRun}
   - eval_time: 5h
@@ -57,42 +57,42 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical}
       exp_annotations:
-        summary: Tables have not been compacted for 3 hours; queries get slower, and nothing expires
+        summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcompactordoesnotrun
   - eval_time: 30m
     alertname: SkaldEntriesRefused
     exp_alerts:
     - exp_labels: {severity: warning, tenant: t, reason: rate_limited}
       exp_annotations:
-        summary: "entries of tenant t are refused: rate_limited"
+        summary: "tenant t: entries are being rejected: rate_limited"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldentriesrefused
   - eval_time: 30m
     alertname: SkaldMemoryRefusals
     exp_alerts:
     - exp_labels: {severity: warning, job: skald}
       exp_annotations:
-        summary: "skald: pushes are refused, because the ingester has no memory left (ingester.memory_budget)"
+        summary: "skald: pushes are being rejected because ingester.memory_budget is exhausted"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldmemoryrefusals
   - eval_time: 30m
     alertname: SkaldRulesFail
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
       exp_annotations:
-        summary: "rules of g fail; /prometheus/api/v1/rules says why"
+        summary: "g: rule evaluations are failing; see /prometheus/api/v1/rules for the error"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesfail
   - eval_time: 25m
     alertname: SkaldRulesMissed
     exp_alerts:
     - exp_labels: {severity: warning, user: t, rule_group: g}
       exp_annotations:
-        summary: "g was not evaluated for so long that alerts may be missing"
+        summary: "g: rule evaluations were missed, so alerts may not have fired"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldrulesmissed
   - eval_time: 30m
     alertname: SkaldAlertsDoNotArrive
     exp_alerts:
     - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
       exp_annotations:
-        summary: "http://a does not take alerts"
+        summary: "http://a: sending alerts to this Alertmanager is failing"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldalertsdonotarrive
 - interval: 1m
   input_series:
@@ -117,21 +117,21 @@ tests:
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
-        summary: "skald: unreferenced blocks hold entries that their table lacks; run skald table check"
+        summary: "skald: unreferenced blocks contain entries that are missing from their table; run skald table check"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldquarantinedblocks
   - eval_time: 15m
     alertname: SkaldClockJumped
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
-        summary: "skald: the clock has jumped ahead, and retention is paused"
+        summary: "skald: the clock jumped forward; retention is paused"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldclockjumped
   - eval_time: 15m
     alertname: SkaldDuplicateProcesses
     exp_alerts:
     - exp_labels: {job: skald, severity: critical}
       exp_annotations:
-        summary: "skald: two processes use one store or one ingester name; stop one of them"
+        summary: "skald: two processes use the same store or ingester name; stop one of them"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldduplicateprocesses
 - interval: 1m
   input_series:
@@ -143,7 +143,7 @@ tests:
     values: "1x5 stale"
   - series: 'loki_build_info{job="gone", instance="b", product="skald"}'
     values: "1x5 stale"
-  # A pod that was replaced, and a target that is not Skald's.
+  # Neither a replaced pod nor an unrelated target may fire the alert.
   - series: 'loki_build_info{job="skald", instance="old", product="skald"}'
     values: "1x5 stale"
   - series: 'up{job="other", instance="c"}'
@@ -181,7 +181,7 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, instance: a}
       exp_annotations:
-        summary: "a: the disk is 90 % full"
+        summary: "a: the disk is 90% full"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skalddiskfilling
   - {eval_time: 5m, alertname: SkaldFlushesFail}
   - eval_time: 20m
@@ -189,7 +189,7 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, instance: a}
       exp_annotations:
-        summary: "a: flushes fail; pushes are refused once the ingester's memory is full"
+        summary: "a: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldflushesfail
   - {eval_time: 5m, alertname: SkaldCollectorDown}
   - eval_time: 20m
@@ -205,7 +205,7 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, instance: d}
       exp_annotations:
-        summary: "d: the collector cannot deliver its entries"
+        summary: "d: the collector cannot deliver entries"
         runbook_url: https://github.com/skald-logs/skald/blob/main/docs/runbooks.md#skaldcollectorstalled
   - {eval_time: 5m, alertname: SkaldCollectorDropsEntries}
   - eval_time: 20m

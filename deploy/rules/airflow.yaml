@@ -1,4 +1,4 @@
-# Alerts on the logs of Airflow in the namespace `airflow`. Tests: tests/airflow.yaml.
+# Alerts on Airflow logs in the `airflow` namespace. Tests: tests/airflow.yaml.
 groups:
 - name: airflow
   rules:
@@ -9,7 +9,7 @@ groups:
       severity: warning
     annotations:
       summary: High error rate in Airflow
-      description: Airflow writes {{ $value | printf "%.1f" }} errors per second.
+      description: Airflow is logging {{ $value | printf "%.1f" }} errors per second.
       lines: "{{ samples 3 }}"
   - alert: AirflowDAGFailure
     expr: sum(count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0
@@ -19,10 +19,10 @@ groups:
       summary: A DAG has failed
       lines: "{{ samples 3 }}"
   - alert: AirflowSilent
-    # The scheduler writes a line at every heartbeat. Without any, it hangs or its logs do not arrive.
+    # The scheduler logs every heartbeat. Silence means that it is stuck or that its logs are not being delivered.
     expr: absent_over_time({namespace="airflow"}[15m])
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: Airflow has written no line for 15 minutes
+      summary: No Airflow logs received for 15 minutes

@@ -1,4 +1,4 @@
-# Alerts on the logs of MLflow in the namespace `ml-platform`. Tests: tests/mlflow.yaml.
+# Alerts on MLflow logs in the `ml-platform` namespace. Tests: tests/mlflow.yaml.
 groups:
 - name: mlflow
   rules:
@@ -15,6 +15,6 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: MLflow refuses requests with internal errors
+      summary: MLflow is returning internal server errors
       description: "{{ $value }} requests failed in the last 5 minutes."
       lines: "{{ samples 3 }}"

@@ -1,4 +1,4 @@
-# Alerts on the logs of training jobs in the namespace `ml-platform`. Tests: tests/training.yaml.
+# Alerts on training job logs in the `ml-platform` namespace. Tests: tests/training.yaml.
 groups:
 - name: training
   rules:
@@ -7,14 +7,14 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: "{{ $labels.app }}: a training job was killed, because it needed too much memory"
+      summary: "{{ $labels.app }}: a training job was OOM-killed"
       lines: "{{ samples 3 }}"
   - alert: TrainingJobOutOfGpuMemory
     expr: sum by (app, pod) (count_over_time({namespace="ml-platform"} |= "CUDA out of memory" [5m])) > 0
     labels:
       severity: warning
     annotations:
-      summary: "{{ $labels.app }}: a training job needs more memory than its GPU has"
+      summary: "{{ $labels.app }}: a training job ran out of GPU memory"
       lines: "{{ samples 3 }}"
   - alert: TrainingLossIsNaN
     expr: |-
@@ -23,5 +23,5 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: "{{ $labels.app }}: the loss of a training job is no number any more; it learns nothing"
+      summary: "{{ $labels.app }}: training loss is NaN; the job has diverged"
       lines: "{{ samples 3 }}"

@@ -1,33 +1,33 @@
 #!/usr/bin/env bash
-# Checks the Skald in the namespace `logging` of the cluster that kubectl uses, whatever its layout. It starts pods that log like
-# Airflow, MLflow and training jobs, and runs the queries and commands that a platform team needs. Use a test cluster: the script
-# also replaces rules and restarts Skald.
+# Acceptance test for a Skald installation of any layout in the `logging` namespace of the current kubectl context.
+# Starts pods that imitate the logs of Airflow, MLflow and training jobs, then runs a platform team's typical queries
+# and commands. Use a test cluster: the script also replaces rules and restarts Skald.
 #
-# It needs kubectl, curl and jq. SHELL_IMAGE names an image with a shell, for the pods that log.
+# Requires kubectl, curl and jq. SHELL_IMAGE overrides the image of the log-producing pods, which must contain a shell.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
 . deploy/tests/lib.sh
 
 image=${SHELL_IMAGE:-busybox:1.37-musl}
 run=test-$(date +%s)
-began=$(date +%s)000000000
+start_time=$(date +%s)000000000
 
 finish() {
     kubectl delete --ignore-not-found --wait=false -f "$work/applications.json" >/dev/null 2>&1
-    clean_up
+    cleanup
 }
 trap finish EXIT
 
-finds() { get /loki/api/v1/query_range --data-urlencode "query=$1" -d "start=$began" | jq -e '.data.result | length > 0'; }
-query() { check "$1" within 60 finds "$1"; }
+has_results() { get /loki/api/v1/query_range --data-urlencode "query=$1" -d "start=$start_time" | jq -e '.data.result | length > 0'; }
+query() { check "$1" within 60 has_results "$1"; }
 has_label() { get /loki/api/v1/labels | jq -e --arg name "$1" '.data | index($name)'; }
 has_rule() { get /prometheus/api/v1/rules | jq -e --arg name "$1" 'any(.data.groups[].rules[]; .name == $name)'; }
-has_text() { get "$1" "${@:3}" | grep -aE "$2"; }
+response_matches() { get "$1" "${@:3}" | grep -aE "$2"; }
 post() { curl -fsS "$url$1" -H "Content-Type: $2" --data-binary "$3"; }
 server() { kubectl exec -n logging loki-0 -- "$@"; }
 collector() { kubectl exec -n logging daemonset/promtail -- "$@"; }
 
-# Prints a Pod, or a Job with KIND=Job, that writes some lines every two seconds.
+# Prints a Pod, or a Job with KIND=Job, that logs a few lines every two seconds.
 application() {
     local namespace=$1 name=$2 labels=$3 script=$4 kind=${KIND:-Pod}
     local pod
@@ -78,8 +78,8 @@ check "applications start" within 30 kubectl apply -f "$work/applications.json"
 section "verification"
 check "kubectl logs -l app=loki" kubectl logs -n logging -l app=loki --tail=50
 check "kubectl exec loki-0 -- wget -O- …/ready" server wget -O- http://localhost:3100/ready
-adds_targets() { kubectl logs -n logging daemonset/promtail --tail=-1 | grep 'Adding target'; }
-check "kubectl logs daemonset/promtail shows its targets" within 60 adds_targets
+logs_targets() { kubectl logs -n logging daemonset/promtail --tail=-1 | grep 'Adding target'; }
+check "kubectl logs daemonset/promtail shows its targets" within 60 logs_targets
 
 section "queries"
 query '{namespace="airflow"}'
@@ -105,35 +105,35 @@ for label in namespace pod container app job; do
     check "label $label" has_label "$label"
 done
 
-section "one address for everything"
-check "the web UI" has_text / '<script' --compressed -H 'Accept: text/html'
+section "all routes on one address"
+check "web UI" response_matches / '<script' --compressed -H 'Accept: text/html'
 for path in /ui/app.js /api/v1/active-queries /loki/api/v1/delete /loki/api/v1/status/buildinfo /compactor/status /ring; do
     check "$path" get "$path"
 done
-check "a push of plain lines" post "/insert/lines?labels=%7Brun%3D%22$run%22%7D" text/plain 1
-check "an export" has_numbers "{run=\"$run\"}" 1
-check "a push in OTLP" post /otlp/v1/logs application/json \
+check "plain-text push" post "/insert/lines?labels=%7Brun%3D%22$run%22%7D" text/plain 1
+check "export" has_sequence "{run=\"$run\"}" 1
+check "OTLP push" post /otlp/v1/logs application/json \
     '{"resourceLogs": [{"scopeLogs": [{"logRecords": [{"body": {"stringValue": "'"otlp $run"'"}}]}]}]}'
 query "{service_name=\"unknown_service\"} |= \"otlp $run\""
-# The proxy of the Kubernetes API drops the query string of a WebSocket, so a pod asks.
-tails() {
+# The Kubernetes API proxy drops the query string of WebSocket requests, so send this request from a pod.
+can_tail() {
     kubectl exec -n airflow "scheduler-$run" -- sh -c '(printf "%s\r\n" "GET /loki/api/v1/tail?query=%7Bapp%3D%22mlflow%22%7D HTTP/1.1" \
         "Host: loki" "Connection: Upgrade" "Upgrade: websocket" "Sec-WebSocket-Version: 13" \
         "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==" ""; sleep 10) | nc loki.logging 3100 | grep -qa experiment'
 }
-check "a live tail" tails
+check "live tail" can_tail
 
 section "alerts"
-check "the alerts on Skald's health are installed" kubectl get prometheusrule -n logging loki-health
+check "health alerts are installed" kubectl get prometheusrule -n logging loki-health
 jq -n --arg run "$run" '{
     apiVersion: "monitoring.coreos.com/v1", kind: "PrometheusRule", metadata: {name: $run, namespace: "logging"},
     spec: {groups: [{name: "test", interval: "2s", rules: [{alert: $run, expr: "count_over_time({run=\"\($run)\"}[1h]) > 0"}]}]}
 }' | kubectl apply -f - >/dev/null
-check "a PrometheusRule without labels fires" within 60 is_firing "$run"
+check "unlabeled PrometheusRule fires" within 60 is_firing "$run"
 kubectl delete prometheusrule -n logging "$run" >/dev/null
-check "a rule is stored by the API" post /loki/api/v1/rules/test application/yaml \
+check "ruler API stores a rule" post /loki/api/v1/rules/test application/yaml \
     "{name: test, interval: 2s, rules: [{alert: api-$run, expr: 'count_over_time({run=\"$run\"}[1h]) > 0'}]}"
-check "it fires" within 90 is_firing "api-$run"
+check "stored rule fires" within 90 is_firing "api-$run"
 for alert in HighErrorRate MLflowExperimentFailed AirflowDAGFailure TrainingJobOOM; do
     check "rule $alert" has_rule "$alert"
 done
@@ -152,11 +152,11 @@ section "troubleshooting"
 check "promtail reaches loki" collector wget -O- http://loki:3100/ready
 check "kubectl exec loki-0 -- df -h /loki" server df -h /loki
 check "kubectl get configmap promtail-config" kubectl get configmap -n logging promtail-config -o yaml
-knows_pod() { collector wget -O- http://localhost:9080/targets | grep "scheduler-$run"; }
-check "promtail's page of targets has the pod" knows_pod
+has_pod_target() { collector wget -O- http://localhost:9080/targets | grep "scheduler-$run"; }
+check "promtail /targets lists the pod" has_pod_target
 
-section "a restart"
-# Helm would report an edit as a conflict at its next upgrade.
+section "restart"
+# Skip the edit for Helm releases: the next upgrade would report it as a conflict.
 if [[ -z $(kubectl get secret -n logging -l owner=helm -o name) ]]; then
     check "kubectl edit configmap loki-config" env KUBE_EDITOR="perl -pi -e 's/(retention_period: )\d+h/\${1}72h/'" \
         kubectl edit configmap -n logging loki-config
@@ -164,9 +164,9 @@ if [[ -z $(kubectl get secret -n logging -l owner=helm -o name) ]]; then
 fi
 check "kubectl rollout restart" kubectl rollout restart statefulset,deployment -n logging -l skald/member=loki
 check "all workloads are ready again" await_rollouts
-[[ -z ${edited:-} ]] || check "the new retention applies" within 30 has_text /config/tenant/v1/limits '^retention_period: (72h|3d)'
+[[ -z ${edited:-} ]] || check "the new retention applies" within 30 response_matches /config/tenant/v1/limits '^retention_period: (72h|3d)'
 last=$(kubectl logs -n airflow "scheduler-$run" | grep -E '^[0-9]+$' | tail -n 1)
-check "every line is there once, also from during the restart" within 60 \
-    has_numbers "{pod=\"scheduler-$run\"} |~ \"^[0-9]+$\"" "$last"
+check "no lines are lost or duplicated across the restart" within 60 \
+    has_sequence "{pod=\"scheduler-$run\"} |~ \"^[0-9]+$\"" "$last"
 
 summary

@@ -1,7 +1,7 @@
-# Values for the chart, and what it must render or why it must refuse them. `cargo xtask deploy-check` runs these cases, and
-# checks what is rendered like the generated manifests.
+# Chart test cases: input values, and the strings expected in the manifests (`renders`) or in the error (`fails_with`).
+# `cargo xtask deploy-check` runs them and applies the same checks to the output as to the generated manifests.
 
-- name: Loki's distributed values
+- name: accepts Loki's distributed values
   values:
     deploymentMode: Distributed
     loki:
@@ -23,7 +23,7 @@
     minio: {enabled: false}
   renders: [--target=ingester, --target=ruler, "maxUnavailable: 2", "tenant_id: fake", "bucketnames: rules", "max_concurrent: 4"]
 
-- name: pod settings
+- name: renders pod settings
   arguments: [--values=deploy/helm/production.yaml]
   values:
     imagePullSecrets: [{name: pull}]
@@ -54,13 +54,13 @@
     - "logs: allowed"
     - "kind: PodMonitor"
 
-- name: a password at the gateway
+- name: renders gateway basic auth
   values:
     gateway: {basicAuth: {enabled: true, username: ops, password: pa$s}}
     ingress: {enabled: true, hosts: [logs.example.com]}
   renders: [auth_basic_user_file, "username: ops", "basicAuthPassword: pa$$s", "server loki-all:3100"]
 
-- name: accounts
+- name: renders built-in auth
   values:
     tenant: team-a
     clientAuth: {username: agent, password: secret}
@@ -69,10 +69,10 @@
         - name: agent
           password: $argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
           tenants: [team-a]
-          rights: [read, write]
+          permissions: [read, write]
   renders: [/etc/skald/auth/users.yaml, "tenant_id: team-a", "username: agent"]
 
-- name: TLS and zones
+- name: renders TLS and zone-aware replication
   arguments: [--values=deploy/helm/microservices.yaml, --kube-version=1.35]
   values:
     tls: {existingSecret: certificates}
@@ -81,71 +81,71 @@
   has_external_files: true
   renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", proxy_ssl_verify on, "secretName: own-key", AVAILABILITY_ZONE]
 
-- name: an unknown key
+- name: rejects unknown key
   values: {singleBinary: {replica: 2}}
   fails_with: [singleBinary, replica]
-- name: a mode of Loki's
+- name: rejects unsupported deployment mode
   values: {deploymentMode: SimpleScalable}
   fails_with: [deploymentMode]
-- name: components of Loki's
+- name: rejects Loki-only components
   values: {queryScheduler: {replicas: 2}, minio: {enabled: true}}
-  fails_with: [queryScheduler is a part of Loki, set objectStore.enabled]
-- name: components of the other mode
+  fails_with: [queryScheduler is a Loki component, set objectStore.enabled]
+- name: rejects components of inactive mode
   values: {singleBinary: {replicas: 0}, querier: {replicas: 3}}
-  fails_with: [singleBinary.replicas is 0, querier has values]
-- name: features that are off
+  fails_with: [singleBinary.replicas is 0, querier is configured]
+- name: rejects values for disabled features
   values: {ingress: {hosts: [a]}, gateway: {basicAuth: {username: a}}, global: {dnsService: a}}
   fails_with: [ingress.enabled is false, gateway.basicAuth.enabled is false, global.dnsService]
-- name: replicas beside autoscaling
+- name: rejects replicas with autoscaling
   arguments: [--values=deploy/helm/microservices.yaml]
   values: {querier: {replicas: 5}}
   fails_with: [querier.autoscaling.minReplicas]
-- name: two pods without a bucket
+- name: rejects multiple pods without bucket
   values: {singleBinary: {replicas: 2}, loki: {storage: {s3: {region: a}}}}
-  fails_with: [several pods need a bucket, loki.storage.s3 has no effect]
-- name: two buckets
+  fails_with: [multiple pods require object storage, loki.storage.s3 has no effect]
+- name: rejects conflicting buckets
   arguments: [--values=deploy/helm/production.yaml]
   values: {loki: {storage: {type: s3, bucketNames: {chunks: own}}}}
   fails_with: [set objectStore.enabled to false]
-- name: a collector without an account
+- name: rejects collector without credentials
   values: {auth: {existingSecret: users}}
   fails_with: [set clientAuth]
-- name: a collector with the wrong tenant
+- name: rejects collector without write permission
   values:
     clientAuth: {username: a, password: b}
-    auth: {users: [{name: a, tenants: [other], rights: [write]}]}
-  fails_with: [may write to the tenant fake]
-- name: another port
+    auth: {users: [{name: a, tenants: [other], permissions: [write]}]}
+  fails_with: [write permission for tenant fake]
+- name: rejects listen port override
   values: {loki: {server: {http_listen_port: 80}}}
   fails_with: [server.http_listen_port is set by the chart]
-- name: zones on an old cluster
+- name: rejects zone awareness before Kubernetes 1.35
   arguments: [--values=deploy/helm/microservices.yaml]
   values: {ingester: {zoneAwareReplication: {enabled: true}}}
-  fails_with: [needs Kubernetes 1.35]
-- name: a bucket outside of loki.storage
+  fails_with: [requires Kubernetes 1.35]
+- name: rejects bucket outside loki.storage
   values: {loki: {storage_config: {aws: {bucketnames: mine}}}}
-  fails_with: [name the bucket in loki.storage]
-- name: the location of the tables follows the final configuration
+  fails_with: [set the bucket in loki.storage]
+- name: derives storage location from merged configuration
   values:
     loki:
       storage: {type: s3, bucketNames: {chunks: logs}, s3: {endpoint: "http://minio:9000"}}
       structuredConfig: {common: {storage: {s3: {bucketnames: other}}}}
   renders: ['skald/storage: "http://minio:9000/other"']
-- name: the client of Grafana's Promtail chart
+- name: accepts Promtail chart's default client
   values: {promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}}
   renders: ["kind: Service\nmetadata:\n  name: loki-gateway"]
-- name: a client without the password
+- name: rejects client without basic auth
   values:
     gateway: {basicAuth: {enabled: true, username: a, password: b}}
     promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}
   fails_with: [has no basic_auth]
-- name: values that others override
+- name: rejects overridden values
   arguments: [--values=deploy/helm/microservices.yaml]
   values: {nameOverride: a, fullnameOverride: b, ruler: {podLabels: {app: mine}}, querier: {autoscaling: {minReplicas: 8}}}
-  fails_with: [nameOverride has no effect, "ruler.podLabels: the chart sets the label app", greater than maxReplicas]
-- name: scrape configs that are no list
+  fails_with: [nameOverride has no effect, "ruler.podLabels: label app is reserved", greater than maxReplicas]
+- name: rejects non-list extraScrapeConfigs
   values: {promtail: {config: {snippets: {extraScrapeConfigs: "job_name: a"}}}}
-  fails_with: [not a list of scrape configs]
-- name: an upgrade
+  fails_with: [expected a list of scrape configs]
+- name: verifies configuration on upgrade
   arguments: [--is-upgrade, --values=deploy/helm/microservices.yaml]
   renders: [--verify-config, -check-syntax]

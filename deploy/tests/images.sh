@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds stand-ins for the third-party images that Skald's files name, from Debian's packages and programs on this machine.
-# sandbox.sh runs it: the stand-ins have the names of the real images, so they must not get into another Docker daemon.
+# Builds stand-ins for the third-party images that the deployment files reference, from Debian packages and local
+# binaries. Run it only through sandbox.sh: the stand-ins use the real images' names, so they must not reach another
+# Docker daemon.
 #
-# TRINO_PREFIX may name a conda environment with trino-server. Grafana's stand-in does nothing.
+# TRINO_PREFIX optionally points to a conda environment with trino-server. The Grafana stand-in only sleeps.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 [[ $(docker info --format '{{.Name}}') == sandbox ]] || { echo "run deploy/tests/sandbox.sh up instead" && exit 1; }
@@ -10,9 +11,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-lacks() { ! docker image inspect "$1" >/dev/null 2>&1; }
+is_missing() { ! docker image inspect "$1" >/dev/null 2>&1; }
 
-# Builds an image from the Dockerfile on standard input, with the files that were put into $work/context.
+# Builds an image from the Dockerfile on standard input, with $work/context as the build context.
 build() {
     echo "building a stand-in for $1"
     docker build --quiet --tag "$1" --file - "$work/context" >/dev/null
@@ -20,7 +21,7 @@ build() {
 }
 mkdir "$work/context"
 
-if lacks debian:bookworm-slim; then
+if is_missing debian:bookworm-slim; then
     mirror=$(apt-get indextargets --format '$(REPO_URI)' | sed -n '/security/!{p;q}')
     debootstrap --variant=minbase --include=ca-certificates,wget,curl,jq,busybox-static,nginx-light,gcc,libc6-dev,python3 \
         bookworm "$work/debian" "$mirror" >"$work/debootstrap.log"
@@ -55,12 +56,12 @@ USER 101
 STOPSIGNAL SIGQUIT
 END
 
-if lacks chrislusf/seaweedfs:4.48; then
+if is_missing chrislusf/seaweedfs:4.48; then
     cp "$(command -v weed)" "$work/context"
     build chrislusf/seaweedfs:4.48 <<<$'FROM debian:bookworm-slim\nCOPY weed /usr/bin/weed'
 fi
 
-if lacks prom/prometheus:v3.5.0; then
+if is_missing prom/prometheus:v3.5.0; then
     cp "$(command -v prometheus)" "$work/context"
     build prom/prometheus:v3.5.0 <<'END'
 FROM debian:bookworm-slim
@@ -70,9 +71,10 @@ CMD ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/tmp/p
 END
 fi
 
-# The sandbox has no network, so the builder brings the crates. A changed Cargo.lock needs `docker rmi` of this image.
+# The sandbox has no network access, so the builder image vendors the crates. Remove it with `docker rmi` when
+# Cargo.lock changes.
 builder=$(sed -n 's/^ARG BUILDER=//p' deploy/docker/Dockerfile)
-if lacks "$builder"; then
+if is_missing "$builder"; then
     mkdir "$work/context/rust"
     cp -a "$(rustc --print sysroot)"/{bin,lib} "$work/context/rust"
     cargo vendor --quiet --locked "$work/context/vendor"
@@ -85,14 +87,14 @@ RUN mkdir $CARGO_HOME && echo 'source = {crates-io.replace-with = "v", v.directo
 END
 fi
 
-if [[ -n ${TRINO_PREFIX:-} ]] && lacks trinodb/trino:434; then
+if [[ -n ${TRINO_PREFIX:-} ]] && is_missing trinodb/trino:434; then
     server=$TRINO_PREFIX/opt/trino-server
     mkdir -p "$work/context/trino/plugin"
     cp -rL "$server"/{bin,lib} "$work/context/trino"
     cp -rL "$server/plugin/delta-lake" "$work/context/trino/plugin"
     cp -rL "$TRINO_PREFIX/lib/jvm" "$work/context"
     printf '#!/bin/sh\nexec python3 /usr/lib/trino/bin/launcher.py run --etc-dir /etc/trino\n' >"$work/context/trino/bin/run-trino"
-    # The package has no command-line client. This one takes `--execute SQL` and prints rows as JSON.
+    # The package has no command-line client. This substitute accepts `--execute SQL` and prints rows as JSON.
     cat >"$work/context/cli" <<'END'
 #!/bin/sh
 set -e

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Reporting and waiting, for the scripts in this folder. They run in the root of the checkout.
+# Shared helpers for the test scripts in this directory, which run from the repository root.
 
 work=$(mktemp -d)
 passed=0
@@ -7,7 +7,7 @@ failures=()
 
 section() { printf '\n=== %s (%ds)\n' "$*" "$SECONDS"; }
 
-# check NAME COMMAND…: runs the command, and shows the end of its output if it fails.
+# check NAME COMMAND…: runs the command and prints the last lines of its output if it fails.
 check() {
     local name=$1
     shift
@@ -22,17 +22,17 @@ check() {
     fi
 }
 
-# within SECONDS COMMAND…: waits for a condition.
+# within SECONDS COMMAND…: retries the command until it succeeds or the timeout expires.
 within() {
-    local end=$((SECONDS + $1))
+    local deadline=$((SECONDS + $1))
     shift
     until "$@"; do
-        ((SECONDS < end)) || return 1
+        ((SECONDS < deadline)) || return 1
         sleep 1
     done
 }
 
-# Prints the totals. Fails if a check has failed.
+# Prints the totals. Fails if any check failed.
 summary() {
     printf '\n%d passed, %d failed\n' "$passed" "${#failures[@]}"
     ((${#failures[@]} == 0)) || { printf '%s\n' "${failures[@]}" && return 1; }
@@ -42,8 +42,8 @@ summary() {
 
 get() { curl -G -fsS --max-time 60 "${url:?}$1" "${@:2}"; }
 
-# has_numbers QUERY LAST: the lines of the query are the numbers from 1 to at least LAST, each once.
-has_numbers() {
+# has_sequence QUERY LAST: succeeds if the query returns the numbers from 1 to at least LAST, each exactly once.
+has_sequence() {
     get /api/v1/entries --data-urlencode "query=$1" -d since=24h -d format=text | sort -n |
         awk -v last="$2" '$0 != NR { print "expected " NR ", found " $0; bad = 1; exit }
             END { print NR " lines"; exit bad || NR < last }'
@@ -51,7 +51,8 @@ has_numbers() {
 
 is_firing() { get /prometheus/api/v1/alerts | jq -e --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")'; }
 
-# Sets $url to the Service `loki`, by way of the Kubernetes API, which unlike a forwarded port survives restarts of pods.
+# Points $url at the `loki` Service through the Kubernetes API proxy, which, unlike a port forward, survives pod
+# restarts.
 connect_to_service() {
     kubectl proxy --port 0 >"$work/proxy" 2>/dev/null &
     proxy=$!
@@ -66,7 +67,7 @@ await_rollouts() {
     done
 }
 
-clean_up() {
+cleanup() {
     [[ -z ${proxy:-} ]] || kill "$proxy"
     rm -rf "$work"
 }

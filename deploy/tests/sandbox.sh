@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Runs Docker and a one-node Kubernetes cluster in network, mount and PID namespaces of their own, without any image registry.
+# Runs Docker and a single-node Kubernetes cluster in separate network, mount and PID namespaces, without an external registry.
 #
-#   deploy/tests/sandbox.sh up            starts Docker, and builds stand-ins for third-party images (images.sh)
-#   deploy/tests/sandbox.sh node          starts Kubernetes, and a registry on 127.0.0.1:5000
+#   deploy/tests/sandbox.sh up            starts Docker and builds stand-ins for third-party images (images.sh)
+#   deploy/tests/sandbox.sh node          starts Kubernetes and a registry on 127.0.0.1:5000
 #   deploy/tests/sandbox.sh run COMMAND   runs a command inside, with docker, kubectl and helm pointing at the sandbox
-#   deploy/tests/sandbox.sh down          stops everything; the images stay in $SANDBOX for the next start
+#   deploy/tests/sandbox.sh down          stops everything; images are cached in $SANDBOX for the next start
 #
-# This needs root on Debian and these programs on the PATH:
+# Requires root on Debian, and the binaries of these packages on the PATH:
 #   Debian       docker.io docker-registry containerd containernetworking-plugins iptables iproute2 debootstrap jq
 #   conda-forge  kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose=2 docker-buildx
-#   SeaweedFS    `weed` 4.48, the version that the chart and Compose name
+#   SeaweedFS    `weed` 4.48, the version that the chart and Compose use
 #
 # The node does not enforce NetworkPolicies and has no metrics server.
 set -euo pipefail
@@ -20,15 +20,15 @@ export DOCKER_HOST=unix://$state/docker.sock DOCKER_BUILDKIT=1 KUBECONFIG=$state
 # conda-forge's buildx reports no version, so Compose would refuse to build with it.
 export COMPOSE_BAKE=false
 
-# Prints the id of the sandbox's first process.
+# Prints the PID of the sandbox's init process.
 init_pid() { [[ -f $state/pid ]] && pgrep --parent "$(<"$state/pid")" --full 'sandbox-init$'; }
 inside() { nsenter --target "$(init_pid)" --net --mount --pid --uts --wdns="$PWD" "$@"; }
 daemon() { setsid "$@" </dev/null >"$state/$(basename "$1").log" 2>&1 & }
 
 await() {
-    local end=$((SECONDS + 120))
+    local deadline=$((SECONDS + 120))
     until "$@" >"$state/await.log" 2>&1; do
-        ((SECONDS < end)) || { echo "timed out: $*" && cat "$state/await.log" && exit 1; }
+        ((SECONDS < deadline)) || { echo "timed out: $*" && cat "$state/await.log" && exit 1; }
         sleep 0.5
     done
 }
@@ -43,9 +43,9 @@ start_docker() {
     sysctl -qw net.ipv4.ip_forward=1
     # The daemons keep state at fixed paths.
     mount -t tmpfs tmpfs /run
-    for folder in /var/log /var/lib/{kubelet,cni,docker,skald-collector}; do
-        mkdir -p "$folder" "$state/node$folder"
-        mount --bind "$state/node$folder" "$folder"
+    for directory in /var/log /var/lib/{kubelet,cni,docker,skald-collector}; do
+        mkdir -p "$directory" "$state/node$directory"
+        mount --bind "$state/node$directory" "$directory"
     done
     mount --make-rshared /
     daemon dockerd --host "$DOCKER_HOST" --host unix:///run/docker.sock --data-root "$state/docker"
@@ -125,7 +125,7 @@ END
     daemon kube-proxy --kubeconfig "$KUBECONFIG" --cluster-cidr 10.244.0.0/24 --conntrack-max-per-core 0
 }
 
-# Stands in for a volume provisioner. A volume is used once.
+# Creates static PersistentVolumes instead of running a provisioner. Each volume can be bound only once.
 create_volumes() {
     for number in {1..60}; do
         mkdir -p "volumes/$number"
@@ -143,16 +143,16 @@ start_registry() {
 
 case ${1:-} in
     up)
-        ! init_pid >/dev/null || { echo "the sandbox is running already" && exit 1; }
+        ! init_pid >/dev/null || { echo "the sandbox is already running" && exit 1; }
         rm -rf "$state/node"
         mkdir -p "$state/node"
-        # When the first process of a PID namespace ends, the kernel ends all others. Bash reaps orphans meanwhile.
+        # When the init process of a PID namespace exits, the kernel kills all others. Until then, bash reaps orphans.
         daemon unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
             bash -c 'while sleep 3600; do :; done' sandbox-init
         echo $! >"$state/pid"
         await init_pid
         inside "$0" _docker
-        # Outside, because it downloads packages.
+        # Runs outside the sandbox because it downloads packages.
         "$here/images.sh"
         ;;
     _docker) start_docker ;;

@@ -1,4 +1,4 @@
-# What the DaemonSet does on a node, for the files of this example: logs/NAMESPACE/APP/POD.log
+# Mirrors the DaemonSet's labels for this example's log files: logs/NAMESPACE/APP/POD.log
 server:
   http_listen_address: 127.0.0.1
   http_listen_port: ${COLLECTOR_PORT}
@@ -16,7 +16,7 @@ scrape_configs:
       - regex:
           source: filename
           expression: /logs/(?P<namespace>[^/]+)/(?P<app>[^/]+)/(?P<pod>[^/]+)\.log$
-      # As in the cluster: namespace/pod, but for training jobs the name of the job.
+      # As on Kubernetes, `job` is namespace/pod, or the job name for training jobs.
       - template:
           source: job
           template: '{{ if hasPrefix "training-" .pod }}{{ .pod }}{{ else }}{{ .namespace }}/{{ .pod }}{{ end }}'

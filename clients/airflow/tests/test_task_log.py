@@ -1,4 +1,4 @@
-"""Logs are found again by the path of their file, and fields of records stay."""
+"""Tests for stream labels, task file detection and `extra` fields."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ def task_log() -> TaskLog:
     return TaskLog(Server("http://skald"), Path("/logs"), {"namespace": "airflow", "app": "airflow"})
 
 
-def test_labels_are_few():
-    labels = task_log()._labels_of(PATH)
+def test_derives_labels_from_path():
+    labels = task_log()._stream_labels(PATH)
     assert labels == {"namespace": "airflow", "app": "airflow", "dag_id": "train", "task_id": "fit", "job": "airflow/train/fit"}
-    assert task_log()._labels_of("other/template/1.log")["job"] == "airflow/other"
+    assert task_log()._stream_labels("other/template/1.log")["job"] == "airflow/other"
 
 
-def test_only_files_of_tasks_are_followed(tmp_path):
+def test_follows_only_task_logs(tmp_path):
     followed = []
     log = TaskLog(Server("http://skald"), tmp_path, {})
-    log._follower.follow = lambda name, make: followed.append(name)
+    log._follower.follow = lambda name, factory: followed.append(name)
     for name in (PATH, "dag_processor/dag.py.log"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         with (tmp_path / name).open("w") as file:
-            log._note(type("Logger", (), {"_file": file}), "info", {})
+            log._track_file(type("Logger", (), {"_file": file}), "info", {})
     assert followed == [PATH]
 
 
-def test_extra_fields_stay():
+def test_preserves_extra_fields():
     record = logging.makeLogRecord({"msg": "done", "accuracy": 0.95, "path": Path("/model"), "_private": 1})
     assert add_extra(None, "info", {"event": "done", "_record": record}).items() >= {"accuracy": 0.95, "path": "/model"}.items()
     assert add_extra(None, "info", {"event": "done"}) == {"event": "done"}

@@ -1,9 +1,9 @@
-"""Runs real Airflow: a DAG logs to Skald or Loki while it runs, and Airflow shows the logs when the files are gone.
+"""End-to-end test: a DAG streams logs to Skald or Loki, and Airflow serves them after the local files are deleted.
 
   with_airflow.py URL
 
-It needs the packages apache-airflow (3.0 or newer) and airflow-provider-skald in the Python that runs it. It starts an API server,
-a scheduler and a DAG processor in a temporary directory, and ends them again.
+Requires apache-airflow (3.0 or later) and airflow-provider-skald in the current Python environment. Starts an API server, a
+scheduler and a DAG processor in a temporary directory, and stops them afterwards.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import urllib.request
 from pathlib import Path
 
 DAG = "ml_training"
-PATIENCE_SECONDS = 900
+TIMEOUT_SECONDS = 900
 
 
 def free_port() -> int:
@@ -30,22 +30,22 @@ def free_port() -> int:
         return listener.getsockname()[1]
 
 
-def wait_for(what: str, condition, seconds: float = PATIENCE_SECONDS):
-    """Returns what the condition returns when that is true."""
-    end = time.monotonic() + seconds
+def wait_for(description: str, condition, seconds: float = TIMEOUT_SECONDS):
+    """Polls `condition` until it returns a truthy value, and returns that value."""
+    deadline = time.monotonic() + seconds
     while True:
         try:
             if result := condition():
                 return result
         except OSError:
             pass
-        if time.monotonic() > end:
-            raise SystemExit(f"FAILED: {what}")
+        if time.monotonic() > deadline:
+            raise SystemExit(f"FAILED: {description}")
         time.sleep(1)
 
 
 class Airflow:
-    """Airflow in a directory of its own."""
+    """An Airflow installation with an isolated `AIRFLOW_HOME`."""
 
     def __init__(self, home: Path, skald: str):
         port = free_port()
@@ -65,7 +65,7 @@ class Airflow:
             "AIRFLOW__API__SECRET_KEY": "another secret of this test",
             "AIRFLOW__LOGGING__LOGGING_CONFIG_CLASS": "skald_airflow.logging_config.LOGGING_CONFIG",
             "AIRFLOW__SKALD__URL": skald,
-            # On a busy machine, the default of 5 seconds lets tasks fail.
+            # The default of 5 seconds makes tasks fail on a busy machine.
             "AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT": "60",
         }
         self.processes: list[subprocess.Popen] = []
@@ -106,27 +106,27 @@ class Airflow:
     def log(self, run: str, task: str, attempt: int = 1, map_index: int = -1) -> list[str]:
         """Returns the events that Airflow's UI shows for an attempt."""
         path = f"/api/v2/dags/{DAG}/dagRuns/{urllib.parse.quote(run)}/taskInstances/{task}/logs/{attempt}"
-        answer = self.call(f"{path}?full_content=true&map_index={map_index}")
-        return [event["event"] if isinstance(event, dict) else str(event) for event in answer["content"]]
+        response = self.call(f"{path}?full_content=true&map_index={map_index}")
+        return [event["event"] if isinstance(event, dict) else str(event) for event in response["content"]]
 
 
-def lines_in(skald: str, run: str, task: str) -> str:
-    """Returns what Skald has of the first attempt of a task."""
+def query_task_log(skald: str, run: str, task: str) -> str:
+    """Returns Skald's raw query response for the first attempt of a task."""
     file = f"dag_id={DAG}/run_id={run}/task_id={task}/attempt=1.log"
-    question = f'{{dag_id="{DAG}", task_id="{task}"}} | filename="{file}"'
-    query = urllib.parse.urlencode({"query": question, "limit": 1000})
+    logql = f'{{dag_id="{DAG}", task_id="{task}"}} | filename="{file}"'
+    query = urllib.parse.urlencode({"query": logql, "limit": 1000})
     with urllib.request.urlopen(f"{skald}/loki/api/v1/query_range?{query}", timeout=30) as response:
         return response.read().decode()
 
 
-def check(name: str, is_right: bool, details: object = "") -> None:
-    print(("ok      " if is_right else "FAILED  ") + name, flush=True)
-    if not is_right:
+def check(name: str, passed: bool, details: object = "") -> None:
+    print(("ok      " if passed else "FAILED  ") + name, flush=True)
+    if not passed:
         raise SystemExit(f"FAILED: {name}\n{details}")
 
 
-def try_logs(airflow: Airflow, skald: str) -> None:
-    wait_for("the DAG is known", lambda: airflow.call(f"/api/v2/dags/{DAG}"))
+def check_logs(airflow: Airflow, skald: str) -> None:
+    wait_for("the DAG is parsed", lambda: airflow.call(f"/api/v2/dags/{DAG}"))
     airflow.call(f"/api/v2/dags/{DAG}", {"is_paused": False})
     run = airflow.call(f"/api/v2/dags/{DAG}/dagRuns", {"logical_date": None})["dag_run_id"]
     runs = f"/api/v2/dags/{DAG}/dagRuns/{urllib.parse.quote(run)}"
@@ -134,26 +134,26 @@ def try_logs(airflow: Airflow, skald: str) -> None:
     def state(task: str) -> str:
         return airflow.call(f"{runs}/taskInstances/{task}")["state"]
 
-    def has_begun() -> bool:
-        return "epoch 0" in lines_in(skald, run, "train_model") or airflow.call(runs)["state"] == "failed"
+    def has_started() -> bool:
+        return "epoch 0" in query_task_log(skald, run, "train_model") or airflow.call(runs)["state"] == "failed"
 
-    wait_for("a line arrives", has_begun)
+    wait_for("a line arrives", has_started)
     check("lines arrive while the task runs", state("train_model") == "running")
-    end = wait_for("the run ends", lambda: (s := airflow.call(runs)["state"]) in ("success", "failed") and s)
-    check("the run succeeds", end == "success", end)
+    final_state = wait_for("the run ends", lambda: (s := airflow.call(runs)["state"]) in ("success", "failed") and s)
+    check("the run succeeds", final_state == "success", final_state)
 
-    # As if the worker was gone.
+    # Simulate the loss of the worker.
     shutil.rmtree(airflow.logs)
     log = airflow.log(run, "train_model")
     epochs = [event for event in log if event.startswith("epoch")]
-    check("Airflow shows the log, in order", epochs == [f"epoch {n}" for n in range(6)], log)
+    check("Airflow shows the log in order", epochs == [f"epoch {n}" for n in range(6)], log)
     attempts = ["\n".join(airflow.log(run, "flaky", attempt)) for attempt in (1, 2)]
-    is_apart = [f"attempt {n}" in attempts[n - 1] and f"attempt {3 - n}" not in attempts[n - 1] for n in (1, 2)]
-    check("attempts are apart", all(is_apart), attempts)
+    is_separate = [f"attempt {n}" in attempts[n - 1] and f"attempt {3 - n}" not in attempts[n - 1] for n in (1, 2)]
+    check("attempts have separate logs", all(is_separate), attempts)
     folds = ["\n".join(airflow.log(run, "evaluate", map_index=n)) for n in range(3)]
-    is_apart = [f"fold {n}" in folds[m] for n in range(3) for m in range(3)]
-    check("mapped tasks are apart", is_apart == [n == m for n in range(3) for m in range(3)], folds)
-    check("extra fields are found", "exp_123" in lines_in(skald, run, "train_model"))
+    matches = [f"fold {n}" in folds[m] for n in range(3) for m in range(3)]
+    check("mapped tasks have separate logs", matches == [n == m for n in range(3) for m in range(3)], folds)
+    check("extra fields are preserved", "exp_123" in query_task_log(skald, run, "train_model"))
 
 
 def main() -> None:
@@ -162,7 +162,7 @@ def main() -> None:
         airflow = Airflow(Path(home), skald)
         try:
             airflow.start()
-            try_logs(airflow, skald)
+            check_logs(airflow, skald)
         except SystemExit:
             print("".join((Path(home) / "output.log").read_text().splitlines(keepends=True)[-40:]))
             raise

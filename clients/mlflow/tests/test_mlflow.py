@@ -1,4 +1,4 @@
-"""A run and its lines find each other."""
+"""Tests for the run ID in log lines and the log link on runs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def tracking(tmp_path):
     mlflow.set_tracking_uri(f"sqlite:///{tmp_path}/runs.db")
 
 
-def test_a_line_names_its_run():
+def test_formatter_adds_run_id():
     record = logging.makeLogRecord({"name": "train", "levelname": "INFO", "msg": "epoch %s", "args": (3,), "loss": 0.5})
     with mlflow.start_run() as run:
         line = json.loads(skald_mlflow.RunFormatter().format(record))
@@ -24,16 +24,16 @@ def test_a_line_names_its_run():
     assert "run_id" not in json.loads(skald_mlflow.RunFormatter().format(record))
 
 
-def test_a_run_links_to_its_lines():
+def test_link_logs_tags_run():
     with mlflow.start_run(description="A forest.") as run:
         link = skald_mlflow.link_logs("http://skald:3100/")
     tags = mlflow.get_run(run.info.run_id).data.tags
     assert tags["logs"] == link and tags["mlflow.note.content"] == f"A forest.\n\n[Logs of this run]({link})"
-    view = urllib.parse.parse_qs(urllib.parse.urlsplit(link).query)
-    assert view["query"] == [f'{{app="mlflow"}} |= "{run.info.run_id}"']
-    assert view["from"] == [f"{run.info.start_time}000000"]
+    parameters = urllib.parse.parse_qs(urllib.parse.urlsplit(link).query)
+    assert parameters["query"] == [f'{{app="mlflow"}} |= "{run.info.run_id}"']
+    assert parameters["from"] == [f"{run.info.start_time}000000"]
 
 
-def test_without_a_run_there_is_nothing_to_link():
+def test_link_logs_requires_active_run():
     with pytest.raises(RuntimeError):
         skald_mlflow.link_logs("http://skald:3100")

@@ -2,7 +2,7 @@
 # Starts Trino and registers the default tenant's table as delta.skald.logs.
 
 register() {
-    # The table exists from the first flush on.
+    # The table is created by the first flush.
     curl -fsS -X POST http://api:3100/flush &&
         trino --execute "CREATE SCHEMA IF NOT EXISTS delta.skald" &&
         trino --execute "CALL delta.system.register_table('skald', 'logs', 's3://skald/fake')"

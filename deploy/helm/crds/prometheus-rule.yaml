@@ -1,5 +1,5 @@
-# The kind in which Skald finds its alerts. Helm and deploy/apply.sh create it only if the cluster has no Prometheus Operator,
-# which brings its own definition.
+# The CRD from which Skald loads alerting rules. Helm and deploy/apply.sh create it only if it is missing, so the
+# definition installed by the Prometheus Operator is never overwritten.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

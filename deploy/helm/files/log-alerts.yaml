@@ -1,6 +1,6 @@
-# Alerts on the platform's logs, by the suffix of their PrometheusRule. deploy/rules has more.
-# `loki-alerts` is the object that setup guides for Loki print, and applying such a copy replaces all its groups. So the other
-# alerts have their own object.
+# Alerts on the ML platform's logs, keyed by the name suffix of their PrometheusRule. See deploy/rules for more.
+# Loki setup guides commonly define an object named `loki-alerts`, and applying one replaces all of its groups. The
+# other alerts therefore use a separate object.
 alerts:
   groups:
     - name: loki

@@ -1,4 +1,4 @@
-# The configuration of the collector, in Promtail's syntax. The chart adds `clients` and the snippets of the values.
+# Collector configuration, in Promtail's syntax. The chart adds `clients` and promtail.config.snippets.
 server:
   http_listen_port: 9080
 positions:
@@ -9,16 +9,16 @@ scrape_configs:
     kubernetes_sd_configs:
       - role: pod
     pipeline_stages:
-      # containerd and CRI-O write lines in this format.
+      # The log format of containerd and CRI-O.
       - cri: {}
-      # Docker writes JSON. Then the stage above has found nothing, and there is no label `stream`.
+      # Docker writes JSON, which the cri stage does not parse, so the `stream` label is still unset.
       - match:
           selector: '{stream=""} |~ "^{\"log\":"'
           stages:
             - docker: {}
             - replace: {expression: '(\n)$', replace: ''}
     relabel_configs: &labels
-      # Each collector reads the pods of its own node.
+      # Each collector reads only the pods on its own node.
       - source_labels: [__meta_kubernetes_pod_node_name]
         target_label: __host__
       - source_labels: [__meta_kubernetes_namespace]
@@ -27,7 +27,8 @@ scrape_configs:
         target_label: pod
       - source_labels: [__meta_kubernetes_pod_container_name]
         target_label: container
-      # app: the pod's label `app`, or else `app.kubernetes.io/name`, or else what controls the pod, or else its name.
+      # app: the first non-empty value of the `app` label, the `app.kubernetes.io/name` label, the controller name and
+      # the pod name.
       - source_labels: [__meta_kubernetes_pod_controller_name]
         regex: ([0-9a-z-.]+?)(-[0-9a-f]{8,10})?
         target_label: __tmp_controller
@@ -38,15 +39,15 @@ scrape_configs:
           - __meta_kubernetes_pod_name
         regex: ;*([^;]+).*
         target_label: app
-      # job: namespace/pod …
+      # job: namespace/pod by default.
       - source_labels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name]
         separator: /
         target_label: job
-      # … but for the pods of a Job its name, so that {job=~"training-.*"} finds all runs of it, …
+      # For pods of a Job, use the Job's name, so that {job=~"training-.*"} matches all its runs.
       - source_labels: [__meta_kubernetes_pod_controller_kind, __meta_kubernetes_pod_controller_name]
         regex: Job;(.+)
         target_label: job
-      # … and for the pods of Airflow's tasks namespace/DAG/task.
+      # For Airflow task pods, use namespace/DAG/task.
       - source_labels:
           - __meta_kubernetes_namespace
           - __meta_kubernetes_pod_label_dag_id
@@ -58,7 +59,7 @@ scrape_configs:
         separator: /
         replacement: /var/log/pods/*$1/*.log
         target_label: __path__
-      # Pods that the kubelet starts by itself have folders of another name.
+      # The log directory of a static pod is named after its config hash instead of its UID.
       - source_labels:
           - __meta_kubernetes_pod_annotation_kubernetes_io_config_hash
           - __meta_kubernetes_pod_container_name
@@ -67,8 +68,8 @@ scrape_configs:
         replacement: /var/log/pods/*$1/*.log
         target_label: __path__
 
-  # Events of the cluster, and with which reason and code containers ended, such as OOMKilled, in streams with the labels of
-  # the pod and stream="events". Promtail does not know this source.
+  # Kubernetes events, and container terminations with their reason (such as OOMKilled) and exit code. The streams have
+  # the pod's labels and stream="events". Promtail does not support this source.
   - job_name: kubernetes-events
     kubernetes_events: {}
     relabel_configs: *labels

@@ -1,4 +1,4 @@
-{{/* The configuration of Skald: what the layout needs, then the sections in the values, then structuredConfig. */}}
+{{/* Skald's configuration. In increasing precedence: the layout's settings, the sections under `loki`, structuredConfig. */}}
 {{- define "skald.config" -}}
 {{- $loki := deepCopy .Values.loki -}}
 {{- $config := include "skald.layoutConfig" . | fromYaml -}}
@@ -65,7 +65,7 @@ ruler_storage:
 {{- end }}
 {{- end -}}
 
-{{/* Arguments: the root, the name of a bucket. Renders the keys of `common.storage`. */}}
+{{/* Renders the keys of `common.storage`. Arguments: root context, bucket name. */}}
 {{- define "skald.bucket" -}}
 {{- $root := first . -}}
 {{- $storage := $root.Values.loki.storage -}}
@@ -76,7 +76,7 @@ s3:
   region: us-east-1
   s3forcepathstyle: true
 {{- else -}}
-{{- $bucket := required "loki.storage.bucketNames.chunks is missing" (last .) -}}
+{{- $bucket := required "loki.storage.bucketNames.chunks is required" (last .) -}}
 {{- if eq $storage.type "s3" -}}
 {{- $s3 := dict "bucketnames" $bucket -}}
 {{- range $key, $value := omit $storage.s3 "accessKeyId" "secretAccessKey" }}{{ $_ := set $s3 (lower $key) $value }}{{ end -}}
@@ -86,12 +86,12 @@ gcs: {bucket_name: {{ quote $bucket }}}
 {{- else -}}
 azure:
   container_name: {{ quote $bucket }}
-  account_name: {{ required "loki.storage.azure.accountName is missing" $storage.azure.accountName | quote }}
+  account_name: {{ required "loki.storage.azure.accountName is required" $storage.azure.accountName | quote }}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* The credentials of the bucket, as YAML of environment variables. */}}
+{{/* Object storage credentials, as a YAML map of environment variables. */}}
 {{- define "skald.bucketCredentials" -}}
 {{- $storage := .Values.loki.storage -}}
 {{- $keys := .Values.objectStore.enabled | ternary .Values.objectStore $storage.s3 -}}
@@ -107,12 +107,12 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- end -}}
 {{- end -}}
 
-{{/* The configuration of the collector: files/promtail.yaml with clients and the snippets of the values. */}}
+{{/* The collector's configuration: files/promtail.yaml plus the clients and snippets from promtail.config. */}}
 {{- define "skald.collectorConfig" -}}
 {{- $values := .Values.promtail.config -}}
 {{- $config := .Files.Get "files/promtail.yaml" | fromYaml -}}
 {{- $client := dict "url" (printf "%s/loki/api/v1/push" (include "skald.url" .)) "tenant_id" .Values.tenant -}}
-{{- /* With the default of 5 minutes, lines would arrive long after an upgrade or an outage has ended. */ -}}
+{{- /* The default maximum backoff of 5 minutes would delay lines long after an upgrade or an outage has ended. */ -}}
 {{- $_ := set $client "backoff_config" (dict "max_period" "15s") -}}
 {{- with include "skald.clientAuth" . | fromYaml -}}
 {{- $_ := set $client "basic_auth" (dict "username" .username "password_file" "/etc/skald/client/password") -}}
@@ -124,12 +124,12 @@ SKALD_RULER_STORAGE__AZURE__ACCOUNT_KEY: {{ quote . }}
 {{- $_ := set $pods "relabel_configs" (concat $pods.relabel_configs $values.snippets.extraRelabelConfigs) -}}
 {{- $extra := $values.snippets.extraScrapeConfigs -}}
 {{- if kindIs "string" $extra }}{{ $extra = fromYamlArray $extra }}{{ end -}}
-{{- range $extra }}{{ if not (kindIs "map" .) }}{{ fail (printf "extraScrapeConfigs is not a list of scrape configs: %v" .) }}{{ end }}{{ end -}}
+{{- range $extra }}{{ if not (kindIs "map" .) }}{{ fail (printf "invalid extraScrapeConfigs: expected a list of scrape configs, got %v" .) }}{{ end }}{{ end -}}
 {{- $_ := set $config "scrape_configs" (concat $config.scrape_configs $extra) -}}
 {{- toYaml $config -}}
 {{- end -}}
 
-{{/* Grafana's data source, as an element of a YAML list. Grafana expands `$NAME` in it. */}}
+{{/* The Grafana data source, as a YAML list item. Grafana expands `$NAME` in it from its environment. */}}
 {{- define "skald.datasource" -}}
 {{- $source := dict "name" "Loki" "uid" (include "skald.name" .) "type" "loki" "access" "proxy" "url" (include "skald.url" .) -}}
 {{- $json := dict "maxLines" 1000 "httpHeaderName1" "X-Scope-OrgID" -}}

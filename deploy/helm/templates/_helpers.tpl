@@ -1,4 +1,4 @@
-{{/* Names, labels and the facts that follow from the values. Predicates render "true" or nothing. */}}
+{{/* Names, labels and derived values. Predicates render "true" or an empty string. */}}
 
 {{- define "skald.name" -}}
 {{- .Values.fullnameOverride | default .Values.nameOverride | default .Release.Name | trunc 45 | trimSuffix "-" -}}
@@ -13,7 +13,7 @@
 {{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "skald.name" .) "default") -}}
 {{- end -}}
 
-{{/* Arguments: the root, an image. */}}
+{{/* Arguments: root context, image values. */}}
 {{- define "skald.image" -}}
 {{- $root := first . -}}
 {{- with last . -}}
@@ -39,7 +39,7 @@ app.kubernetes.io/name: skald
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* Arguments: the root, the object's name, and optionally more labels. */}}
+{{/* Arguments: root context, object name, optional maps of extra labels. */}}
 {{- define "skald.metadata" -}}
 {{- $root := first . -}}
 metadata:
@@ -59,7 +59,7 @@ metadata:
 {{- if or (include "skald.isDistributed" .) .Values.gateway.enabled .Values.gateway.basicAuth.enabled }}true{{ end -}}
 {{- end -}}
 
-{{/* With a bucket even one pod is a cluster, so that pods added later see its unflushed entries. */}}
+{{/* With a bucket, even a single pod runs in cluster mode, so that pods added later can query its unflushed entries. */}}
 {{- define "skald.hasBucket" -}}
 {{- if or .Values.objectStore.enabled (ne .Values.loki.storage.type "filesystem") }}true{{ end -}}
 {{- end -}}
@@ -68,12 +68,12 @@ metadata:
 {{- with .Values.auth }}{{ if or .users .tokens .existingSecret }}true{{ end }}{{ end -}}
 {{- end -}}
 
-{{/* The key in the values of the component that runs the ingesters. */}}
+{{/* The values key of the component that runs the ingesters. */}}
 {{- define "skald.statefulKey" -}}
 {{- empty (include "skald.isDistributed" .) | ternary "singleBinary" "ingester" -}}
 {{- end -}}
 
-{{/* Where the tables are, by the settings of the final configuration. An upgrade that changes this has to move them. */}}
+{{/* The storage location of the tables in the merged configuration. An upgrade that changes it must migrate them. */}}
 {{- define "skald.storageLocation" -}}
 {{- $config := include "skald.config" . | fromYaml -}}
 {{- $parts := empty (include "skald.hasBucket" .) | ternary (list "filesystem") (list) -}}
@@ -86,7 +86,7 @@ metadata:
 {{- dig "prefix" (empty $config.schema_config | ternary "" "skald") $config.common.storage | append $parts | compact | uniq | join "/" -}}
 {{- end -}}
 
-{{/* The account of the collector and of Grafana, as YAML with the keys of clientAuth. */}}
+{{/* Credentials for the collector and Grafana, as YAML with the keys of clientAuth. */}}
 {{- define "skald.clientAuth" -}}
 {{- if .Values.clientAuth.username -}}
 {{- toYaml .Values.clientAuth -}}
@@ -96,8 +96,8 @@ metadata:
 {{- end -}}
 
 {{/*
-The workloads of the server, as a YAML list. The StatefulSet has the same name in both modes: a change of mode is then a rolling
-update, in which each ingester keeps its volume and its place on the ring.
+The server workloads, as a YAML list. The StatefulSet has the same name in both modes, so changing the mode is a rolling
+update in which each ingester keeps its volume and its ring tokens.
 */}}
 {{- define "skald.components" -}}
 {{- $name := include "skald.name" . -}}
@@ -113,7 +113,7 @@ update, in which each ingester keeps its volume and its place on the ring.
 {{- end }}
 {{- end -}}
 
-{{/* Arguments: the root, a target. Renders the name of the Service by which the gateway reaches that target. */}}
+{{/* Renders the name of the Service through which the gateway reaches a target. Arguments: root context, target. */}}
 {{- define "skald.upstream" -}}
 {{- $root := first . -}}
 {{ include "skald.name" $root }}-{{ empty (include "skald.isDistributed" $root) | ternary "all" (last .) }}

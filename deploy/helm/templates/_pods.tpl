@@ -1,6 +1,6 @@
-{{/* Fragments that the workloads share. */}}
+{{/* Fragments shared by the workloads. */}}
 
-{{/* Arguments: the root, the values of a component, its name. Renders the fields of a pod that say where it runs. */}}
+{{/* Renders the scheduling fields of a pod spec. Arguments: root context, component values, component name. */}}
 {{- define "skald.scheduling" -}}
 {{- $root := index . 0 -}}
 {{- $values := index . 1 -}}
@@ -18,7 +18,7 @@
 {{- toYaml $fields -}}
 {{- end -}}
 
-{{/* Arguments: the root, a copy of a component's values. Prepends the lists of `global` to those of the copy, and renders nothing. */}}
+{{/* Prepends the `global.extra*` lists to a component's lists in place. Arguments: root context, a copy of the component values. */}}
 {{- define "skald.addGlobalExtras" -}}
 {{- $global := (first .).Values.global -}}
 {{- $values := last . -}}
@@ -27,7 +27,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Argument: a user id. */}}
+{{/* Argument: user ID. */}}
 {{- define "skald.podSecurityContext" -}}
 securityContext:
   runAsNonRoot: true
@@ -48,8 +48,8 @@ securityContext:
 {{- end -}}
 
 {{/*
-Arguments: the root, the values of a component, then names of Secrets. Renders a hash of these Secrets and of those in the
-component's environment, as the cluster has them, so that `helm upgrade` rolls the pods after one of them has changed.
+Renders a checksum of the live contents of the given Secrets and of those in the component's environment, so that
+`helm upgrade` restarts the pods when one has changed. Arguments: root context, component values, Secret names.
 */}}
 {{- define "skald.secretsChecksum" -}}
 {{- $root := index . 0 -}}
@@ -62,9 +62,9 @@ component's environment, as the cluster has them, so that `helm upgrade` rolls t
 {{- toJson $data | sha256sum -}}
 {{- end -}}
 
-{{/* Argument: the `persistence` of a component. */}}
+{{/* Argument: a component's `persistence` values. */}}
 {{- define "skald.volumeClaim" -}}
-# The volume may hold entries that are nowhere else, so it outlives its pod and the release.
+# The volume may hold the only copy of some entries, so it outlives its pod and the release.
 persistentVolumeClaimRetentionPolicy:
   whenDeleted: Retain
   whenScaled: Retain
@@ -81,7 +81,7 @@ volumeClaimTemplates:
           storage: {{ .size }}
 {{- end -}}
 
-{{/* Arguments: the root, the values of a component, its name. Renders its PodDisruptionBudget and HorizontalPodAutoscaler. */}}
+{{/* Renders a PodDisruptionBudget and a HorizontalPodAutoscaler. Arguments: root context, component values, component name. */}}
 {{- define "skald.scaling" -}}
 {{- $root := index . 0 -}}
 {{- $values := index . 1 -}}

@@ -33,7 +33,7 @@ spec:
       terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default 30 }}
       {{- include "skald.scheduling" (list . $values $name) | nindent 6 }}
       securityContext:
-        # The files of containers' logs belong to root.
+        # Container log files are owned by root.
         runAsUser: 0
         seccompProfile:
           type: RuntimeDefault
@@ -44,7 +44,7 @@ spec:
           args:
             {{- concat (list "-config.file=/etc/promtail/promtail.yaml") ($values.extraArgs | default list) | toYaml | nindent 12 }}
           env:
-            # The collector reads only pods of its own node.
+            # Restricts discovery to the pods on this node.
             - name: HOSTNAME
               valueFrom:
                 fieldRef:
@@ -102,12 +102,12 @@ spec:
         - name: logs
           hostPath:
             path: /var/log/pods
-        # Where Docker runs the containers, /var/log/pods has links to these files.
+        # With the Docker runtime, /var/log/pods contains symlinks to these files.
         - name: docker
           hostPath:
             path: /var/lib/docker/containers
             type: DirectoryOrCreate
-        # Positions and spool, which outlive the pod.
+        # The positions file and the spool must outlive the pod.
         - name: positions
           hostPath:
             path: /var/lib/skald-collector/{{ $role }}
@@ -166,7 +166,7 @@ subjects:
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
 ---
-# One collector writes the events of the cluster. A lease says which.
+# Leader election: only the collector that holds the Lease ships the cluster's events.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "skald.metadata" (list . $name) }}

@@ -26,8 +26,8 @@ stringData:
 {{- end }}
 {{- if and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) }}
 ---
-# The gossip key is the token of an account without permissions. Kubernetes generates it once, so the key is secret and stable
-# also when these manifests are rendered in advance and committed.
+# The gossip key is the token of a ServiceAccount without permissions. Kubernetes generates it once, so the key stays
+# secret and stable even if these manifests are pre-rendered and committed.
 apiVersion: v1
 kind: ServiceAccount
 {{ include "skald.metadata" (list . (print $name "-gossip")) }}

@@ -45,7 +45,8 @@ spec:
           ports:
             - name: http
               containerPort: 8080
-          # A new gateway waits for the components. Later their failures must not take it out of the Service.
+          # A new gateway waits for its upstreams. After startup, an upstream failure must not remove it from the
+          # Service.
           startupProbe:
             httpGet:
               path: /ready
@@ -62,7 +63,7 @@ spec:
             tcpSocket:
               port: http
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5
@@ -110,7 +111,8 @@ apiVersion: v1
 kind: Secret
 {{ include "skald.metadata" (list $ $name) }}
 stringData:
-  # nginx would compute a slow hash for every push, and the collector's Secret has the plain password anyway.
+  # Not hashed: nginx would compute a slow hash for every push, and the collector's Secret contains the plaintext
+  # password anyway.
   .htpasswd: {{ printf "%s:{PLAIN}%s" . $values.basicAuth.password | quote }}
 {{- end }}
 {{ include "skald.scaling" (list . $values $name) }}

@@ -46,7 +46,7 @@ data:
       - job_name: pods
         kubernetes_sd_configs:
           - role: pod
-        # Pods are scraped by address, which no certificate names.
+        # Pods are scraped by IP address, which the certificates do not cover.
         tls_config: {insecure_skip_verify: true}
         relabel_configs:
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scrape, __meta_kubernetes_pod_phase]
@@ -55,7 +55,7 @@ data:
           - source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_scheme]
             regex: (https)
             target_label: __scheme__
-          # One target per pod, whatever ports it names.
+          # One target per pod, regardless of how many ports it declares.
           - source_labels: [__meta_kubernetes_pod_ip, __meta_kubernetes_pod_annotation_prometheus_io_port]
             separator: ":"
             target_label: __address__

@@ -23,7 +23,7 @@ kind: {{ ternary "Secret" "ConfigMap" $isSecret }}
 {{- if $values.rules.enabled }}
 {{- range $suffix, $spec := .Files.Get "files/log-alerts.yaml" | fromYaml }}
 ---
-# Skald evaluates these rules, because they are LogQL.
+# LogQL rules, evaluated by Skald.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 {{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $values.rules.labels) }}
@@ -33,7 +33,7 @@ spec:
 {{- end }}
 {{- if $values.alerts.enabled }}
 ---
-# Prometheus evaluates these rules.
+# PromQL rules, evaluated by Prometheus.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 {{ include "skald.metadata" (list . (print $name "-health") $values.alerts.labels) }}

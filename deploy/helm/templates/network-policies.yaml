@@ -1,7 +1,8 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "skald.name" . }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}
-# gRPC and gossip are for members. The HTTP port of a member is for the gateway, Prometheus and Grafana.
+# Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
+# member's HTTP port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 {{ include "skald.metadata" (list . (print $name "-members")) }}
@@ -26,12 +27,12 @@ spec:
         {{- list $monitoring | toYaml | nindent 8 }}
       ports:
         - port: http
-{{- $open := dict "clients" (dict "skald/entrypoint" $name) }}
-{{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's password. */}}
+{{- $exposed := dict "clients" (dict "skald/entrypoint" $name) }}
+{{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's basic auth. */}}
 {{- if and (include "skald.isDistributed" .) (not .Values.gateway.basicAuth.enabled) }}
-{{- $_ := set $open "query-frontend" (dict "app" (print $name "-query-frontend")) }}
+{{- $_ := set $exposed "query-frontend" (dict "app" (print $name "-query-frontend")) }}
 {{- end }}
-{{- range $suffix, $labels := $open }}
+{{- range $suffix, $labels := $exposed }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -58,7 +58,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-            # Sockets.
+            # For Unix sockets.
             - name: temporary
               mountPath: /tmp
       volumes:

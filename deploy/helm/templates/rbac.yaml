@@ -23,7 +23,7 @@ rules:
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules, recordingrules]
     verbs: [get, list, watch]
-  # The ruler reports an invalid rule in the status of its object and as an event.
+  # The ruler reports invalid rules in the object's status and as Kubernetes events.
   - apiGroups: [loki.grafana.com]
     resources: [alertingrules/status, recordingrules/status]
     verbs: [patch]

@@ -22,7 +22,7 @@ spec:
       app: {{ .name }}
   {{- if .stateful }}
   serviceName: {{ $name }}-headless
-  # After all ingesters have failed, each waits for the others.
+  # After all ingesters have failed, each waits for the others, so an ordered startup would deadlock.
   podManagementPolicy: Parallel
   {{- include "skald.volumeClaim" $values.persistence | nindent 2 }}
   {{- else }}
@@ -44,9 +44,9 @@ spec:
         {{- mergeOverwrite $annotations $.Values.loki.podAnnotations ($values.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "skald.serviceAccountName" $ }}
-      # Only the ruler calls Kubernetes.
+      # Only the ruler uses the Kubernetes API.
       automountServiceAccountToken: {{ has .target (list "all" "ruler") }}
-      # An ingester flushes before it stops.
+      # Ingesters need time to flush on shutdown.
       terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default (empty .stateful | ternary 60 300) }}
       {{- include "skald.podSecurityContext" 10001 | nindent 6 }}
       {{- include "skald.scheduling" (list $ $values .name) | nindent 6 }}
@@ -60,7 +60,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The name determines an ingester's places on the ring, so it must stay with the volume.
+            # The node name determines an ingester's ring tokens, so it must be stable for a given volume.
             - name: SKALD_MEMBERLIST__NODE_NAME
               valueFrom:
                 fieldRef:
@@ -101,7 +101,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 6
-          # Not /ready, which fails during a long replay, migration or flush.
+          # A TCP probe, because /ready fails during a long WAL replay, migration or flush.
           livenessProbe:
             tcpSocket:
               port: http
@@ -109,7 +109,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           lifecycle:
-            # Requests arrive until every node has removed this pod from its Services.
+            # Keep serving until every node has removed this pod from its Service endpoints.
             preStop:
               sleep:
                 seconds: 5

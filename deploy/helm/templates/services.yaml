@@ -1,5 +1,5 @@
 {{- $name := include "skald.name" . }}
-# The address of all clients. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
 apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . $name (dict "app" $name)) }}
@@ -19,7 +19,7 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 ---
-# The address that Grafana's charts give to clients: http://loki-gateway.
+# For clients configured by Grafana's charts, which use http://loki-gateway.
 apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . (print $name "-gateway")) }}
@@ -31,7 +31,7 @@ spec:
       port: 80
       targetPort: http
 ---
-# Members join the cluster through the ingesters, also before these are ready.
+# Members join the cluster through the ingesters, even before the ingesters are ready.
 apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . (print $name "-headless")) }}

@@ -1,4 +1,4 @@
-{{- /* Rejects what values.schema.json cannot express: values without effect, contradictions, and upgrades that would hide data. */ -}}
+{{- /* Checks beyond values.schema.json: rejects values with no effect, conflicting values, and upgrades that would hide data. */ -}}
 {{- $errors := list -}}
 {{- $values := .Values -}}
 {{- $defaults := .Files.Get "files/defaults.yaml" | fromYaml -}}
@@ -7,7 +7,7 @@
 {{- $statefulKey := include "skald.statefulKey" . -}}
 {{- $stateful := get $values $statefulKey -}}
 
-{{- /* Components that do not run. As in Loki's chart, `replicas: 0` says so. */ -}}
+{{- /* Inactive components. As in Loki's chart, `replicas: 0` disables a component. */ -}}
 {{- $active := empty (include "skald.hasGateway" .) | ternary (list) (list "gateway") -}}
 {{- range include "skald.components" . | fromYamlArray }}{{ $active = append $active .key }}{{ end -}}
 {{- range list "singleBinary" "ingester" "distributor" "querier" "queryFrontend" "compactor" "ruler" "gateway" -}}
@@ -17,10 +17,10 @@
 {{- if not (has . $active) -}}
 {{- if and $changed $section.replicas -}}
 {{- $hint := eq . "gateway" | ternary "set gateway.enabled" (printf "change deploymentMode or set %s.replicas to 0" .) -}}
-{{- $errors = printf "%s has values, but does not run in deploymentMode %s: %s" . $values.deploymentMode $hint | append $errors -}}
+{{- $errors = printf "%s is configured, but does not run in deploymentMode %s: %s" . $values.deploymentMode $hint | append $errors -}}
 {{- end -}}
 {{- else if and (not $section.replicas) (not $autoscaled) -}}
-{{- $errors = printf "%s.replicas is 0, but deploymentMode %s needs this component" . $values.deploymentMode | append $errors -}}
+{{- $errors = printf "%s.replicas is 0, but deploymentMode %s requires this component" . $values.deploymentMode | append $errors -}}
 {{- else if and $autoscaled $section.replicas (ne (int $section.replicas) (int (get $defaults .).replicas)) -}}
 {{- $errors = printf "%s.replicas has no effect with autoscaling: set %s.autoscaling.minReplicas" . . | append $errors -}}
 {{- else if and $autoscaled (gt (int $section.autoscaling.minReplicas) (int $section.autoscaling.maxReplicas)) -}}
@@ -28,18 +28,18 @@
 {{- end -}}
 {{- end -}}
 {{- if and (include "skald.hasGateway" .) (not (dig "enabled" true $values.gateway)) -}}
-{{- $errors = append $errors "gateway.enabled is false, but Distributed mode and gateway.basicAuth need the gateway" -}}
+{{- $errors = append $errors "gateway.enabled is false, but Distributed mode and gateway.basicAuth require the gateway" -}}
 {{- end -}}
 {{- if and $values.fullnameOverride $values.nameOverride }}{{ $errors = append $errors "nameOverride has no effect with fullnameOverride" }}{{ end -}}
 {{- range $key, $section := $values -}}
 {{- if kindIs "map" $section -}}
 {{- range $label, $_ := pick ($section.podLabels | default dict) "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" -}}
-{{- $errors = printf "%s.podLabels: the chart sets the label %s" $key $label | append $errors -}}
+{{- $errors = printf "%s.podLabels: label %s is reserved by the chart" $key $label | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Features that are configured but off. */ -}}
+{{- /* Features that are configured but disabled. */ -}}
 {{- range $path := list "ingress" "networkPolicy" "objectStore" "promtail" "gateway.basicAuth" "monitoring.serviceMonitor"
   "monitoring.dashboards" "monitoring.datasource" "monitoring.rules" "monitoring.alerts"
   "distributor.autoscaling" "querier.autoscaling" "queryFrontend.autoscaling" "gateway.autoscaling" -}}
@@ -47,23 +47,23 @@
 {{- $default := $defaults -}}
 {{- range splitList "." $path }}{{ $section = get $section . }}{{ $default = get $default . }}{{ end -}}
 {{- if and (not $section.enabled) (ne (omit $section "enabled" | toJson) (omit $default "enabled" | toJson)) -}}
-{{- $errors = printf "%s has values, but %s.enabled is false" $path $path | append $errors -}}
+{{- $errors = printf "%s is configured, but %s.enabled is false" $path $path | append $errors -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Components of Loki that Skald does not have. */ -}}
+{{- /* Loki components with no equivalent in Skald. */ -}}
 {{- $reasons := dict
   "read" "use queryFrontend and querier" "write" "use distributor and ingester" "backend" "use compactor and ruler"
-  "queryScheduler" "query frontends schedule their own tasks" "indexGateway" "indexes are part of the blocks"
-  "bloomPlanner" "blocks have their own filters" "bloomBuilder" "blocks have their own filters"
-  "bloomCompactor" "blocks have their own filters" "bloomGateway" "blocks have their own filters"
-  "patternIngester" "ingesters find patterns" "chunksCache" "queriers have their own cache"
-  "resultsCache" "queriers have their own cache" "minio" "set objectStore.enabled"
+  "queryScheduler" "query frontends schedule their own tasks" "indexGateway" "indexes are stored in the blocks"
+  "bloomPlanner" "filters are stored in the blocks" "bloomBuilder" "filters are stored in the blocks"
+  "bloomCompactor" "filters are stored in the blocks" "bloomGateway" "filters are stored in the blocks"
+  "patternIngester" "ingesters detect patterns" "chunksCache" "queriers have a built-in cache"
+  "resultsCache" "queriers have a built-in cache" "minio" "set objectStore.enabled"
   "lokiCanary" "see monitoring.alerts" "test" "see deploy/tests" -}}
 {{- range $key, $reason := $reasons -}}
 {{- with get $values $key -}}
 {{- if and (dig "enabled" true .) (dig "replicas" 1 .) -}}
-{{- $errors = printf "%s is a part of Loki that Skald does not have (%s): remove it" $key $reason | append $errors -}}
+{{- $errors = printf "%s is a Loki component that Skald does not use (%s): remove it" $key $reason | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -77,10 +77,10 @@
 {{- /* Storage. */ -}}
 {{- $storage := $values.loki.storage -}}
 {{- if and (not (include "skald.hasBucket" .)) (or $distributed (gt (int $stateful.replicas) 1)) -}}
-{{- $errors = append $errors "several pods need a bucket: set loki.storage.type and its bucket, or objectStore.enabled" -}}
+{{- $errors = append $errors "multiple pods require object storage: set loki.storage.type and its bucket, or objectStore.enabled" -}}
 {{- end -}}
 {{- if and $values.objectStore.enabled (ne $storage.type "filesystem") -}}
-{{- $errors = append $errors "both loki.storage and objectStore name a bucket: set objectStore.enabled to false to use your own" -}}
+{{- $errors = append $errors "both loki.storage and objectStore specify a bucket: set objectStore.enabled to false to use your own" -}}
 {{- end -}}
 {{- range $key, $applies := dict "s3" (eq $storage.type "s3") "azure" (eq $storage.type "azure") "bucketNames" (ne $storage.type "filesystem") -}}
 {{- if and (get $storage $key) (not $applies) -}}
@@ -88,7 +88,7 @@
 {{- end -}}
 {{- end -}}
 {{- if and $values.gossip.existingSecret (not (include "skald.hasBucket" .)) -}}
-{{- $errors = append $errors "gossip.existingSecret has no effect: one pod without a bucket does not gossip" -}}
+{{- $errors = append $errors "gossip.existingSecret has no effect: a single pod with filesystem storage does not use gossip" -}}
 {{- end -}}
 
 {{- /* Settings that probes, Services and volumes rely on. */ -}}
@@ -101,71 +101,71 @@
 {{- end -}}
 {{- end -}}
 {{- if and (not (include "skald.hasBucket" .)) (or (pick ($config.storage_config | default dict) "aws" "s3" "gcs" "azure" "object_store" "named_stores") (omit $config.common.storage "filesystem" "prefix")) -}}
-{{- $errors = append $errors "the configuration names a bucket, but loki.storage.type is filesystem: name the bucket in loki.storage" -}}
+{{- $errors = append $errors "the configuration specifies a bucket, but loki.storage.type is filesystem: set the bucket in loki.storage" -}}
 {{- end -}}
 {{- if gt (int $config.common.replication_factor) (int $stateful.replicas | max 1) -}}
 {{- $errors = printf "replication_factor is greater than %s.replicas" $statefulKey | append $errors -}}
 {{- end -}}
 {{- if and (dig "zoneAwareReplication" "enabled" false $stateful) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
-{{- $errors = append $errors "ingester.zoneAwareReplication needs Kubernetes 1.35, which labels pods with their zone" -}}
+{{- $errors = append $errors "ingester.zoneAwareReplication requires Kubernetes 1.35 or later, which labels pods with their zone" -}}
 {{- end -}}
 {{- if and $values.service.nodePort (eq $values.service.type "ClusterIP") -}}
-{{- $errors = append $errors "service.nodePort needs service.type NodePort or LoadBalancer" -}}
+{{- $errors = append $errors "service.nodePort requires service.type NodePort or LoadBalancer" -}}
 {{- end -}}
 {{- if and $values.ingress.enabled (not $values.ingress.hosts) }}{{ $errors = append $errors "ingress.hosts is empty" }}{{ end -}}
 {{- if and $values.serviceAccount.annotations (not $values.serviceAccount.create) -}}
-{{- $errors = append $errors "serviceAccount.annotations need serviceAccount.create" -}}
+{{- $errors = append $errors "serviceAccount.annotations requires serviceAccount.create" -}}
 {{- end -}}
 
-{{- /* Credentials. A collector without them cannot deliver. */ -}}
+{{- /* Credentials. The collector cannot push without them. */ -}}
 {{- $basicAuth := $values.gateway.basicAuth -}}
 {{- $hasAuthFile := or (include "skald.hasAuthFile" .) (dig "auth" "file" "" $config) -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
-{{- $collects := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
+{{- $usesDefaultClient := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
 {{- if and $basicAuth.enabled $hasAuthFile -}}
-{{- $errors = append $errors "gateway.basicAuth and auth both use the header Authorization: choose one" -}}
+{{- $errors = append $errors "gateway.basicAuth and auth both use the Authorization header: choose one" -}}
 {{- end -}}
 {{- if and $basicAuth.enabled (eq (empty $basicAuth.existingSecret) (empty $basicAuth.username)) -}}
-{{- $errors = append $errors "gateway.basicAuth needs either username and password, or existingSecret" -}}
+{{- $errors = append $errors "gateway.basicAuth requires either username and password, or existingSecret" -}}
 {{- end -}}
 {{- if and $values.auth.existingSecret (or $values.auth.users $values.auth.tokens) -}}
-{{- $errors = append $errors "auth.existingSecret replaces auth.users and auth.tokens: choose one" -}}
+{{- $errors = append $errors "auth.existingSecret cannot be combined with auth.users or auth.tokens" -}}
 {{- end -}}
 {{- if or $basicAuth.enabled $hasAuthFile -}}
-{{- if and (not $client) (or $collects $values.monitoring.datasource.enabled) -}}
-{{- $errors = append $errors "the collector and Grafana's data source need an account: set clientAuth" -}}
+{{- if and (not $client) (or $usesDefaultClient $values.monitoring.datasource.enabled) -}}
+{{- $errors = append $errors "the collector and the Grafana data source require credentials: set clientAuth" -}}
 {{- else if and $client (eq (empty $client.password) (empty $client.existingSecret)) -}}
-{{- $errors = printf "the account %s needs either a password or an existingSecret" $client.username | append $errors -}}
+{{- $errors = printf "user %s requires either a password or an existingSecret" $client.username | append $errors -}}
 {{- else if and $basicAuth.username (ne (pick $basicAuth "username" "password" | toJson) (pick $client "username" "password" | toJson)) -}}
-{{- $errors = append $errors "clientAuth differs from the only account of gateway.basicAuth: remove it" -}}
+{{- $errors = append $errors "clientAuth does not match the only user of gateway.basicAuth: remove clientAuth" -}}
 {{- end -}}
 {{- else if ne (toJson $values.clientAuth) (toJson $defaults.clientAuth) -}}
 {{- $errors = append $errors "clientAuth has no effect without auth or gateway.basicAuth" -}}
 {{- end -}}
-{{- if and $collects $client (or $values.auth.users $values.auth.tokens) -}}
-{{- $mayWrite := false -}}
+{{- if and $usesDefaultClient $client (or $values.auth.users $values.auth.tokens) -}}
+{{- $canWrite := false -}}
 {{- range $values.auth.users -}}
-{{- if and (eq .name $client.username) (has "write" .rights) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $mayWrite = true }}{{ end -}}
+{{- if and (eq .name $client.username) (has "write" (.permissions | default .rights)) (or (has $values.tenant .tenants) (has "*" .tenants)) }}{{ $canWrite = true }}{{ end -}}
 {{- end -}}
-{{- if not $mayWrite -}}
-{{- $errors = printf "auth.users has no user %s who may write to the tenant %s (clientAuth.username, tenant)" $client.username $values.tenant | append $errors -}}
+{{- if not $canWrite -}}
+{{- $errors = printf "auth.users has no user %s with write permission for tenant %s (clientAuth.username, tenant)" $client.username $values.tenant | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- range $values.promtail.config.clients -}}
 {{- if and $config.auth_enabled (contains (printf "//%s" $name) .url) (not .tenant_id) (not (dig "headers" "X-Scope-OrgID" "" .)) -}}
-{{- $errors = append $errors "auth_enabled is on, but one of promtail.config.clients has no tenant_id" -}}
+{{- $errors = append $errors "auth_enabled is true, but an entry in promtail.config.clients has no tenant_id" -}}
 {{- end -}}
 {{- if and (or $basicAuth.enabled $hasAuthFile) (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
-{{- $errors = append $errors "a password is required, but one of promtail.config.clients has no basic_auth" -}}
+{{- $errors = append $errors "authentication is enabled, but an entry in promtail.config.clients has no basic_auth" -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Upgrades that a rolling update cannot carry out. `helm template` has no cluster to look at. */ -}}
-{{- $stop := printf "kubectl delete statefulset -n %s" .Release.Namespace -}}
+{{- /* Changes that a rolling update cannot apply. These checks need a live cluster, so `helm template` skips them. */ -}}
+{{- $deleteCommand := printf "kubectl delete statefulset -n %s" .Release.Namespace -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
 {{- $member := dig "labels" "skald/member" "" .metadata -}}
 {{- if and $member (ne $member $name) (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) -}}
-{{- $errors = printf "this upgrade renames %s to %s, which would leave its volumes behind" $member $name | append $errors -}}
+{{- $errors = printf "this upgrade renames %s to %s, which would orphan its volumes" $member $name | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
@@ -177,7 +177,7 @@
 {{- $new := include "skald.storageLocation" $ -}}
 {{- if and $old (ne $old $new) -}}
 {{- if and (hasPrefix "filesystem" $old) (include "skald.hasBucket" $) -}}
-{{- $errors = printf "this upgrade moves the logs from the volume of %s-0 to a bucket, and Skald is unavailable while it copies them. To go ahead, run `%s %s` (the volume stays) and repeat the upgrade" $name $stop $name | append $errors -}}
+{{- $errors = printf "this upgrade moves the logs from the volume of %s-0 to a bucket, and Skald is unavailable while it copies them. To proceed, run `%s %s` (the volume is retained) and retry the upgrade" $name $deleteCommand $name | append $errors -}}
 {{- else -}}
 {{- $errors = printf "this upgrade changes the storage from %s to %s, which would hide the stored logs. Follow \"Another bucket\" in docs/kubernetes.md" $old $new | append $errors -}}
 {{- end -}}
@@ -185,18 +185,18 @@
 {{- end -}}
 {{- $volumes := dict $name (list $statefulKey $stateful.persistence) -}}
 {{- if $values.objectStore.enabled }}{{ $_ := set $volumes (printf "%s-object-store" $name) (list "objectStore" $values.objectStore.persistence) }}{{ end -}}
-{{- range $set, $wanted := $volumes -}}
+{{- range $set, $desired := $volumes -}}
 {{- range lookup "apps/v1" "StatefulSet" $.Release.Namespace $set | dig "spec" "volumeClaimTemplates" list -}}
 {{- $size := .spec.resources.requests.storage -}}
 {{- $class := .spec.storageClassName | default "" -}}
-{{- if or (ne $size (last $wanted).size) (ne $class (last $wanted).storageClass) -}}
-{{- $errors = printf "%s.persistence differs from the volumes of %s (size %s, storageClass %q). Keep these values, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $wanted) $set $size $class | append $errors -}}
+{{- if or (ne $size (last $desired).size) (ne $class (last $desired).storageClass) -}}
+{{- $errors = printf "%s.persistence differs from the volumes of %s (size %s, storageClass %q). Keep these values, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size $class | append $errors -}}
 {{- end -}}
 {{- else -}}
-{{- /* A new StatefulSet adopts the claims that an earlier one left. */ -}}
+{{- /* A new StatefulSet adopts the PersistentVolumeClaims left by an earlier one. */ -}}
 {{- $size := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-0" $set) | dig "spec" "resources" "requests" "storage" "" -}}
-{{- if and $size (ne $size (last $wanted).size) -}}
-{{- $errors = printf "%s.persistence.size differs from the existing volume data-%s-0 (%s). Keep that size, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $wanted) $set $size | append $errors -}}
+{{- if and $size (ne $size (last $desired).size) -}}
+{{- $errors = printf "%s.persistence.size differs from the existing volume data-%s-0 (%s). Keep that size, or follow \"Resizing volumes\" in docs/kubernetes.md" (first $desired) $set $size | append $errors -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{- /* Only the programs know all keys of their configurations, so they verify them before an upgrade replaces any pod. */ -}}
+{{- /* Only the binaries can fully validate their configuration, so run them in a hook before an upgrade replaces any pod. */ -}}
 {{- if .Release.IsUpgrade }}
 {{- $name := printf "%s-verify" (include "skald.name" .) }}
 {{- $server := get .Values (include "skald.statefulKey" .) | deepCopy }}
@@ -21,12 +21,12 @@ stringData:
   overrides.yaml: {{ toYaml .Values.loki.runtimeConfig | quote }}
   users.yaml: {{ pick .Values.auth "users" "tokens" | toYaml | quote }}
   promtail.yaml: {{ include "skald.collectorConfig" . | quote }}
-{{- range $program, $pod := $pods }}
+{{- range $component, $pod := $pods }}
 {{- $values := first $pod }}
 ---
 apiVersion: v1
 kind: Pod
-{{ include "skald.metadata" (list $ (printf "%s-%s" $name $program)) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $component)) }}
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded

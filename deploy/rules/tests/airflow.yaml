@@ -1,7 +1,7 @@
 rule_files: [../airflow.yaml]
 evaluation_interval: 1m
 tests:
-- name: errors for five minutes
+- name: fires on sustained error rate
   input_series:
   - series: '{namespace="airflow", app="scheduler"}'
     values: [{line: "ERROR - task {n} failed", count: 90, steps: 12}, {steps: 10}]
@@ -11,7 +11,7 @@ tests:
     alertname: HighErrorRate
     exp_alerts: [{exp_labels: {severity: warning}}]
   - {eval_time: 20m, alertname: HighErrorRate}
-- name: a DAG fails, and the alert shows the line
+- name: fires on DAG failure with sample line
   input_series:
   - series: '{namespace="airflow", app="scheduler"}'
     values: ["INFO - DAG etl started", "ERROR - DAG etl has failed", {line: "INFO - heartbeat", steps: 20}]
@@ -23,7 +23,7 @@ tests:
     - exp_labels: {severity: critical}
       exp_annotations: {summary: A DAG has failed, lines: "ERROR - DAG etl has failed"}
   - {eval_time: 12m, alertname: AirflowDAGFailure}
-- name: silence
+- name: fires on absent logs
   input_series:
   - series: '{namespace="airflow", app="scheduler"}'
     values: ["INFO - heartbeat"]

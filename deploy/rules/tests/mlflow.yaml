@@ -1,7 +1,7 @@
 rule_files: [../mlflow.yaml]
 evaluation_interval: 1m
 tests:
-- name: an experiment fails
+- name: fires on failed experiment
   input_series:
   - series: '{namespace="ml-platform", app="mlflow"}'
     values: ["run 7: experiment failed: no such table", {line: "GET /health 200", steps: 9}]
@@ -14,7 +14,7 @@ tests:
         summary: An MLflow experiment has failed
         lines: "run 7: experiment failed: no such table"
   - {eval_time: 6m, alertname: MLflowExperimentFailed}
-- name: internal errors
+- name: fires on internal server errors
   input_series:
   - series: '{namespace="ml-platform", app="mlflow"}'
     values: [{line: "POST /api/2.0/mlflow/runs/create: Internal Server Error", count: 3, steps: 10}]

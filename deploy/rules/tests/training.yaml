@@ -1,7 +1,7 @@
 rule_files: [../training.yaml]
 evaluation_interval: 1m
 tests:
-- name: jobs that die of memory
+- name: fires on host and GPU out-of-memory errors
   input_series:
   - series: '{namespace="ml-platform", app="bert", pod="bert-0"}'
     values: ["Last State: Terminated, Reason: OOMKilled"]
@@ -15,7 +15,7 @@ tests:
     alertname: TrainingJobOutOfGpuMemory
     exp_alerts: [{exp_labels: {app: gpt, pod: gpt-1, severity: warning}}]
   - {eval_time: 6m, alertname: TrainingJobOOM}
-- name: a loss that is no number
+- name: fires on NaN loss
   input_series:
   - series: '{namespace="ml-platform", app="bert", pod="bert-0"}'
     values: ["epoch 1 loss: 0.31", {line: "epoch {n} loss=NaN", steps: 5}]

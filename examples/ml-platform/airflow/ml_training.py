@@ -19,19 +19,19 @@ def prepare_data():
 def train_model():
     logger.info("Starting training job")
     if os.environ.get("FAIL"):
-        logger.error("ERROR: the labels have another length than the features")
-        raise ValueError("the labels have another length than the features")
+        logger.error("ERROR: labels and features have different lengths")
+        raise ValueError("labels and features have different lengths")
     logger.info('Training completed {"experiment_id": "exp_123", "accuracy": 0.95}')
 
 
-def tell_failure(context):
-    # Airflow itself writes "Marking run … failed". People search for this.
+def log_failure(context):
+    # Airflow logs "Marking run … failed", but queries and alerts search for "DAG … failed".
     logger.error("DAG %s failed", context["dag"].dag_id)
 
 
-with DAG("ml_training", schedule=None, start_date=datetime(2026, 1, 1), on_failure_callback=tell_failure) as dag:
+with DAG("ml_training", schedule=None, start_date=datetime(2026, 1, 1), on_failure_callback=log_failure) as dag:
     prepare = PythonOperator(task_id="prepare_data", python_callable=prepare_data)
-    train = PythonOperator(task_id="train_model", python_callable=train_model, on_failure_callback=tell_failure)
+    train = PythonOperator(task_id="train_model", python_callable=train_model, on_failure_callback=log_failure)
     prepare >> train
 
 if __name__ == "__main__":

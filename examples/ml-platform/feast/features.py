@@ -1,4 +1,4 @@
-"""The features of drivers, from a file."""
+"""Feature definitions for drivers, backed by a Parquet file."""
 
 from __future__ import annotations
 

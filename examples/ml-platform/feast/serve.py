@@ -1,4 +1,4 @@
-"""Writes a file of features, brings them online, and answers requests for them on PORT until it is stopped."""
+"""Writes sample features, materializes them to the online store, and serves them on PORT until stopped."""
 
 from __future__ import annotations
 

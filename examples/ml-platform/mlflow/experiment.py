@@ -22,7 +22,7 @@ with mlflow.start_run() as run:
     accuracy = 0.9 + random.random() / 20
     mlflow.log_metric("accuracy", accuracy)
     if os.environ.get("FAIL"):
-        logger.error("experiment failed: accuracy is below that of the last model")
+        logger.error("experiment failed: accuracy is lower than the previous model's")
         mlflow.end_run("FAILED")
         sys.exit(1)
     logger.info("Experiment completed: accuracy=%.3f", accuracy, extra={"accuracy": accuracy, "logs": link})

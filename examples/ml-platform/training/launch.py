@@ -1,4 +1,4 @@
-"""Starts the ranks of a training job, and says how they ended."""
+"""Launches the ranks of a training job and reports those that were killed."""
 
 from __future__ import annotations
 
@@ -14,6 +14,6 @@ ranks = [subprocess.Popen([sys.executable, script], env=environment | {"RANK": s
 codes = [process.wait() for process in ranks]
 for rank, code in enumerate(codes):
     if code == -9:
-        # What Kubernetes calls it.
+        # Imitate how Kubernetes reports an OOM kill.
         print(f"rank {rank} was killed: OOMKilled, exit code 137", flush=True)
 sys.exit(any(codes))

@@ -1,6 +1,6 @@
 """One rank of a training job. The launcher sets RANK and WORLD_SIZE, as torchrun does.
 
-With FAIL=1 in the environment, rank 1 ends as if the kernel had killed it for its memory.
+With FAIL=1 in the environment, rank 1 sends itself SIGKILL to simulate an OOM kill.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import time
 rank = int(os.environ["RANK"])
 logging.basicConfig(
     level=logging.INFO,
-    # Every record needs `extra`, as text in JSON: logging takes a dict for its own `extra`, and this is a field of it.
+    # Every record must have an `extra` attribute with a JSON string. `log` sets it through logging's `extra` dict.
     format='{"timestamp":"%(asctime)s","level":"%(levelname)s","message":"%(message)s","extra":%(extra)s}',
 )
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""Keeps Airflow's task logs in Skald or Grafana Loki, and shows them in Airflow."""
+"""Airflow provider that stores task logs in Skald or Grafana Loki."""
 
 from __future__ import annotations
 
@@ -6,35 +6,35 @@ __version__ = "0.1.0"
 
 
 def provider_info() -> dict:
-    """Describes this package to Airflow."""
+    """Returns the provider metadata and configuration options for Airflow."""
 
-    def option(description: str, kind: str = "string", default: str | None = None, **more) -> dict:
+    def option(description: str, kind: str = "string", default: str | None = None, **extra) -> dict:
         return {
             "description": description,
             "version_added": "0.1.0",
             "type": kind,
             "example": None,
             "default": default,
-            **more,
+            **extra,
         }
 
     return {
         "package-name": "airflow-provider-skald",
         "name": "Skald",
-        "description": "Keeps task logs in Skald or Grafana Loki.",
+        "description": "Stores task logs in Skald or Grafana Loki.",
         "versions": [__version__],
         "config": {
             "skald": {
-                "description": "Where task logs are kept.",
+                "description": "Remote storage for task logs.",
                 "options": {
-                    "url": option("The address of Skald or Loki.", default="http://loki.logging:3100"),
-                    "tenant": option("The tenant, if the server asks for one.", default=""),
-                    "user": option("The user, if the server asks for one.", default=""),
-                    "password": option("The password of the user, or a token if there is no user.",
+                    "url": option("Base URL of Skald or Loki.", default="http://loki.logging:3100"),
+                    "tenant": option("Tenant ID, for multi-tenant servers.", default=""),
+                    "user": option("User name for basic auth.", default=""),
+                    "password": option("Password for basic auth, or a bearer token if no user is set.",
                                        default="", sensitive=True),
-                    "labels": option("Labels of all task logs, as a JSON object.",
+                    "labels": option("Labels added to all task logs, as a JSON object.",
                                      default='{"namespace": "airflow", "app": "airflow"}'),
-                    "delete_local_logs": option("Remove a log file when all of it has arrived.",
+                    "delete_local_logs": option("Delete the local log file after it is fully uploaded.",
                                                 kind="boolean", default="False"),
                 },
             }

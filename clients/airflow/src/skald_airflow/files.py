@@ -1,4 +1,4 @@
-"""Sends log files while they grow. The file is the buffer: a line leaves it when the server has it."""
+"""Tails log files and pushes new lines. The file is the buffer: its offset advances only after the server responds."""
 
 from __future__ import annotations
 
@@ -10,71 +10,71 @@ from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
-from skald_airflow.server import Entry, Refused, Server, retrying
+from skald_airflow.server import Entry, Refused, Server, with_retries
 
 BATCH_BYTES = 1 << 20
-READ_BYTES_MAX = 16 << 20
-# Servers refuse lines above 256 KB.
-LINE_BYTES_MAX = 250_000
-FOLLOW_SECONDS = 1.0
-JOIN_SECONDS = 5.0
-# A file that nobody finished and that did not grow for so long is forgotten.
-IDLE_SECONDS = 6 * 3600
+MAX_READ_BYTES = 16 << 20
+# Servers reject lines longer than 256 KB by default.
+MAX_LINE_BYTES = 250_000
+POLL_INTERVAL_SECONDS = 1.0
+JOIN_TIMEOUT_SECONDS = 5.0
+# Stop following a file that was never uploaded and has not grown for this long.
+IDLE_TIMEOUT_SECONDS = 6 * 3600
 
 log = logging.getLogger(__name__)
 
 
 class LogFile:
-    """A file on its way to the server.
+    """A log file and its upload progress.
 
-    Each line gets a time of its own that depends only on the file. So a line that is sent again is the same entry, and
-    lines come back in the order in which they were written.
+    Timestamps are strictly increasing and derived from the file's content, so the server deduplicates a line that is sent
+    again and returns lines in file order. The current time is used only if the first line has no timestamp.
     """
 
     def __init__(self, path: Path, labels: dict[str, str], metadata: dict[str, str]):
         self.path = path
-        self.grew = time.monotonic()
+        self.last_progress = time.monotonic()
         self.refused: str | None = None
         self._labels = labels
         self._metadata = metadata
         self._offset = 0
-        self._time = 0
-        # One thread at a time sends.
-        self._sending = threading.Lock()
+        self._last_timestamp = 0
+        # Serializes `send` between the follower thread and the final upload.
+        self._send_lock = threading.Lock()
 
-    def send(self, server: Server, to_the_end: bool, until: float) -> None:
-        """Sends what is new. Without `to_the_end`, a last line without its end waits."""
-        with self._sending:
-            while chunk := self._read(to_the_end):
-                self._push(server, chunk, until)
-                self.grew = time.monotonic()
+    def send(self, server: Server, final: bool, deadline: float) -> None:
+        """Pushes new lines, retrying until `deadline`. An unterminated last line is sent only if `final` is set."""
+        with self._send_lock:
+            while chunk := self._read(final):
+                self._push(server, chunk, deadline)
+                self.last_progress = time.monotonic()
 
-    def _read(self, to_the_end: bool) -> bytes:
+    def _read(self, final: bool) -> bytes:
         with self.path.open("rb") as file:
             file.seek(self._offset)
             chunk = file.read(BATCH_BYTES)
             if len(chunk) == BATCH_BYTES:
-                chunk += file.readline(READ_BYTES_MAX)
-        return chunk if to_the_end else chunk[: chunk.rfind(b"\n") + 1]
+                chunk += file.readline(MAX_READ_BYTES)
+        return chunk if final else chunk[: chunk.rfind(b"\n") + 1]
 
-    def _push(self, server: Server, chunk: bytes, until: float) -> None:
-        entries, last = [], self._time
+    def _push(self, server: Server, chunk: bytes, deadline: float) -> None:
+        entries, last = [], self._last_timestamp
         for line in chunk.splitlines():
             if line:
-                text = line[:LINE_BYTES_MAX].decode(errors="replace")
-                last = max(time_of(text) or last or time.time_ns(), last + 1)
+                text = line[:MAX_LINE_BYTES].decode(errors="replace")
+                last = max(parse_timestamp(text) or last or time.time_ns(), last + 1)
                 entries.append(Entry(last, text, self._metadata))
         if entries:
             try:
-                retrying(lambda: server.push(self._labels, entries), until)
-            except Refused as refusal:
-                self.refused = str(refusal)
+                with_retries(lambda: server.push(self._labels, entries), deadline)
+            except Refused as error:
+                self.refused = str(error)
         self._offset += len(chunk)
-        self._time = last
+        self._last_timestamp = last
 
 
 class Follower:
-    """Sends files while they are written, in a thread that runs only while there are any."""
+    """Tails files in a background thread, which runs only while at least one file is followed."""
 
     def __init__(self, server: Server):
         self._server = server
@@ -82,53 +82,53 @@ class Follower:
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
 
-    def follow(self, name: str, make: Callable[[], LogFile]) -> None:
-        """Sends the file of this name as it grows. If it is new, `make` makes it."""
+    def follow(self, name: str, factory: Callable[[], LogFile]) -> None:
+        """Starts tailing the file `name`. Calls `factory` to create it if it is not followed yet."""
         with self._changed:
             if name not in self._files:
-                self._files[name] = make()
-            # In a process that was forked, the thread is not alive.
+                self._files[name] = factory()
+            # Threads do not survive a fork, so check that this one is alive.
             if self._thread is None or not self._thread.is_alive():
                 self._thread = threading.Thread(target=self._run, name="skald-task-logs", daemon=True)
                 self._thread.start()
 
     def take(self, name: str) -> LogFile | None:
-        """Ends following a file, and returns it.
+        """Stops following a file and returns it.
 
-        After the last one, the thread has ended, too: Airflow forks a process for the next task, and forks without other
-        threads are safe.
+        Removing the last file also joins the thread: Airflow forks a process for the next task, and forking is safe only
+        without other threads.
         """
         with self._changed:
             file = self._files.pop(name, None)
             self._changed.notify()
             thread = None if self._files else self._thread
         if thread and thread is not threading.current_thread():
-            thread.join(JOIN_SECONDS)
+            thread.join(JOIN_TIMEOUT_SECONDS)
         return file
 
     def _run(self) -> None:
         while True:
             with self._changed:
                 if self._files:
-                    self._changed.wait(FOLLOW_SECONDS)
+                    self._changed.wait(POLL_INTERVAL_SECONDS)
                 if not self._files:
                     self._thread = None
                     return
                 files = list(self._files.items())
             for name, file in files:
                 try:
-                    file.send(self._server, to_the_end=False, until=time.monotonic())
+                    file.send(self._server, final=False, deadline=time.monotonic())
                 except OSError as error:
-                    log.debug("%s waits: %s", name, error)
-                if time.monotonic() - file.grew > IDLE_SECONDS:
+                    log.debug("failed to send %s, will retry: %s", name, error)
+                if time.monotonic() - file.last_progress > IDLE_TIMEOUT_SECONDS:
                     self.take(name)
 
 
-def time_of(line: str) -> int | None:
-    """Returns the time that a line of Airflow's JSON tells, in nanoseconds since 1970."""
+def parse_timestamp(line: str) -> int | None:
+    """Returns the timestamp of an Airflow JSON log line in Unix nanoseconds, or `None` if it has none."""
     try:
         text = json.loads(line)["timestamp"]
-        moment = datetime.fromisoformat(text.replace("Z", "+00:00"))
+        parsed = datetime.fromisoformat(text.replace("Z", "+00:00"))
     except (ValueError, KeyError, TypeError, AttributeError):
         return None
-    return int(moment.replace(microsecond=0).timestamp()) * 1_000_000_000 + moment.microsecond * 1000
+    return int(parsed.replace(microsecond=0).timestamp()) * 1_000_000_000 + parsed.microsecond * 1000

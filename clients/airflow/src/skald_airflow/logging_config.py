@@ -1,4 +1,4 @@
-"""What `[logging] logging_config_class` names: Airflow's own configuration of logs, with task logs in Skald or Loki."""
+"""Target of `[logging] logging_config_class`: Airflow's default logging config, with task logs in Skald or Loki."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ from airflow.config_templates.airflow_local_settings import DEFAULT_LOGGING_CONF
 from skald_airflow.task_log import TaskLog
 
 LOGGING_CONFIG = DEFAULT_LOGGING_CONFIG
-# Airflow looks for this name.
+# Airflow looks up the remote log backend by this name.
 REMOTE_TASK_LOG = TaskLog.from_config()

@@ -1,4 +1,4 @@
-"""Pushes to Skald or Loki, and asks them. This needs nothing but Python."""
+"""HTTP client for the Loki push and query APIs. Uses only the standard library."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TIMEOUT_SECONDS = 30
 
 
 class Entry(NamedTuple):
-    """A line with its time, in nanoseconds since 1970."""
+    """A log entry. `time` is in Unix nanoseconds."""
 
     time: int
     line: str
@@ -24,11 +24,11 @@ class Entry(NamedTuple):
 
 
 class Refused(Exception):
-    """The server does not want this request, also if it is repeated."""
+    """The server rejected the request with a non-retryable status."""
 
 
 class Server:
-    """One tenant on one server."""
+    """A client for one tenant of a Skald or Loki server."""
 
     def __init__(self, url: str, tenant: str = "", user: str = "", password: str = ""):
         self.url = url.rstrip("/")
@@ -42,9 +42,9 @@ class Server:
             self._headers["Authorization"] = f"Bearer {password}"
 
     def push(self, labels: dict[str, str], entries: list[Entry]) -> None:
-        """Returns when the server has the entries.
+        """Pushes entries and waits for the acknowledgment.
 
-        A server that keeps equal entries once, as Skald and Loki do, may get them again.
+        Retries are safe, because Skald and Loki deduplicate identical entries.
         """
         values = [[str(entry.time), entry.line, entry.metadata] for entry in entries]
         body = json.dumps({"streams": [{"stream": labels, "values": values}]}).encode()
@@ -53,23 +53,23 @@ class Server:
 
     def query(self, query: str, start: int, end: int, page: int = 5000) -> Iterator[Entry]:
         """Yields the entries of a log query, oldest first."""
-        last: list[Entry] = []
+        seen: list[Entry] = []
         while start < end:
             parameters = {"query": query, "start": start, "end": end, "limit": page, "direction": "forward"}
-            answer = json.loads(self._send("/loki/api/v1/query_range?" + urllib.parse.urlencode(parameters)))
+            response = json.loads(self._send("/loki/api/v1/query_range?" + urllib.parse.urlencode(parameters)))
             entries = [
                 Entry(int(value[0]), value[1], stream["stream"])
-                for stream in answer["data"]["result"]
+                for stream in response["data"]["result"]
                 for value in stream["values"]
             ]
             entries.sort(key=lambda entry: entry.time)
-            new = [entry for entry in entries if entry not in last]
+            new = [entry for entry in entries if entry not in seen]
             yield from new
             if len(entries) < page or not new:
                 return
-            # The next page begins with the time at which this one ended, since other entries may have it, too.
+            # Start the next page at the last timestamp, which more entries may share, and skip those already yielded.
             start = entries[-1].time
-            last = [entry for entry in entries if entry.time == start]
+            seen = [entry for entry in entries if entry.time == start]
 
     def _send(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> bytes:
         request = urllib.request.Request(self.url + path, body, self._headers | (headers or {}))
@@ -79,18 +79,18 @@ class Server:
         except urllib.error.HTTPError as error:
             message = error.read(500).decode(errors="replace").strip()
             if error.code < 500 and error.code not in (408, 429):
-                raise Refused(f"{self.url} answered {error.code}: {message}") from error
-            raise OSError(f"{self.url} answered {error.code}: {message}") from error
+                raise Refused(f"{self.url} returned {error.code}: {message}") from error
+            raise OSError(f"{self.url} returned {error.code}: {message}") from error
 
 
-def retrying(action, until: float):
-    """Repeats an action while the server cannot be reached, until a time of `time.monotonic`."""
-    pause = 0.5
+def with_retries(action, deadline: float):
+    """Retries `action` on `OSError` with exponential backoff until `deadline`, a `time.monotonic` value."""
+    backoff = 0.5
     while True:
         try:
             return action()
         except OSError:
-            if time.monotonic() + pause > until:
+            if time.monotonic() + backoff > deadline:
                 raise
-            time.sleep(pause)
-            pause = min(2 * pause, 10)
+            time.sleep(backoff)
+            backoff = min(2 * backoff, 10)

@@ -1,4 +1,4 @@
-"""Tasks whose logs are hard to keep apart: with retries, mapped, deferred, and one that runs for a while."""
+"""Test DAG with a long-running task, a retried task, a mapped task and a sensor in reschedule mode."""
 
 from __future__ import annotations
 

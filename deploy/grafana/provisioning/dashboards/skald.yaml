@@ -1,4 +1,4 @@
-# Grafana shows the dashboards that lie beside this file.
+# Provisions the dashboards in this directory.
 apiVersion: 1
 
 providers:

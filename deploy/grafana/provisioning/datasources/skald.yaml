@@ -1,7 +1,7 @@
 # Grafana reads this file from its provisioning directory (conf/provisioning/datasources, or
-# /etc/grafana/provisioning/datasources in its image). Skald speaks Loki's API, so its type is loki, and dashboards that
-# ask for a data source of the name Loki find it.
-# Grafana replaces SKALD_URL and PROMETHEUS_URL from its environment.
+# /etc/grafana/provisioning/datasources in its image). Skald implements Loki's API, so the type is `loki`. The name
+# `Loki` matches what existing dashboards expect.
+# Grafana expands SKALD_URL and PROMETHEUS_URL from its environment.
 apiVersion: 1
 
 datasources:
@@ -14,7 +14,7 @@ datasources:
     editable: false
     jsonData:
       maxLines: 1000
-  # Only for the dashboards about Skald itself and its collectors.
+  # Used only by the operational dashboards for Skald and the collector.
   - name: Prometheus
     uid: prometheus
     type: prometheus
