@@ -419,7 +419,7 @@ const TESTS = {
   async 'signs in with basic authentication'({ browser }) {
     const hash = spawnSync(binary, ['auth', 'hash'], { input: 'secret-words', encoding: 'utf8' }).stdout.trim()
     const users = join(tempDir, 'accounts.yaml')
-    writeFileSync(users, `users:\n- {name: ada, ${hash}, tenants: [team], rights: [read, write]}\n`)
+    writeFileSync(users, `users:\n- {name: ada, ${hash}, tenants: [team], permissions: [read, write]}\n`)
     const server = await Server.start('users', `auth: {file: ${JSON.stringify(users)}}`)
     try {
       server.headers = { Authorization: `Basic ${btoa('ada:secret-words')}` }

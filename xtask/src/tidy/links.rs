@@ -4,13 +4,30 @@ use std::path::Path;
 
 use skald_harness::workspace;
 
-/// Returns a finding for each link to a missing file or heading, and for each mention of a missing path such
-/// as `crates/…`.
+/// Links below this URL are checked against the working tree.
+const REPOSITORY: &str = "https://github.com/skald-logs/skald";
+
+/// Returns a finding for each link to a missing file or heading, for each mention of a missing path such as
+/// `crates/…`, and for a page that is missing from the book.
 pub(super) fn check(name: &str, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    for link in links(text).filter(|link| !link.contains("://")) {
-        let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+    if let Some(page) = name.strip_prefix("docs/").filter(|page| *page != "SUMMARY.md") {
+        let summary = std::fs::read_to_string(workspace::root().join("docs/SUMMARY.md")).unwrap_or_default();
+        if !links(&summary).any(|link| link == page) {
+            findings.push(format!("{name}: not listed in docs/SUMMARY.md"));
+        }
+    }
+    for link in links(text) {
+        let in_repository = ["/blob/main/", "/tree/main/"]
+            .iter()
+            .find_map(|branch| link.strip_prefix(REPOSITORY)?.strip_prefix(branch));
+        if in_repository.is_none() && link.contains("://") {
+            continue;
+        }
+        let path = in_repository.unwrap_or(link);
+        let (file, heading) = path.split_once('#').unwrap_or((path, ""));
         let target = match file {
+            file if in_repository.is_some() => workspace::root().join(file),
             "" => workspace::root().join(name),
             file => workspace::root().join(name).with_file_name("").join(file),
         };
@@ -18,6 +35,11 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
             findings.push(format!("{name}: broken link {link}: no such file"));
         } else if !heading.is_empty() && !has_heading(&target, heading) {
             findings.push(format!("{name}: broken link {link}: no such heading"));
+        } else if name.starts_with("docs/")
+            && in_repository.is_none()
+            && file.matches("../").count() >= name.matches('/').count()
+        {
+            findings.push(format!("{name}: link {link} leaves the book; use a URL below {REPOSITORY}"));
         }
     }
     let missing = mentioned_paths(text).filter(|path| !workspace::root().join(path).exists());
